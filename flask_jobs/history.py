@@ -23,6 +23,8 @@ LATEST_TRACEBACK = 8_000
 CAUSES = 20
 """How many causes of an error are kept."""
 
+_EVENTS = {event.value for event in Event}
+
 _FAILURES = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
 
 # Between the reason of an entry and its traceback. Earlier releases accept no further element in an entry. They read
@@ -58,11 +60,14 @@ def _reason_text(entry: Entry) -> str:
 
 
 def load(text: str | None) -> tuple[Entry, ...]:
-    """Read the history from a store's text. An unreadable text gives an empty history: the job must still run."""
+    """Read the history from a store's text. An unreadable text gives an empty history: the job must still run.
+
+    Events and trailing elements added by a later release are skipped.
+    """
     if not text:
         return ()
     try:
-        return tuple(_entry(*row) for row in json.loads(text))
+        return tuple(_entry(event, *row[:4]) for event, *row in json.loads(text) if event in _EVENTS)
     except (ValueError, TypeError, RecursionError):
         return ()
 

@@ -18,7 +18,7 @@ from ..driver import PORTION
 from ..envelope import After, At, Envelope, Key, Partition, Ties, When
 from ..errors import InvalidArgument, PushFailed, Stored, StoreError
 from ..pushes import BatchPush, ChainPush, Package, Push, Role, pushes_in
-from ..validation import job_id, queue_name
+from ..validation import job_id, known_fields, queue_name
 from .cancellation import Pending, PendingCancel, separate
 from .pusher import PendingPush
 from .results import CancelStatus, Status
@@ -288,10 +288,10 @@ def _part(row: Mapping[str, Any]) -> Part:
 def _ties(row: Mapping[str, Any]) -> Ties:
     key, partition = row["key"], row.get("partition")
     held = {
-        "key": None if key is None else Key(**key),
-        "partition": None if partition is None else Partition(**partition),
+        "key": None if key is None else Key(**known_fields(Key, key)),
+        "partition": None if partition is None else Partition(**known_fields(Partition, partition)),
     }
-    return Ties(**{**row, **held})
+    return Ties(**known_fields(Ties, row) | held)
 
 
 def _text(value: object) -> str:

@@ -43,6 +43,8 @@ class EndedAttempt(NamedTuple):
 # As `EndedAttempt._make` does, in half of the time.
 _as_attempt = partial(tuple.__new__, EndedAttempt)
 
+_FIELD_COUNT = len(EndedAttempt._fields)
+
 
 class AttemptLog:
     """Sends ended attempts as messages, one for each settled portion. Threads may share it.
@@ -73,7 +75,9 @@ class AttemptLog:
 
 def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
     """Return the attempts of a message, and the number of earlier ones for which there was no room."""
-    lost, rows = marshal.loads(message)
+    lost, rows, *_ = marshal.loads(message)
+    if max(map(len, rows), default=0) > _FIELD_COUNT:  # sent by a worker of a later release
+        rows = [row[:_FIELD_COUNT] for row in rows]
     return lost, list(map(_as_attempt, rows))
 
 

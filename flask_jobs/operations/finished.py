@@ -249,7 +249,7 @@ def _parse(note: StoredNote) -> Iterator[EndedJob]:
     try:
         document = json.loads(note.text)
         for job_id, name, queue, outcome, attempts, *microseconds in document["jobs"]:
-            due_at, started_at, seconds = (number / 1e6 for number in microseconds)
+            due_at, started_at, seconds = (number / 1e6 for number in microseconds[:3])
             yield EndedJob(job_id, name, queue, outcome, attempts, due_at, started_at, seconds, document["host"])
     except (ValueError, KeyError, TypeError):
         return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, fields
 
 from .. import clock
 from ..driver import PORTION, Driver, Inspectable, KeepsNotes, StoresFailedJobs
@@ -188,7 +188,8 @@ def _total(sizes: Sizes | None) -> int:
 
 
 def _parse(note: StoredNote) -> Mapping[str, Sizes]:
+    known = len(fields(Sizes))
     try:
-        return {str(queue): Sizes(*map(int, counts)) for queue, counts in json.loads(note.text).items()}
+        return {str(queue): Sizes(*map(int, counts[:known])) for queue, counts in json.loads(note.text).items()}
     except (ValueError, TypeError, AttributeError):  # written by another release
         return {}

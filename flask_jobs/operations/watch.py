@@ -54,7 +54,7 @@ class FindingWatch:
         note = self._driver.find_note(_KIND, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
-            return {name: (kind, subject, problem) for name, (kind, subject, problem) in rows.items()}
+            return {name: (kind, subject, problem) for name, (kind, subject, problem, *_) in rows.items()}
         except (ValueError, TypeError, AttributeError):  # written by another release
             return {}
 

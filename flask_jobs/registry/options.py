@@ -18,7 +18,7 @@ from .. import log
 from ..envelope import Key, Partition, When
 from ..errors import InvalidArgument
 from ..job import Job, is_set
-from ..validation import count, seconds, when
+from ..validation import count, known_fields, seconds, when
 
 logger = logging.getLogger(__name__)
 
@@ -74,8 +74,8 @@ class JobOptions:
 
     @classmethod
     def from_json(cls, text: str) -> JobOptions:
-        """Rebuild the options from `json_text`."""
-        values = json.loads(text)
+        """Rebuild the options from `json_text`, ignoring those added by a later release."""
+        values = known_fields(cls, json.loads(text))
         backoff = values.pop("backoff")
         return cls(**values, backoff=None if backoff is None else tuple(backoff))
 

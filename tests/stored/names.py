@@ -1,6 +1,7 @@
 """The names that programs may use, with their members and parameters.
 
-`python -m tests.stored.names > tests/stored/names.jsonl` keeps those of a release.
+`python -m tests.stored.names > tests/stored/names.jsonl` keeps those of a release. Do not commit new
+members of `DatabaseDriver` or of the contract classes unless they are documented.
 """
 
 from __future__ import annotations
@@ -13,7 +14,19 @@ from typing import Any
 
 from werkzeug.local import LocalProxy
 
-WHOLE = ("", "errors", "driver", "envelope", "pushes", "stored", "store", "turns", "testing", "testing.contract")
+WHOLE = (
+    "",
+    "errors",
+    "driver",
+    "operator_capabilities",
+    "envelope",
+    "pushes",
+    "stored",
+    "store",
+    "turns",
+    "testing",
+    "testing.contract",
+)
 PARTS = {
     "control": ["JobContext"],
     "config": ["ConnectionSettings"],

@@ -210,7 +210,7 @@ def _load_progress(text: str | None) -> Progress | None:
     if text is None:
         return None
     try:
-        done, total, message = json.loads(text)
+        done, total, message, *_ = json.loads(text)
     except (ValueError, TypeError):  # damaged progress must not make the whole row unreadable
         return None
     return Progress(done, total, message)

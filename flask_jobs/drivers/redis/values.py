@@ -209,7 +209,7 @@ def failed_job(job_id: bytes, record: bytes) -> FailedJob:
     """Build a failed job from its record."""
     hook, failed_at, position, error, value = record.split(encoded(SEPARATOR), 4)
     envelope, counters, pushed_at, _, past = _job_parts(job_id, value)
-    kind, message, traceback, causes = json.loads(error)
+    kind, message, traceback, causes, *_ = json.loads(error)
     return FailedJob(
         envelope=envelope,
         error=ErrorRecord(kind, message, traceback, tuple(causes)),
@@ -253,7 +253,7 @@ def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
 def _progress(text: bytes) -> Progress | None:
     if not text:
         return None
-    done, total, message = json.loads(text)
+    done, total, message, *_ = json.loads(text)
     return Progress(done, total, message)
 
 
