@@ -15,6 +15,7 @@ from typing import Any, Self
 
 from . import clock, log
 from .errors import ConnectionLost, StoreRefused
+from .portability import block_signals, restore_signal_mask
 
 logger = logging.getLogger(__name__)
 
@@ -27,15 +28,15 @@ def start_with_signals_blocked(thread: threading.Thread) -> None:
 
     Not for threads that run the application's code: a program started there inherits the blocked signals.
     """
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    before = block_signals(signal.valid_signals())
     try:
         thread.start()
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        restore_signal_mask(before)
 
 
 # The longest wait that Python accepts, in seconds.
-_LONGEST = 1e9
+_LONGEST = min(1e9, threading.TIMEOUT_MAX)
 
 
 class PeriodicThread:

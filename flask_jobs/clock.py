@@ -10,8 +10,9 @@ import datetime as dt
 import threading
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import TypeVar
+
+from .portability import find_monotonic_clock
 
 A = TypeVar("A")
 
@@ -25,7 +26,7 @@ IMPORTED_AT = now()
 """When the library was imported, which comes before the modules of the application. Forked processes inherit it."""
 
 
-monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+monotonic = find_monotonic_clock()
 """Seconds that never stop and never go back, for measuring and waiting."""
 
 

@@ -7,8 +7,9 @@ library calls `exclude_tables_from_autogenerate`.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cache
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -18,6 +19,16 @@ if TYPE_CHECKING:
 
 PREFIX = "flask_jobs"
 """The names of all tables of the library begin with this."""
+
+
+class _PluginModule(ModuleType):
+    """Alembic 1.18.0 to 1.20.0 expect the entry point to be an iterable of modules; later releases expect a module."""
+
+    def __iter__(self) -> Iterator[ModuleType]:
+        yield self
+
+
+sys.modules[__name__].__class__ = _PluginModule
 
 
 def setup(plugin: Plugin) -> None:

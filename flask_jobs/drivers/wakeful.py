@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import threading
 from typing import Any
+
+from ..portability import can_poll, wait_readable
 
 WOKEN, UNWOKEN = 0.5, 0.1
 """Longest wait in seconds: where signals interrupt the wait, and where they do not."""
@@ -15,15 +16,15 @@ WOKEN, UNWOKEN = 0.5, 0.1
 class InterruptibleWait:
     """Lets signals interrupt a wait for a socket. Use as a context manager.
 
-    Works in the main thread, for signals with a handler. In other threads, and if other code has set a wakeup file
-    descriptor, each wait ends after `UNWOKEN` seconds at the latest.
+    Works in the main thread, for signals with a handler. In other threads, without `select.poll`, and if other code
+    has set a wakeup file descriptor, each wait ends after `UNWOKEN` seconds at the latest.
     """
 
     def __init__(self) -> None:
         self._pipe: tuple[int, int] | None = None
 
     def __enter__(self) -> InterruptibleWait:
-        if threading.current_thread() is not threading.main_thread():
+        if threading.current_thread() is not threading.main_thread() or not can_poll():
             return self
         reading, writing = os.pipe()
         os.set_blocking(reading, False)
@@ -41,13 +42,12 @@ class InterruptibleWait:
 
     def wait(self, socket: Any, limit: float) -> bool:
         """Wait for at most `limit` seconds. Returns whether the socket has data."""
-        poll = select.poll()
-        poll.register(socket, select.POLLIN)
+        descriptors = [socket if isinstance(socket, int) else socket.fileno()]
         if self._pipe is not None:
-            poll.register(self._pipe[0], select.POLLIN)
+            descriptors.append(self._pipe[0])
         longest = UNWOKEN if self._pipe is None else WOKEN
-        # Rounded up, because a limit of 0 would make the caller a busy loop.
-        woken = {descriptor for descriptor, _ in poll.poll(int(min(limit, longest) * 1_000) + 1)}
+        # At least a millisecond, because a limit of 0 would make the caller a busy loop.
+        woken = wait_readable(descriptors, max(0.001, min(limit, longest)))
         if self._pipe is not None and self._pipe[0] in woken:
             os.read(self._pipe[0], 4_096)
             woken.remove(self._pipe[0])

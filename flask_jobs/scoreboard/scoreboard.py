@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 import mmap
 import os
-import sys
-import tempfile
 import zlib
 
+from ..portability import open_shared_memory
 from .layout import (
     BUSY,
     CHECKSUM,
@@ -75,7 +74,7 @@ class Scoreboard:
     def create(cls, threads: int) -> tuple[Scoreboard, int]:
         """Create an empty scoreboard. Returns it with the file descriptor of its memory, which the caller closes."""
         size = _size(threads) + RING_SIZE
-        descriptor = _open_shared_memory(size)
+        descriptor = open_shared_memory(size)
         memory = mmap.mmap(descriptor, size)
         memory[: len(MAGIC)] = MAGIC
         return cls(memory, threads), descriptor
@@ -229,19 +228,3 @@ class Scoreboard:
 
 def _size(threads: int) -> int:
     return HEADER_SIZE + threads * SECTION_SIZE
-
-
-def _open_shared_memory(size: int) -> int:
-    """Return the file descriptor of unnamed memory.
-
-    Without `memfd_create` the memory is a temporary file. Its disk space is allocated at once, because a write to a
-    page without disk space would kill the worker.
-    """
-    if sys.platform == "linux":
-        descriptor = os.memfd_create("flask_jobs", os.MFD_CLOEXEC)
-        os.ftruncate(descriptor, size)
-        return descriptor
-    with tempfile.TemporaryFile(prefix="flask_jobs-") as file:
-        file.write(bytes(size))
-        file.flush()
-        return os.dup(file.fileno())

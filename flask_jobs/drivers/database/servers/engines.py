@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import select
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import partial
@@ -15,6 +14,7 @@ from sqlalchemy.pool import ConnectionPoolEntry
 
 from .... import clock
 from ....errors import ConfigurationError
+from ....portability import wait_readable
 from . import connection_cache
 from .app_connections import AppConnections, Arguments, Context, connect_options
 from .connection_cache import AT_MOST, KEPT_OPEN, IsUsable, check_on_checkout
@@ -292,12 +292,10 @@ class _MysqlSession:
 
 def _is_silent(socket: Any) -> bool:
     """Whether the idle connection has nothing to read. A server sends a message only when it ends the session."""
-    poll = select.poll()
     try:
-        poll.register(socket.fileno(), select.POLLIN)
+        return not wait_readable([socket.fileno()], 0)
     except Exception:  # after any error the connection is unusable
         return False
-    return not poll.poll(0)
 
 
 # A new server needs a `Dialect` in this package and a line here.

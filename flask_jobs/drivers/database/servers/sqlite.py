@@ -5,9 +5,7 @@ from __future__ import annotations
 import ctypes
 import logging
 import os
-import select
 import sqlite3
-import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -23,6 +21,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .... import clock, log
 from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
+from ....portability import can_poll, wait_readable
 from .dialect import NO_CHANGE, OnConflictDialect, Select, SingleStatement, StatementResult, Watch
 
 logger = logging.getLogger(__name__)
@@ -361,14 +360,14 @@ _MODIFIED, _ATTRIBUTES = 0x2, 0x4
 
 
 class FileEvents:
-    """Waits by inotify until one of the files is written to. Raises `OSError` on other systems than Linux.
+    """Waits by inotify until one of the files is written to. Raises `OSError` if inotify is unavailable.
 
     Not every file system reports writes, so the caller must also look from time to time.
     """
 
     def __init__(self, paths: Sequence[str]) -> None:
-        if sys.platform != "linux":
-            raise OSError("only Linux has inotify")
+        if not (can_poll() and hasattr(ctypes.CDLL(None), "inotify_init1")):
+            raise OSError("inotify is unavailable")
         self._paths = [os.fsencode(path) for path in paths]
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._descriptor = int(self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
@@ -378,11 +377,8 @@ class FileEvents:
 
     def wait(self, seconds: float) -> bool:
         """Return True after a write to a file, or False after so many seconds."""
-        # A new object for each call, because Python lets only one thread at a time wait with the same object.
-        poll = select.poll()
-        poll.register(self._descriptor, select.POLLIN)
-        # Rounded up, because poll() takes whole milliseconds and 0 would make this a busy loop.
-        if not poll.poll(int(seconds * 1_000) + 1):
+        # At least a millisecond, because 0 would make this a busy loop.
+        if not wait_readable([self._descriptor], max(0.001, seconds)):
             return False
         try:
             os.read(self._descriptor, 65_536)

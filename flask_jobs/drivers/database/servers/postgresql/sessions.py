@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
-import select
 import socket
 import threading
 import time
@@ -21,6 +19,7 @@ from typing import Any
 from sqlalchemy.pool import ConnectionPoolEntry, PoolProxiedConnection
 
 from ..... import clock
+from .....portability import wait_readable
 from .. import connection_cache
 
 STATEMENT_SECONDS = 10
@@ -103,14 +102,13 @@ class Session:
 
 
 def _is_read(raw: Any) -> bool:
-    poll, ends = select.poll(), clock.monotonic() + _ANSWER_SECONDS
-    poll.register(raw.fileno(), select.POLLIN)
+    ends = clock.monotonic() + _ANSWER_SECONDS
     while True:
         if not raw.pgconn.is_busy():
             if raw.pgconn.get_result() is None:
                 return True
             continue
-        if not poll.poll(max(0.0, ends - clock.monotonic()) * 1_000):
+        if not wait_readable([raw.fileno()], ends - clock.monotonic()):
             return False
         raw.pgconn.consume_input()
 
@@ -219,5 +217,5 @@ class AnswerTimeout:
 
 
 def _shut(descriptor: int) -> None:
-    with contextlib.suppress(OSError), socket.socket(fileno=os.dup(descriptor)) as connection:
+    with contextlib.suppress(OSError), socket.socket(fileno=socket.dup(descriptor)) as connection:
         connection.shutdown(socket.SHUT_RDWR)

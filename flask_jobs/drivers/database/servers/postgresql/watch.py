@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import select
 import threading
 import time
 from collections import Counter
@@ -16,6 +15,7 @@ import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
 from ..... import clock
+from .....portability import wait_readable
 from ....wakeful import InterruptibleWait
 from ..connection_cache import ConnectionOrigin
 
@@ -125,9 +125,7 @@ class NotificationWatch:
 
 
 def _is_readable(raw: Any) -> bool:
-    poll = select.poll()
-    poll.register(raw.fileno(), select.POLLIN)
-    return bool(poll.poll(0))
+    return bool(wait_readable([raw.fileno()], 0))
 
 
 def _payloads(raw: Any) -> list[str]:
