@@ -37,6 +37,8 @@ SEE_ALL = Statement("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED", None)
 # Shorter than the answer timeout of the driver's connections.
 _LOCK_SECONDS = 8
 
+_quote = mysql.dialect().identifier_preparer.quote
+
 
 class Mysql(Dialect):
     """Reads committed rows in the driver's transactions: InnoDB then locks no gaps, a cause of deadlocks."""
@@ -165,9 +167,10 @@ class Mysql(Dialect):
         return sa.func.concat(first, *others)
 
     def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
-        insert = mysql.insert(table).from_select(list(names), rows)
-        column = unique_columns(unique)[0]
-        return insert.on_duplicate_key_update({column.name: column})
+        # Before SQLAlchemy 2.0.33, `on_duplicate_key_update` adds a row alias, which MySQL rejects after a SELECT.
+        column = _quote(unique_columns(unique)[0].name)
+        keep_existing = f"ON DUPLICATE KEY UPDATE {column} = {table.name}.{column}"
+        return sa.insert(table).from_select(list(names), rows.suffix_with(keep_existing))
 
     def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
         insert = mysql.insert(table).values(**row)
@@ -241,6 +244,8 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
     timeout = pool_timeout(error, where)
     if timeout is not None:
         return timeout
+    if isinstance(error, sa.exc.InvalidRequestError) and "not a MariaDB" in str(error):
+        return ConfigurationError(f"{where} is a MySQL server, not MariaDB. Start the URL with mysql+pymysql://.")
     cause = driver_error(error)
     module = engine.dialect.loaded_dbapi
     if not isinstance(cause, module.Error):
