@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any
 
 import sqlalchemy as sa
@@ -134,9 +135,9 @@ _CONVERTER = "flask_jobs.converter"
 
 def _send_text(connection: PoolProxiedConnection, text: str, parameters: Parameters, module: Any) -> StatementResult:
     """Send the statements and return the last result. Errors are those of `module`, the server's Python driver."""
-    if not hasattr(module, "ClientCursor"):
-        return _send_by_cursor(connection, text, parameters)
     raw, converter = _connection_parts(connection, module)
+    if converter is None:
+        return _send_by_cursor(raw, text, parameters, module)
     literals = {name.encode(): converter.as_literal(value) for name, value in parameters.items()}
     with raw.lock:
         raw.pgconn.send_query(text.encode() % literals)
@@ -147,31 +148,44 @@ def _send_prepared(
     connection: PoolProxiedConnection, name: str, values: Sequence[object], module: Any
 ) -> StatementResult:
     """Run a prepared statement with these values."""
-    if not hasattr(module, "ClientCursor"):
-        return _send_by_cursor(connection, f"EXECUTE {name} ({', '.join(['%s'] * len(values))})", values)
     raw, converter = _connection_parts(connection, module)
+    if converter is None:
+        return _send_by_cursor(raw, f"EXECUTE {name} ({', '.join(['%s'] * len(values))})", values, module)
     texts = converter.dump_sequence(values, [module.adapt.PyFormat.TEXT] * len(values))
     with raw.lock:
         raw.pgconn.send_query_prepared(name.encode(), texts)
         return _read_result(raw, converter, module)
 
 
-def _send_by_cursor(connection: PoolProxiedConnection, text: str, parameters: Any) -> StatementResult:
-    cursor = connection.cursor()
+def _send_by_cursor(raw: Any, text: str, parameters: Any, module: Any) -> StatementResult:
+    is_psycopg3 = hasattr(module, "ClientCursor")
+    cursor = module.ClientCursor(raw) if is_psycopg3 else raw.cursor()
     cursor.execute(text, parameters)
+    while is_psycopg3 and cursor.nextset():  # psycopg2 keeps only the last result
+        pass
     return StatementResult(cursor.rowcount, () if cursor.description is None else cursor.fetchall())
 
 
 def _connection_parts(connection: PoolProxiedConnection, module: Any) -> tuple[Any, Any]:
-    """Return the raw connection and the converter of values, which psycopg's cursors use.
+    """Return the raw connection and psycopg's converter of values, which is None if a cursor has to be used.
 
     A cursor prepares itself for each answer, and that takes longer than everything else.
     """
-    raw = connection.driver_connection
-    converter = connection.info.get(_CONVERTER)
-    if converter is None:
-        converter = connection.info[_CONVERTER] = module.adapt.Transformer(raw)
-    return raw, converter
+    raw, info = connection.driver_connection, connection.info
+    if _CONVERTER not in info:
+        info[_CONVERTER] = module.adapt.Transformer(raw) if _has_internals(raw, module) else None
+    return raw, info[_CONVERTER]
+
+
+def _has_internals(raw: Any, module: Any) -> bool:
+    """Whether the Python driver has the undocumented parts of psycopg 3 that this module calls."""
+    try:
+        attrgetter("lock", "wait")(raw)
+        attrgetter("generators.execute", "errors.error_from_result")(module)
+        attrgetter("as_literal", "dump_sequence", "set_pgresult", "load_rows")(module.adapt.Transformer)
+    except AttributeError:
+        return False
+    return True
 
 
 def _read_result(raw: Any, converter: Any, module: Any) -> StatementResult:
@@ -239,11 +253,11 @@ class PreparedStatements:
         session = self.session(connection)
         named = _prepared_statement(alone.statement.text)
         is_known = session is not None and session.is_configured and named.name in session.prepared
-        if session is None or not is_known or not hasattr(module, "ClientCursor"):
+        raw, converter = _connection_parts(connection, module)
+        if session is None or not is_known or converter is None:
             self.run(connection, alone, module)
             return
         texts = [str(alone.parameters[parameter]).encode() for parameter in named.parameters]
-        raw: Any = connection.driver_connection
         with raw.lock:
             raw.pgconn.send_query_prepared(named.name.encode(), texts)
         session.has_answer = False
