@@ -80,20 +80,25 @@ def own_database(server: sa.URL, name: str) -> Iterator[sa.URL]:
     try:
         yield make_database(server, name)
     finally:
-        _run(server, _dropping(server, name))
+        _run(server, *_dropping(server, name))
 
 
 def make_database(server: sa.URL, name: str, *, lasting: bool = False) -> sa.URL:
     """A new database, in place of one of this name. If it is `lasting`, it keeps what it says when its server dies."""
     making = [text.format(name=name) for text in _MAKING[server.get_backend_name()]]
-    _run(server, _dropping(server, name), *making)
+    _run(server, *_dropping(server, name), *making)
     if lasting and server.get_backend_name() == "postgresql":
         _run(server, f"ALTER DATABASE {name} SET synchronous_commit = on")
     return open_engine(server).url.set(database=name)  # with the Python driver that serves it
 
 
-def _dropping(server: sa.URL, name: str) -> str:
-    return f"DROP DATABASE IF EXISTS {name}{' WITH (FORCE)' if server.get_backend_name() == 'postgresql' else ''}"
+def _dropping(server: sa.URL, name: str) -> list[str]:
+    drop = f"DROP DATABASE IF EXISTS {name}"
+    if server.get_backend_name() != "postgresql":
+        return [drop]
+    # PostgreSQL 12 has no DROP DATABASE ... WITH (FORCE).
+    sessions = f"pg_stat_activity WHERE datname = '{name}' AND backend_type = 'client backend'"
+    return [f"SELECT pg_terminate_backend(pid) FROM {sessions}", drop]
 
 
 def _run(server: sa.URL, *statements: str) -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import secrets
+import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
@@ -25,6 +26,9 @@ REDIS = "JOBS_TEST_REDIS"
 _STANDARD = "redis://127.0.0.1:6379/0"
 
 _SLOTS = 16_384
+
+# Before Redis 7, the port of the Cluster bus cannot be configured.
+_BUS_OFFSET = 10_000
 
 
 def plain_client(url: str) -> redis.Redis:
@@ -130,10 +134,13 @@ class RedisServer(ServerProcess):
         binary = _binary()
         if binary is None:
             missing("Redis", "no redis-server or valkey-server is installed")
-        self.port = free_port()
+        self.port = self._choose_port()
         address = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(folder)]
         # With a configuration of its own it is a Sentinel, which writes down there what it finds.
         super().__init__(folder, [binary, *([str(sentinel), "--sentinel"] if sentinel else []), *address, *options])
+
+    def _choose_port(self) -> int:
+        return free_port()
 
     @property
     def url(self) -> str:
@@ -175,8 +182,15 @@ class ClusterNode(RedisServer):
     kind = " Cluster"
 
     def __init__(self, folder: Path) -> None:
-        self.bus = free_port()
-        super().__init__(folder, "--cluster-enabled", "yes", "--cluster-port", str(self.bus), "--save", "")
+        super().__init__(folder, "--cluster-enabled", "yes", "--save", "")
+        self.bus = self.port + _BUS_OFFSET
+
+    def _choose_port(self) -> int:
+        while True:
+            port = free_port() - _BUS_OFFSET
+            with socket.socket() as probe, suppress(OSError):
+                probe.bind(("127.0.0.1", port))
+                return port
 
 
 @contextmanager

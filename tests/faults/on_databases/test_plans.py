@@ -47,7 +47,7 @@ def recording_engine(url):
     if url.get_backend_name() == "postgresql":
         recorder, name, key = PostgresqlRecorder, "postgresql+psycopg2", "cursor_factory"
     else:
-        recorder, name, key = MariadbRecorder, "mariadb+pymysql", "cursorclass"
+        recorder, name, key = MariadbRecorder, f"{url.get_backend_name()}+pymysql", "cursorclass"
     recorder.statements = []
     return sa.create_engine(url.set(drivername=name), connect_args={key: recorder}), recorder.statements
 
@@ -220,6 +220,8 @@ def plan(server, connection, text):
     """How the plan reads each of our large tables: "index", or the step that is wrong."""
     raw = connection.connection.cursor()
     if server == MARIADB:
+        if not connection.dialect.is_mariadb and connection.dialect.server_version_info >= (8, 3):
+            raw.execute("SET explain_json_format_version = 1")
         raw.execute(f"EXPLAIN FORMAT=JSON {text}")
         return list(_of_mariadb(json.loads(raw.fetchone()[0]), text))
     raw.execute(f"{transaction_settings(None, lasting=True)}EXPLAIN (FORMAT JSON) {text}")
@@ -233,11 +235,11 @@ def _of_mariadb(node, text):
         return
     if not isinstance(node, dict):
         return
-    if node.get("table_name") in LARGE and "access_type" in node:
+    if node.get("table_name") in LARGE and "access_type" in node and not node.get("insert"):
         is_served = node["access_type"] not in ("ALL", "index") and "key" in node
         yield "index" if is_served else f"{node['access_type']}: {text[:2000]}"
     for key, below in node.items():
-        if key in ("filesort", "temporary_table") and "token = " not in text:
+        if key in ("filesort", "temporary_table", "using_filesort") and below and "token = " not in text:
             yield f"{key}: {text[:2000]}"
         yield from _of_mariadb(below, text)
 

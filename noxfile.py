@@ -1,0 +1,158 @@
+"""The test matrix: each session installs the built wheel in another environment and runs a small app with it."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import nox
+from uv import find_uv_bin
+
+# Each row creates its own virtual environment, because its interpreter may have to be installed first.
+nox.options.default_venv_backend = "none"
+
+CACHE = Path(os.environ.get("JOBS_MATRIX_CACHE", ".nox")).resolve()
+
+APP_PACKAGES = ["flask-sqlalchemy", "pytest"]
+SUITE_PACKAGES = ["flask-sqlalchemy-lite", "freezegun", "hypothesis", "psutil", "psycopg2-binary", "time-machine"]
+SUITE_PLUGINS = ["pytest-timeout", "pytest-xdist"]
+EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
+
+APP_TESTS = "tests/matrix/test_app.py"
+LIBRARY_TESTS = ["tests/unit/serializer", "tests/unit/registry", "tests/testing"]
+PRIVATE_API_TESTS = "tests/integration/test_private_apis.py"
+PLAN_TESTS = "tests/faults/on_databases/test_plans.py"
+
+# For each server: its conda package, the expression that selects its tests, and their files.
+SERVERS = {
+    "mysql": ("mysql-server", "mariadb or mysql", ["tests/contract/test_mariadb.py", PLAN_TESTS]),
+    "postgresql": ("postgresql", "postgresql", ["tests/contract/test_postgresql.py", PLAN_TESTS]),
+    "redis": ("redis-server", "redis", ["tests/contract/test_redis.py", "tests/faults/on_redis/test_cluster.py"]),
+    "rabbitmq": (
+        "rabbitmq-server",
+        "rabbitmq and not (OverPostgresql or OverRedis or TestRabbitMqOverSqlite)",
+        ["tests/contract/test_brokers.py", "tests/contract/test_transports.py"],
+    ),
+}
+
+
+def variants(name: str, *values: str):
+    """Parametrize a session so that its rows have short names, such as `python(3.14)`."""
+    return nox.parametrize(name, values, ids=values)
+
+
+@nox.session
+@variants("version", "3.11", "3.12", "3.13", "3.14")
+def python(session: nox.Session, version: str) -> None:
+    """Each supported Python, with the newest dependencies."""
+    row = Row(session, interpreter=install_conda_package(session, "python", version) / "bin/python")
+    row.run_app()
+    row.run_suite(*LIBRARY_TESTS)
+
+
+@nox.session
+def lowest(session: nox.Session) -> None:
+    """The lowest direct dependencies."""
+    row = Row(session, lowest=True)
+    row.run_app()
+    row.run_suite(*LIBRARY_TESTS, PRIVATE_API_TESTS, "-k", "not (postgresql or mysql or redis)")
+
+
+@nox.session
+@variants("version", "1.13", "1.18", "newest")
+def alembic(session: nox.Session, version: str) -> None:
+    """An app whose tables are created by Flask-Migrate."""
+    requirement = "alembic" if version == "newest" else f"alembic=={version}.0"
+    Row(session).run_app("flask-migrate", requirement, env={"SHOP_MIGRATIONS": "1"})
+
+
+@nox.session
+@variants("library", "gevent", "eventlet")
+def web(session: nox.Session, library: str) -> None:
+    """A monkey-patched web process, with an ordinary worker."""
+    stores = "sqlite or postgresql or mysql or redis"
+    Row(session).run_app(library, stores=stores, env={"SHOP_SERVER": library})
+
+
+@nox.session
+@variants("name", "mysql-8.0", "mysql-9", "postgresql-12", "postgresql-18", "redis-6.2", "redis-8", "rabbitmq-4")
+def server(session: nox.Session, name: str) -> None:
+    """The app and the contract suite on one server. The oldest servers get the lowest dependencies."""
+    kind, version = name.split("-")
+    package, selection, files = SERVERS[kind]
+    prefix = install_conda_package(session, package, version)
+    row = Row(session, lowest=name in ("mysql-8.0", "postgresql-12", "redis-6.2"))
+    options = ["-p", "tests.matrix.servers", f"--server={kind}", f"--server-prefix={prefix}"]
+    row.run_suite(APP_TESTS, PRIVATE_API_TESTS, *files, "-k", f"with_the_fake or ({selection})", *options)
+
+
+class Row:
+    """A virtual environment with the wheel, which later runs upgrade and reuse."""
+
+    def __init__(self, session: nox.Session, *, interpreter: str | Path = sys.executable, lowest: bool = False) -> None:
+        self.session = session
+        self.folder = CACHE / "rows" / session.name.replace("(", "-").rstrip(")")
+        self.python = self.folder / "venv/bin/python"
+        self.wheel = build_wheel(session, self.folder)
+        self.options = ["--python", self.python, "--exact", "--upgrade", "--reinstall-package", "flask_jobs"]
+        uv(session, "venv", "--allow-existing", "--python", interpreter, self.folder / "venv")
+        if lowest:
+            self.options += ["--constraint", self._pin_lowest()]
+
+    def run_app(self, *packages: str, stores: str = "sqlite", env: Mapping[str, str] | None = None) -> None:
+        """Test the app from outside, so that no test dependency can hide a missing dependency of the wheel."""
+        extras = [extra for extra in EXTRAS if extra in stores]
+        self._install(extras, *packages)
+        run_app_tests(self.session, stores, {"SHOP_PYTHON": shlex.quote(str(self.python)), **(env or {})})
+
+    def run_suite(self, *arguments: str) -> None:
+        """Run a copy of the tests in this environment. In the checkout they would import the source, not the wheel."""
+        if "--app-only" in self.session.posargs:
+            return
+        self._install(EXTRAS, *SUITE_PACKAGES, *SUITE_PLUGINS)
+        shutil.rmtree(self.folder / "tests", ignore_errors=True)
+        shutil.copytree("tests", self.folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copy("pyproject.toml", self.folder)
+        command = [self.python, "-m", "pytest", "-q", "-m", "not volume and not alone", *arguments]
+        with self.session.chdir(self.folder):
+            # With CI=true a missing server fails the tests instead of skipping them.
+            self.session.run(*command, *self.session.posargs, env={"CI": "true"})
+
+    def _install(self, extras: list[str], *packages: str) -> None:
+        uv(self.session, "pip", "install", *self.options, f"{self.wheel}[{','.join(extras)}]", *APP_PACKAGES, *packages)
+
+    def _pin_lowest(self) -> Path:
+        pins = self.folder / "lowest.txt"
+        options = ["--resolution=lowest-direct", "--upgrade", *(f"--extra={extra}" for extra in EXTRAS)]
+        uv(self.session, "pip", "compile", "pyproject.toml", *options, "--python", self.python, "-o", pins)
+        return pins
+
+
+def run_app_tests(session: nox.Session, stores: str, env: Mapping[str, str]) -> None:
+    session.run(sys.executable, "-m", "pytest", "-q", APP_TESTS, "-k", f"with_the_fake or {stores}", env=env)
+
+
+def uv(session: nox.Session, *arguments: str | Path) -> None:
+    session.run(find_uv_bin(), "--quiet", *arguments, log=False)
+
+
+def build_wheel(session: nox.Session, folder: Path) -> Path:
+    uv(session, "build", "--wheel", "--clear", "--python", sys.executable, "--out-dir", folder / "dist")
+    return next((folder / "dist").glob("*.whl"))
+
+
+def install_conda_package(session: nox.Session, package: str, version: str, *, platform: str | None = None) -> Path:
+    """Return the prefix of a cached conda environment with the package. Skips the row without micromamba."""
+    prefix = CACHE / "conda" / "-".join(filter(None, [package, version, platform]))
+    if not (prefix / ".ready").exists():
+        if shutil.which("micromamba") is None:
+            session.skip(f"micromamba is needed to install {package} {version}")
+        options = ["--override-channels", "--channel=conda-forge", *([f"--platform={platform}"] if platform else [])]
+        shutil.rmtree(prefix, ignore_errors=True)
+        session.run("micromamba", "create", "--yes", "--prefix", prefix, *options, f"{package}={version}", silent=True)
+        (prefix / ".ready").touch()
+    return prefix
