@@ -177,11 +177,10 @@ class Pool:
         seconds = {queue: self._run_times.of_queue(queue, names[queue]) for queue in queues}
         if isinstance(driver, MeasuresQueues) and queues:
             enough = enough_jobs(rules, min(seconds.values()), threads=self._settings.threads)
-            return [
-                Backlog(levels.sizes.ready, seconds[queue])
-                for queue, levels in driver.levels_of(queues, upto=enough).items()
-            ]
-        return [Backlog(driver.size(queue).ready, seconds[queue]) for queue in queues]
+            sizes = {queue: levels.sizes for queue, levels in driver.levels_of(queues, upto=enough).items()}
+        else:
+            sizes = {queue: driver.size(queue) for queue in queues}
+        return [Backlog(size.ready, seconds[queue], size.waiting, size.reserved) for queue, size in sizes.items()]
 
     def _open(self, wanted: int, open_slots: Sequence[ProcessSlot], now: float) -> None:
         """Open or rest slots without a process, until so many are open."""

@@ -29,10 +29,20 @@ _FORGOTTEN_AFTER = 100
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """The due jobs of one queue, and how long one of them runs on average, in seconds."""
+    """The due jobs of one queue, and how long one of them runs on average, in seconds.
+
+    `waiting` jobs are behind others of their partitions, and `reserved` ones are held by workers.
+    """
 
     jobs: int
     seconds: float = UNKNOWN_SECONDS
+    waiting: int = 0
+    reserved: int = 0
+
+    @property
+    def max_concurrency(self) -> int:
+        """How many of the jobs can run concurrently: each partition that can proceed has one due or reserved job."""
+        return self.jobs + self.reserved
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,14 +54,20 @@ class BusyThread:
 
 
 def wanted_processes(
-    rules: PoolRules, backlogs: Iterable[Backlog], busy: Iterable[BusyThread] = (), *, threads: int = 1
+    rules: PoolRules, backlogs: Sequence[Backlog], busy: Iterable[BusyThread] = (), *, threads: int = 1
 ) -> int:
     """Return how many processes of so many threads the pool needs."""
     load = sum(backlog.jobs * _threads_each(rules, backlog.seconds) for backlog in backlogs)
     # These threads start no other job in time.
     long = sum(max(thread.seconds, thread.usual) > rules.clear_in for thread in busy)
+    with_waiting = sum(
+        min((backlog.jobs + backlog.waiting) * _threads_each(rules, backlog.seconds), backlog.max_concurrency)
+        for backlog in backlogs
+    )
+    # Limited again, because the thread of a long job is also the one that its partition can use.
+    usable = min(with_waiting + long, sum(backlog.max_concurrency for backlog in backlogs))
     # Rounded, because sums of fractions can exceed a whole number by a trace.
-    needed = math.ceil(round((load + long) / threads, 6))
+    needed = math.ceil(round(max(load + long, usable) / threads, 6))
     return max(rules.least, min(rules.most, needed))
 
 

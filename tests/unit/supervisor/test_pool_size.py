@@ -38,6 +38,12 @@ BY_NUMBER = PoolRules(0, 4, jobs_each=5)
         (BY_NUMBER, [Backlog(5), Backlog(5)], [], 1, 2),
         (BY_NUMBER, [Backlog(11)], [], 1, 3),
         (BY_NUMBER, [Backlog(500)], [], 1, 4),
+        # Jobs that wait in partitions count, up to one thread for each partition that can proceed.
+        (BY_TIME, [Backlog(19, 0.5, waiting=281, reserved=1)], [], 1, 5),
+        (BY_TIME, [Backlog(2, waiting=10_000, reserved=1)], [], 1, 3),
+        (BY_TIME, [Backlog(0, 600.0, waiting=10_000, reserved=1)], [BusyThread(60)], 1, 1),
+        (BY_TIME, [Backlog(0, waiting=10_000), Backlog(30)], [], 1, 1),
+        (BY_NUMBER, [Backlog(0, waiting=10_000)], [], 1, 0),
         # Sums of fractions that exceed a whole number by a trace.
         (PoolRules(1, 20, clear_in=1), [Backlog(3, 0.1)] * 10, [], 1, 3),
     ],
