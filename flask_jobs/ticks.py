@@ -201,6 +201,7 @@ def _similar_zone(name: object) -> str:
 
 _FIELDS = ("minute", "hour", "day of the month", "month", "day of the week")
 _LOWEST, _HIGHEST = (0, 0, 1, 1, 0), (59, 23, 31, 12, 7)
+_PERIODS = ((60, "hour"), (24, "day"), (31, "month"), (12, "year"), (7, "week"))
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 
@@ -212,6 +213,8 @@ def cron_text(text: str) -> str:
         raise InvalidArgument(f"{text!r} is no cron text. Did you mean {macro[0]!r}?")
     if len(parts) != 5:
         raise InvalidArgument(f"{text!r} is no cron text: {_on_the_number_of_fields(parts)}")
+    # A range that ends on Sunday is stored with 7, which cronsim accepts, so earlier releases can read it too.
+    parts[4] = re.sub(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(?:sun|0)\b", r"\1-7", parts[4])
     wrong = next((place for place, part in enumerate(parts) if not _is_field(place, part)), None)
     if wrong is not None:
         near = [_nearest(place, part) for place, part in enumerate(parts)]
@@ -229,6 +232,14 @@ def cron_text(text: str) -> str:
             f"The cron text {text!r} matches no date. For the last day of the month write {last_day!r}."
         ) from None
     return cron
+
+
+def oversized_steps(cron: str) -> Iterator[tuple[str, str, str]]:
+    """Yield each term whose step exceeds its field, with the name of the field and the period in which it repeats."""
+    for part, field, (size, period) in zip(cron.split(), _FIELDS, _PERIODS, strict=False):
+        for term in part.split(","):
+            if int(term.partition("/")[2] or 1) > size:
+                yield term, field, period
 
 
 def _on_the_number_of_fields(parts: list[str]) -> str:

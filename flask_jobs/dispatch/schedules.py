@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from .. import clock, history, log
@@ -15,8 +16,9 @@ from ..events import JobEvents
 from ..ids import derived_id
 from ..pushes import Note, Push, Pushed, ScheduleStep
 from ..registry.schedules import Schedule
+from ..stored import StoredNote
 from ..ticks import Timing
-from .timetable import FORGOTTEN_AFTER, StoredSchedule, Tick, TickResult, next_state
+from .timetable import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +27,17 @@ KIND = "schedule"
 
 LOOK_EVERY = 30.0
 """The most seconds between two looks at the notes."""
+
+CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
+"""The stored problem of a schedule whose job has been under construction for `_HANGS_AFTER` seconds."""
+
+_HANGS_AFTER = 10.0
+
+# Seconds between two checks of a constructor that is still running.
+_POLL_EVERY = 0.25
+
+# Seconds until a note expires. It must outlast any downtime, unless its schedule was removed from the code.
+_LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 
 # If no supervisor claims the timing in force for so many seconds, another one declares its own.
 _UNCLAIMED = 3 * LOOK_EVERY
@@ -68,14 +81,23 @@ class ScheduleKeeper:
         self._read_at = -math.inf
         self._ahead = 0.0
 
-    def fire(self) -> bool:
-        """Fire all due ticks. Return False if another process was faster with one of them: then call this again."""
+    @property
+    def is_building(self) -> bool:
+        """Whether a due tick is waiting for the constructor of its job."""
+        return any(entry.build is not None for entry in self._entries)
+
+    def fire(self, *, timeout: float | None = None) -> bool:
+        """Fire all due ticks. Return False if another process was faster with one of them: then call this again.
+
+        With a `timeout`, constructors run in threads, and a later call fires the ticks of those that exceed it.
+        """
         is_done = False
         try:
-            if clock.monotonic() - self._read_at >= self._read_every:
+            if must_read := clock.monotonic() - self._read_at >= self._read_every:
                 self._read()
             now = clock.monotonic() + self._ahead
-            is_done = self._take([step for entry in self._entries for step in self._steps(entry, now)])
+            entries = [entry for entry in self._entries if must_read or not entry.is_idle(now)]
+            is_done = self._take([step for entry in entries for step in self._steps(entry, now, timeout)])
         except Exception:
             for entry in self._entries:
                 entry.unclaimed = None  # no supervisor can claim a timing while the store is away
@@ -91,14 +113,16 @@ class ScheduleKeeper:
         return max(0.0, min([LOOK_EVERY, *(instant - clock.monotonic() for instant in instants)]))
 
     def _read(self) -> None:
-        now, texts = read_notes(self._driver)
+        now, notes = read_notes(self._driver)
         self._read_at = clock.monotonic()
         self._ahead = now - self._read_at
         self._started_at = min(self._started_at, now)
         for entry in self._entries:
-            entry.read(texts.get(entry.schedule.name), at=self._read_at)
+            note = notes.get(entry.schedule.name)
+            entry.read(None if note is None else note.text, at=self._read_at)
+            entry.expires_soon = note is not None and _expires_soon(note)
 
-    def _steps(self, entry: _Entry, now: float) -> Iterator[_Step]:
+    def _steps(self, entry: _Entry, now: float, timeout: float | None) -> Iterator[_Step]:
         """Yield the steps that the schedule needs now."""
         if clock.monotonic() < entry.retry_at:
             return
@@ -111,20 +135,17 @@ class ScheduleKeeper:
             is_unclaimed=entry.unclaimed is not None and clock.monotonic() - entry.unclaimed[1] >= _UNCLAIMED,
             missed=self._missed or schedule.missed,
             grace=schedule.grace,
+            begun=() if entry.build is None else entry.build.ticks,
         )
-        if not ticks:
-            if stored != entry.stored:
-                yield _Step(entry, stored)
-            return
-        for tick, next_tick in zip(ticks, [*ticks[1:], timing.after(now)], strict=True):
-            try:
-                push = self._build(schedule, timing, tick, _tick_id(schedule.name, tick))
-            except Exception as error:  # a constructor of the application may raise anything; the tick stays due
-                yield _Step(entry, replace(stored, problem=entry.put_off(error)))
-                return
-            entry.pause = 0.0
-            stored = stored.after(Tick(tick, TickResult.PUSHED, push.envelope.id), next_tick=next_tick)
-            yield _Step(entry, stored, push)
+        if entry.build is not None and entry.build.ended.is_set() and not set(ticks) & set(entry.build.ticks):
+            entry.build = None  # its ticks were fired elsewhere, paused or missed in the meantime
+        if ticks:
+            if entry.build is None:
+                entry.build = _Build(ticks)
+                entry.build.start(lambda at: self._build(schedule, timing, at, _tick_id(schedule.name, at)), timeout)
+            yield from _tick_steps(entry, entry.build, stored, ticks)
+        elif stored != entry.stored or entry.expires_soon:
+            yield _Step(entry, stored)
 
     def _take(self, steps: Sequence[_Step]) -> bool:
         """Take the steps. Return False if another process was faster with one of them."""
@@ -140,10 +161,44 @@ class ScheduleKeeper:
             for step, change, answer in zip(portion, changes, self._driver.advance(changes), strict=True):
                 is_done = is_done and answer is not False
                 if answer is not False:
+                    _log_irregularities(step)
+                    step.entry.expires_soon = False
                     step.entry.read(_written_text(change, answer), at=self._read_at)
                 if step.push is not None and isinstance(answer, Pushed):
                     self._report(step.push, answer)
         return is_done
+
+
+class _Build:
+    """Constructs the jobs for some ticks of a schedule. `pushes` and `error` are final once `ended` is set."""
+
+    def __init__(self, ticks: Sequence[int]) -> None:
+        self.ticks = ticks
+        self.pushes: dict[int, Push] = {}
+        self.error: BaseException | None = None
+        self.ended = threading.Event()
+        self.began = clock.monotonic()
+
+    def start(self, make: Callable[[int], Push], timeout: float | None) -> None:
+        """Construct the jobs in a thread and wait up to `timeout` seconds; without one, in the calling thread."""
+        if timeout is None:
+            self._run(make)
+            return
+        try:
+            threading.Thread(target=self._run, args=(make,), name="schedule-constructor", daemon=True).start()
+        except RuntimeError as error:  # the process is out of threads
+            self.error = error
+            self.ended.set()
+        self.ended.wait(timeout)
+
+    def _run(self, make: Callable[[int], Push]) -> None:
+        try:
+            for tick in self.ticks:
+                self.pushes[tick] = make(tick)
+        except (Exception, SystemExit) as error:  # a constructor may raise anything; the tick stays due
+            self.error = error
+        finally:
+            self.ended.set()
 
 
 @dataclass(slots=True)
@@ -151,7 +206,8 @@ class _Entry:
     """A declared schedule with its note, as it was read or written last.
 
     `unclaimed` has `unclaimed_since` of the note, and since when this process has seen that, on the monotonic clock.
-    No job is made before `retry_at`, on the same clock; `pause` is the last pause between two tries.
+    No job is made before `retry_at`, on the same clock; `pause` is the last pause between two tries. There is at most
+    one `build`, so a constructor that hangs occupies one thread.
     """
 
     schedule: Schedule
@@ -161,12 +217,18 @@ class _Entry:
     unclaimed: tuple[float, float] | None = None
     retry_at: float = 0.0
     pause: float = 0.0
+    build: _Build | None = None
+    expires_soon: bool = False
 
     @property
     def next_tick(self) -> float:
         """The next tick that this process may fire."""
         is_own = self.stored is not None and self.stored.timing == str(self.timing)
         return self.stored.next if is_own and self.stored is not None else math.inf
+
+    def is_idle(self, now: float) -> bool:
+        """Whether the schedule only waits for its next tick."""
+        return self.build is None and now < self.next_tick < math.inf
 
     def read(self, text: str | None, *, at: float) -> None:
         """Take over the text of the note."""
@@ -178,7 +240,7 @@ class _Entry:
         elif self.unclaimed is None or self.unclaimed[0] != since:
             self.unclaimed = since, at
 
-    def put_off(self, error: Exception) -> str:
+    def put_off(self, error: BaseException) -> str:
         """Log that the job of a tick cannot be made, and try again after a pause. Return the error in words."""
         self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _LONGEST_PAUSE)
         self.retry_at = clock.monotonic() + self.pause
@@ -196,6 +258,41 @@ class _Step:
     push: Push | None = None
 
 
+def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Sequence[int]) -> Iterator[_Step]:
+    """Yield a step for each tick whose job is constructed, or one that records why it is not."""
+    if not build.ended.is_set():
+        entry.retry_at = clock.monotonic() + _POLL_EVERY
+        if clock.monotonic() - build.began >= _HANGS_AFTER and stored.problem != CONSTRUCTOR_HANGS:
+            yield _Step(entry, replace(stored, problem=CONSTRUCTOR_HANGS))
+        return
+    entry.build = None
+    for tick in ticks:
+        if (push := build.pushes.get(tick)) is None:
+            error = build.error or RuntimeError("the constructor was interrupted")
+            yield _Step(entry, replace(stored, problem=entry.put_off(error)))
+            return
+        entry.pause = 0.0
+        following = stored.next_unfired(entry.timing, tick)
+        stored = stored.after(Tick(tick, TickResult.PUSHED, push.envelope.id), next_tick=following)
+        yield _Step(entry, stored, push)
+
+
+def _log_irregularities(step: _Step) -> None:
+    """Log a missed tick, a hanging constructor or a clock correction that this step has stored."""
+    before, after = step.entry.stored, step.stored
+    if before is None:
+        return
+    name, local = step.entry.schedule.name, step.entry.timing.local
+    for tick in after.ticks:
+        if tick.result is TickResult.MISSED and tick not in before.ticks:
+            log.write(logger, logging.WARNING, "The schedule %s missed its tick at %s.", name, local(tick.at))
+    if after.problem == CONSTRUCTOR_HANGS != before.problem:
+        log.write(logger, logging.ERROR, "The schedule %s is blocked: its job's constructor has not returned.", name)
+    if after.timing == before.timing and after.next < before.next:
+        message = "The clock was set back; the schedule %s continues at %s."
+        log.write(logger, logging.WARNING, message, name, local(after.next))
+
+
 def report_tick(events: JobEvents, push: Push, answer: Pushed) -> None:
     """Report the job of a tick, as a dispatch would."""
     if answer.holder is not None:
@@ -204,16 +301,36 @@ def report_tick(events: JobEvents, push: Push, answer: Pushed) -> None:
         events.dispatched(push.envelope)
 
 
-def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float, Mapping[str, str]]:
+def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float, Mapping[str, StoredNote]]:
     """Return the store's time, which the caller may know already, and the notes of all schedules by name."""
-    texts: dict[str, str] = {}
+    notes: dict[str, StoredNote] = {}
     before: tuple[float, str] | None = None
     while page := driver.notes(KIND, before=before, limit=PORTION):
-        texts |= {note.key: note.text for note in page}
+        notes |= {note.key: note for note in page}
         now, before = page[-1].at + page[-1].age, (page[-1].at, page[-1].key)
         if len(page) < PORTION:
             break
-    return driver.write_notes(()) if now is None else now, texts
+    return driver.write_notes(()) if now is None else now, notes
+
+
+def expire_removed(driver: KeepsSchedules, declared: Collection[str]) -> None:
+    """Let the notes of schedules expire in a week if they are overdue and not declared. Paused schedules are kept.
+
+    A supervisor that declares one of them within the week renews its note.
+    """
+    now, notes = read_notes(driver)
+    for name, note in notes.items():
+        if name in declared or note.age <= ON_TIME or _expires_soon(note):
+            continue
+        stored = StoredSchedule.load(note.text)
+        if stored is None or stored.paused_since is None:
+            expiring = Note(KIND, name, note.text, now + _LIFETIME_IF_REMOVED - note.at, At(note.at))
+            driver.advance([ScheduleStep(expiring, note.text)])
+
+
+def _expires_soon(note: StoredNote) -> bool:
+    """Whether the note was last written by `expire_removed`, or by an earlier release, which keeps it for a week."""
+    return note.until - note.at < _LIFETIME / 2
 
 
 def change_schedule(
@@ -237,7 +354,7 @@ def change_schedule(
 
 def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: Push | None = None) -> ScheduleStep:
     """Return the step from the note with this text to the new state of the schedule."""
-    note = Note(KIND, name, stored.dump(), FORGOTTEN_AFTER, At(stored.next))
+    note = Note(KIND, name, stored.dump(), _LIFETIME, At(stored.next))
     if push is None:
         return ScheduleStep(note, before)
     dropped = replace(stored.ticks[-1], result=TickResult.DROPPED, job_id=None)

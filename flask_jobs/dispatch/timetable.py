@@ -24,9 +24,6 @@ MOST_MADE_UP = 100
 ON_TIME = 60.0
 """A tick that fires within so many seconds has not been missed."""
 
-FORGOTTEN_AFTER = 7 * 86_400.0
-"""So many seconds after its next tick, a schedule that nothing has fired is forgotten, and counts as new again."""
-
 
 class TickResult(Enum):
     """What came of a tick."""
@@ -57,7 +54,8 @@ class StoredSchedule:
     `timing` is the text of the timing in force, and `declared_at` when the supervisor started that has declared it.
     `replaced` has the timing before and its next tick, until a tick is over: a rollback goes on from there.
     `unclaimed_since`: since when no supervisor has confirmed that its code has this timing. `problem` says why the job
-    of the next tick cannot be made. `rest` are the parts that a newer release has added.
+    of the next tick cannot be made. `fired_early` are ticks that had already fired when the clock was set back; they
+    never fire again. `rest` are the parts that a newer release has added.
     """
 
     timing: str
@@ -68,6 +66,7 @@ class StoredSchedule:
     paused_since: float | None = None
     problem: str = ""
     ticks: tuple[Tick, ...] = ()
+    fired_early: tuple[int, ...] = ()
     rest: Mapping[str, Any] = field(default_factory=dict)
 
     def dump(self) -> str:
@@ -81,6 +80,7 @@ class StoredSchedule:
             "paused_since": self.paused_since,
             "problem": self.problem,
             "ticks": [[tick.at, tick.result.value, tick.job_id] for tick in self.ticks],
+            "fired_early": self.fired_early,
         }
         return json.dumps({**self.rest, **{name: part for name, part in parts.items() if part}}, separators=(",", ":"))
 
@@ -100,6 +100,7 @@ class StoredSchedule:
                 problem=parts.pop("problem", ""),
                 # A newer release may know further results.
                 ticks=tuple(Tick(at, TickResult(result), job) for at, result, job in ticks if result in _RESULTS),
+                fired_early=tuple(map(int, parts.pop("fired_early", ()))),
                 rest=parts,
             )
         except (ValueError, TypeError, KeyError, AttributeError):
@@ -113,6 +114,26 @@ class StoredSchedule:
         """Return the schedule when its next tick is over."""
         return replace(self.noting(tick), next=next_tick, replaced=None, problem="")
 
+    def next_unfired(self, timing: Timing, after: float) -> int:
+        """Return the first tick after this instant that did not fire early."""
+        return next(tick for tick in timing.ticks(after) if tick not in self.fired_early)
+
+    def restarted(self, timing: Timing, after: float) -> StoredSchedule:
+        """Return the schedule continuing from this instant, without the later ticks that are known to have fired."""
+        fired = {tick.at for tick in self.ticks if tick.at > after and tick.result is TickResult.PUSHED}
+        stored = replace(self, fired_early=tuple(sorted(fired.union(self.fired_early))[-MOST_MADE_UP:]))
+        return replace(stored, next=stored.next_unfired(timing, after))
+
+    def is_ahead(self, timing: Timing, now: float) -> bool:
+        """Whether waiting for the next tick would skip earlier ones, because the clock was set back."""
+        # A host with other time zone data also stores an unexpected tick, but not one that this timing has.
+        return self.restarted(timing, now + ON_TIME).next < self.next and timing.after(self.next - 1) == self.next
+
+    def has_history_since(self, instant: float) -> bool:
+        """Whether the history reaches back to this instant, so that it lists every tick that fired after it."""
+        is_complete = len(self.ticks) < KEPT_TICKS
+        return not self.ticks or self.ticks[0].at <= instant or (is_complete and self.declared_at <= instant)
+
 
 def next_state(
     stored: StoredSchedule | None,
@@ -123,49 +144,78 @@ def next_state(
     is_unclaimed: bool = False,
     missed: str = "latest",
     grace: float | None = None,
+    begun: Sequence[int] = (),
 ) -> tuple[StoredSchedule, Sequence[int]]:
     """Return the schedule as it has to be now, for code with this timing, and the ticks that get a job before that.
 
     `started_at` is when the supervisor with this code has started: the newest declaration holds. `is_unclaimed`: no
-    living supervisor has code with the timing in force.
+    living supervisor has code with the timing in force. `begun` are ticks whose jobs are already being constructed:
+    newer ticks do not supersede them, or a constructor that is slower than the interval would never dispatch a job.
     """
     if stored is None:
         return StoredSchedule(str(timing), timing.after(now), started_at), ()
     if stored.timing != str(timing):
-        if started_at > stored.declared_at or is_unclaimed:
-            return _redeclared(stored, timing, now=now, started_at=started_at), ()
-        return replace(stored, unclaimed_since=stored.unclaimed_since or now), ()
-    stored = replace(stored, unclaimed_since=None)
+        # A declaration from the future was made before the clock was set back.
+        if started_at <= stored.declared_at <= now + ON_TIME and not is_unclaimed:
+            return replace(stored, unclaimed_since=stored.unclaimed_since or now), ()
+        stored = _redeclared(stored, timing, now=now, started_at=started_at)
+    stored = _corrected(replace(stored, unclaimed_since=None), timing, now)
     if stored.next > now:
         return stored, ()
-    following = timing.after(now)
+    following = stored.next_unfired(timing, now)
     if stored.paused_since is not None:
         return stored.after(Tick(stored.next, TickResult.PAUSED), next_tick=following), ()
-    ticks = _ticks_to_fire(timing, stored.next, now=now, missed=missed, grace=grace)
+    ticks = _ticks_to_fire(stored, timing, now=now, missed=missed, grace=grace, begun=begun)
     if stored.next not in ticks:
         following = ticks[0] if ticks else following
         stored = stored.after(Tick(stored.next, TickResult.MISSED), next_tick=following)
     return stored, ticks
 
 
+def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSchedule:
+    """Follow a clock that was set back, unless a tick could fire twice. `status` reports that case."""
+    if stored.next in stored.fired_early:  # written by an earlier release, which does not skip these ticks
+        return replace(stored, next=stored.next_unfired(timing, stored.next))
+    if stored.next > now and stored.has_history_since(now) and stored.is_ahead(timing, now):
+        return stored.restarted(timing, now)
+    return stored
+
+
 def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_at: float) -> StoredSchedule:
-    """Return the schedule with another timing in force, which never fires for the time before.
+    """Return the schedule with another timing, which counts from now, or from an overdue tick of the old timing.
 
     After a rollback the timing goes on with the tick that it had next, unless the other timing has fired meanwhile.
     """
     earlier, next_tick = stored.replaced or ("", 0)
-    return replace(
-        stored,
+    since = next_tick - 1 if earlier == str(timing) else min(now, stored.next - 1)
+    changed = replace(
+        stored.restarted(timing, since),
         timing=str(timing),
-        next=next_tick if earlier == str(timing) else timing.after(now),
         declared_at=started_at,
         replaced=(stored.timing, stored.next),
-        unclaimed_since=None,
         problem="",
     )
+    if changed.next <= max(now, stored.next) or stored.paused_since is not None:
+        return changed
+    lost = _tick_lost_by_change(stored, timing, now)
+    return changed if lost is None else changed.noting(Tick(lost, TickResult.MISSED))
 
 
-def _ticks_to_fire(timing: Timing, first: int, *, now: float, missed: str, grace: float | None) -> Sequence[int]:
-    newest = timing.newest(first, now, MOST_MADE_UP if missed == "all" else 1)
+def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int | None:
+    """Return the overdue tick of the old timing, or else the latest tick of the new one since the last run."""
+    if old.next <= now:
+        return old.next
+    last_run = old.ticks[-1].at if old.ticks else int(old.declared_at)
+    passed = next(iter(timing.newest(last_run + 1, now, 1)), None)
+    # A tick that is closer to the last run than to the pending one is the new time of a run that took place.
+    return passed if passed is not None and (not old.ticks or old.next - passed < passed - last_run) else None
+
+
+def _ticks_to_fire(
+    stored: StoredSchedule, timing: Timing, *, now: float, missed: str, grace: float | None, begun: Sequence[int]
+) -> Sequence[int]:
     latest_useful = ON_TIME if grace is None and missed == "none" else grace
-    return [tick for tick in newest if latest_useful is None or now - tick <= latest_useful]
+    earliest = stored.next if latest_useful is None else max(stored.next, now - latest_useful)
+    ticks = [tick for tick in begun if earliest <= tick <= now]
+    ticks = ticks or timing.newest(stored.next, now, MOST_MADE_UP if missed == "all" else 1)
+    return [tick for tick in ticks if tick >= earliest and tick not in stored.fired_early]

@@ -9,15 +9,15 @@ from itertools import islice
 
 from .. import clock
 from ..app_state import AppState
-from ..dispatch.schedules import change_schedule, read_notes, report_tick
+from ..dispatch.schedules import CONSTRUCTOR_HANGS, change_schedule, read_notes, report_tick
 from ..dispatch.timetable import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 from ..driver import Driver, Inspectable, KeepsSchedules, StoresFailedJobs
 from ..errors import InvalidArgument, SchemaMissing
 from ..ids import new_id
 from ..pushes import Push, Pushed
 from ..registry.schedules import Schedule
-from ..stored import State
-from ..ticks import Timing
+from ..stored import State, StoredNote
+from ..ticks import Timing, oversized_steps
 from ..validation import did_you_mean
 from .action_log import Action, note_action
 from .explain import duration
@@ -56,7 +56,11 @@ class ScheduleStatus:
     def coming(self) -> list[int]:
         """The next ticks that will fire."""
         is_kept = self.schedule is not None and not self.is_paused
-        return list(islice(self.timing.ticks(self.now), _COMING)) if is_kept else []
+        ticks = self.timing.ticks(self.now)
+        if (stored := self.stored) is not None and stored.timing == str(self.timing):
+            pending = self.timing.ticks(max(self.now, stored.next - 1))
+            ticks = (tick for tick in pending if tick not in stored.fired_early)
+        return list(islice(ticks, _COMING)) if is_kept else []
 
     @property
     def last(self) -> Sequence[Tick]:
@@ -79,8 +83,8 @@ def read_schedules(
 ) -> list[ScheduleStatus]:
     """Read the schedules of a connection, sorted by name. `now` is the store's time, if the caller knows it."""
     declared = {schedule.name: schedule for schedule in state.schedules(connection)}
-    now, texts = _read_notes(driver, now)
-    stored = {name: found for name, text in texts.items() if (found := StoredSchedule.load(text)) is not None}
+    now, notes = _read_notes(driver, now)
+    stored = {name: found for name, note in notes.items() if (found := StoredSchedule.load(note.text)) is not None}
     return [
         ScheduleStatus(name, timing, declared.get(name), stored.get(name), now)
         for name in sorted({*declared, *stored})
@@ -88,7 +92,7 @@ def read_schedules(
     ]
 
 
-def _read_notes(driver: Driver, now: float | None) -> tuple[float, Mapping[str, str]]:
+def _read_notes(driver: Driver, now: float | None) -> tuple[float, Mapping[str, StoredNote]]:
     if isinstance(driver, KeepsSchedules):
         with suppress(SchemaMissing):  # `check_store` tells of it
             return read_notes(driver, now)
@@ -106,16 +110,42 @@ def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = F
                 problem = f"No worker knows the schedule {name}, because all run older code."
                 yield Finding("schedule", problem, "Let them start again with `flask jobs restart`.", name)
             continue
-        late = status.now - stored.next
-        if stored.problem:
-            problem = f"The schedule {name} has been due for {duration(late)}, but its job cannot be made."
-            yield Finding("schedule", problem, f"The constructor raised {stored.problem}.", name)
-        elif late > ON_TIME:
-            problem = f"The schedule {name} has been due for {duration(late)}, and no worker fires it."
-            yield Finding("schedule", problem, "Start one with `flask jobs work`.", name)
-        elif stored.ticks and stored.ticks[-1].result is TickResult.MISSED:
-            problem = f"The schedule {name} has missed {status.local(stored.ticks[-1].at)}: no worker was there."
-            yield Finding("schedule", problem, f"Make up for it with `flask jobs schedules run {name}`.", name)
+        if (found := _diagnose(status, stored)) is not None:
+            problem, advice = found
+            yield Finding("schedule", f"The schedule {name} {problem}.", advice, name)
+
+
+def _diagnose(status: ScheduleStatus, stored: StoredSchedule) -> tuple[str, str] | None:
+    """Return why the schedule does not fire and what to do, or None if it is healthy."""
+    late = status.now - stored.next
+    if stored.is_ahead(status.timing, status.now):
+        advice = f"If the clock is correct now, run `flask jobs schedules resume {status.name}`."
+        return f"will not fire for {duration(-late)}, because the clock was set back", advice
+    if stored.problem == CONSTRUCTOR_HANGS:
+        advice = "Move slow calls from __init__() to handle(), then run `flask jobs restart`."
+        return f"has been due for {duration(late)}, but its job's constructor has not returned", advice
+    if stored.problem:
+        advice = f"The constructor raised {stored.problem}."
+        return f"has been due for {duration(late)}, but its job cannot be made", advice
+    if late > ON_TIME:
+        return f"has been due for {duration(late)}, and no worker fires it", "Start one with `flask jobs work`."
+    if not stored.ticks or (last := stored.ticks[-1]).result is not TickResult.MISSED or last.at > status.now:
+        return None
+    missed, command = f"has missed {status.local(last.at)}", f"`flask jobs schedules run {status.name}`"
+    if stored.replaced is None:
+        return f"{missed}: no worker was there", f"Make up for it with {command}."
+    problem = f"{missed}: its time was changed, and the next tick is {status.local(stored.next)}"
+    return problem, f"If you need an additional run, use {command}."
+
+
+def check_cron_steps(state: AppState) -> Iterator[Finding]:
+    """Warn of cron expressions that fire more often than they appear to, such as ``*/120`` for the minute."""
+    for name, schedule in state.registry.schedules.by_name.items():
+        for term, field, period in oversized_steps(schedule.cron or ""):
+            problem = (
+                f"In the schedule {name}, {term!r} matches once every {period}: its step exceeds the {field} field."
+            )
+            yield Finding("cron-step", problem, "For a longer interval, use every=timedelta(...).", name)
 
 
 def outcome(driver: Driver, tick: Tick) -> str:
@@ -168,6 +198,8 @@ def pause_schedule(
 ) -> bool:
     """Pause or resume a schedule, and return whether that has changed it. Ticks during a pause are not made up for.
 
+    Resuming also restarts a schedule that is waiting because the clock was set back.
+
     `by` is the operator, for the log of actions.
     """
     has_changed = False
@@ -181,6 +213,8 @@ def pause_schedule(
         if has_changed and not paused:
             # Until now, for no supervisor may have been there to note it.
             stored, _ = next_state(stored, Timing.parse(stored.timing), now=now, started_at=now)
+        elif not paused and (current := _timing(None, stored, state.config.timezone)) and stored.is_ahead(current, now):
+            stored, has_changed = stored.restarted(current, now), True
         return replace(stored, paused_since=(stored.paused_since or now) if paused else None), None
 
     change_schedule(driver, name, change)

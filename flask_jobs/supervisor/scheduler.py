@@ -22,6 +22,9 @@ _AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
 # How long the block waits for its first look, and its end for the last one and for receivers of signals, in seconds.
 _FIRST_LOOK, _LAST_LOOK, _LAST_REPORTS = 5.0, 1.0, 1.0
 
+# Seconds by which a slow constructor may delay the other schedules.
+_CONSTRUCTOR_WAIT = 0.25
+
 
 class Scheduler:
     """Within the block, fires the schedules of the keeper that `make` returns for a function that it reports to."""
@@ -57,7 +60,7 @@ class Scheduler:
 
     def _look(self) -> float:
         try:
-            wait = self._keeper.wait() if self._keeper.fire() else _AFTER_CONFLICT
+            wait = self._keeper.wait() if self._keeper.fire(timeout=_CONSTRUCTOR_WAIT) else _AFTER_CONFLICT
         except SchemaMissing as error:  # until someone updates the tables, perhaps while this supervisor runs
             if not self._lacks_tables:
                 log.write(logger, logging.WARNING, "Schedules cannot be fired: %s", error)
@@ -67,7 +70,8 @@ class Scheduler:
             self._lacks_tables = False
             return wait
         finally:
-            self._has_looked.set()
+            if not self._keeper.is_building:
+                self._has_looked.set()
 
     def _report(self, push: Push, answer: Pushed) -> None:
         self._reports.call(partial(report_tick, self._events, push, answer))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import json
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,12 @@ import time_machine
 from flask import Flask, current_app
 
 from flask_jobs import Job, Jobs, current_job
+from flask_jobs.cli import jobs_cli
+from flask_jobs.dispatch.schedules import expire_removed
+from flask_jobs.envelope import At
+from flask_jobs.pushes import Note
+from flask_jobs.supervisor.scheduler import Scheduler
+from tests.acceptance.shop import wait_for
 
 ran: list[str] = []
 
@@ -58,6 +65,13 @@ class Host:
         with self.state.app.app_context():
             while self.jobs.work_one() is not None:
                 pass
+
+    def command(self, *words: str) -> str:
+        """Return the output of `flask jobs schedules`."""
+        with self.state.app.app_context():
+            result = self.state.app.test_cli_runner().invoke(jobs_cli, ["schedules", *words])
+        assert result.exit_code == 0, result.output
+        return result.output
 
     @property
     def waiting(self) -> int:
@@ -200,3 +214,160 @@ def test_a_unique_job_is_dropped_while_the_one_before_still_waits(start: Callabl
 
     assert host.waiting == 1
     assert [tick[1] for tick in host.note["ticks"]] == ["pushed", "dropped"]
+
+
+@pytest.mark.parametrize("edited", ["0 7 * * mon-sat", "5 7 * * *"])
+def test_an_edit_across_a_due_time_fires_once(start: Callable[..., Host], clock: Any, edited: str) -> None:
+    old = start()
+    clock.shift(dt.timedelta(minutes=45))
+
+    new = start(edited)
+    old.look()
+
+    assert new.waiting == 1
+    assert "missed" not in new.command()
+
+
+@pytest.mark.parametrize(("before", "edited"), [("0 7 * * *", "0 7 * * tue"), ("0 8 * * *", "0 7 * * *")])
+def test_a_run_that_an_edit_skips_is_reported(
+    start: Callable[..., Host], clock: Any, caplog: pytest.LogCaptureFixture, before: str, edited: str
+) -> None:
+    start(before)
+    clock.shift(dt.timedelta(minutes=45))
+
+    new = start(edited)
+
+    assert new.waiting == 0
+    assert "has missed Mon 2 Mar 07:00: its time was changed, and the next tick is Tue 3 Mar 07:00" in new.command()
+    assert caplog.text.count("report missed its tick at 2026-03-02 07:00") == 1
+
+
+def test_an_edit_after_the_run_neither_repeats_nor_reports_it(start: Callable[..., Host], clock: Any) -> None:
+    old = start()
+    clock.shift(dt.timedelta(minutes=45))
+    old.look()
+
+    new = start("5 7 * * *")
+
+    assert new.waiting == 1
+    assert "missed" not in new.command()
+
+
+def run_for_days(host: Host, clock: Any, days: int) -> None:
+    for _ in range(days):
+        clock.shift(dt.timedelta(days=1))
+        host.look()
+
+
+@pytest.mark.parametrize("cron", ["0 7 * * *", "0 8 * * *"])
+def test_a_schedule_declared_with_a_wrong_clock_fires_after_the_correction(
+    start: Callable[..., Host], clock: Any, cron: str
+) -> None:
+    clock.shift(dt.timedelta(days=30))
+    start()
+    clock.shift(dt.timedelta(days=-30))
+
+    run_for_days(host := start(cron), clock, 1)
+
+    assert host.waiting == 1
+
+
+def test_a_tick_that_fired_while_the_clock_was_ahead_is_not_repeated(start: Callable[..., Host], clock: Any) -> None:
+    host = start()
+    for days in (25, -25):
+        clock.shift(dt.timedelta(days=days))
+        host.look()
+    host.work()
+
+    run_for_days(host, clock, 27)
+
+    assert host.waiting == 26
+    assert host.note["fired_early"][0] not in [tick[0] for tick in host.note["ticks"]]
+
+
+def test_a_clock_set_back_beyond_the_history_is_reported_until_the_schedule_is_resumed(
+    start: Callable[..., Host], clock: Any
+) -> None:
+    run_for_days(host := start(), clock, 22)
+    clock.shift(dt.timedelta(days=-40))
+    run_for_days(host, clock, 2)
+
+    assert host.waiting == 22
+    assert "because the clock was set back" in host.command()
+    assert "next: Tue 24 Mar 07:00" in host.command()
+
+    assert "is resumed" in host.command("resume", "report")
+    run_for_days(host, clock, 1)
+
+    assert host.waiting == 23
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_a_missed_tick_and_a_pause_survive_a_long_downtime(
+    start: Callable[..., Host], clock: Any, is_paused: bool
+) -> None:
+    start().command("pause" if is_paused else "resume", "report")
+    clock.shift(dt.timedelta(days=400))
+
+    run_for_days(host := start(), clock, 1)
+
+    assert host.waiting == (0 if is_paused else 2)
+
+
+def test_a_note_of_an_earlier_release_is_renewed_unchanged(start: Callable[..., Host], clock: Any) -> None:
+    text = '{"timing":"0 7 * * * Europe/Berlin","next":1772431200,"declared_at":1772429401.0}'
+    host = start()
+    host.driver.write_notes([Note("schedule", "report", text, 7 * 86_400, At(1772431200))])
+
+    host.look()
+    clock.shift(dt.timedelta(days=30))
+
+    assert host.driver.find_note("schedule", "report").text == text
+
+
+@pytest.mark.parametrize(
+    ("declared", "action", "is_kept"), [([], "resume", False), ([], "pause", True), (["report"], "resume", True)]
+)
+def test_a_removed_schedule_expires_after_a_week_unless_it_is_paused(
+    start: Callable[..., Host], clock: Any, declared: list[str], action: str, is_kept: bool
+) -> None:
+    host = start()
+    host.command(action, "report")
+
+    for _ in range(9):
+        clock.shift(dt.timedelta(days=1))
+        expire_removed(host.driver, declared)
+
+    assert (host.driver.find_note("schedule", "report") is not None) is is_kept
+
+
+def test_a_hanging_constructor_is_reported_and_blocks_only_its_own_schedule(
+    start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flask_jobs.dispatch.schedules._HANGS_AFTER", 0.0)
+    released = threading.Event()
+
+    class Hanging(Report):
+        def __init__(self) -> None:
+            released.wait(60)
+
+    host = start(job=Hanging)
+    host.jobs.schedule("0 7 * * *", job=host.jobs.register("other")(Report), timezone="Europe/Berlin")
+    host.command("resume", "other")
+    clock.shift(dt.timedelta(minutes=45))
+    monkeypatch.setattr("flask_jobs.supervisor.scheduler._FIRST_LOOK", 0.0)
+    state, schedules = host.state, host.state.schedules("database")
+
+    with Scheduler(
+        lambda report: state.schedule_keeper("database", host.driver, schedules, report=report, read_every=0),
+        state.events("database"),
+    ):
+        wait_for(lambda: host.waiting == 1, "the other schedule")
+        blocked = host.command()
+        clock.shift(dt.timedelta(days=1))
+        wait_for(lambda: host.waiting == 2, "the next tick of the other schedule")
+        released.set()
+        wait_for(lambda: host.waiting == 4, "both ticks of the blocked schedule")
+
+    assert "report has been due for 15 min, but its job's constructor has not returned" in blocked
+    assert "problem" not in host.note

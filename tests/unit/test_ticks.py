@@ -162,6 +162,31 @@ def test_an_impossible_cron_text_is_refused_with_the_nearest_right_one(given: st
     assert said in str(refusal.value)
 
 
+@pytest.mark.parametrize(
+    ("weekdays", "expected"),
+    [("SAT-SUN", "Sat Sun"), ("6-0", "Sat Sun"), ("tue,fri-sun/2", "Tue Fri Sun"), ("sun-sun", "Sun")],
+)
+def test_a_range_of_weekdays_may_end_on_sunday(weekdays: str, expected: str) -> None:
+    timing = Cron(cron_text(f"0 7 * * {weekdays}"))
+    monday = int(dt.datetime(2026, 3, 2, tzinfo=dt.UTC).timestamp())
+
+    week = timing.newest(monday, monday + 7 * 86_400, 7)
+
+    assert " ".join(f"{timing.local(tick):%a}" for tick in week) == expected
+    assert "Sunday" in timing.in_words
+
+
+@pytest.mark.parametrize(
+    ("cron", "days"),
+    [("0 7 1 * mon", [1, 2, 9, 16, 23, 30]), ("0 7 */2 * mon", [9, 23]), ("0 7 * * mon#1", [2])],
+)
+def test_either_day_field_matches_unless_one_starts_with_a_star(cron: str, days: list[int]) -> None:
+    timing = Cron(cron_text(cron))
+    march = int(dt.datetime(2026, 3, 1, tzinfo=dt.UTC).timestamp())
+
+    assert [timing.local(tick).day for tick in timing.newest(march, march + 31 * 86_400, 31)] == days
+
+
 def test_the_names_of_crons_own_times_are_understood() -> None:
     assert cron_text("@daily") == "0 0 * * *"
 

@@ -21,13 +21,13 @@ def test_tables_without_room_for_schedules_are_named_once_until_they_are_updated
     answers = iter([False] * 5)
     fired = threading.Event()
 
-    def fire() -> bool:
+    def fire(timeout: float) -> bool:
         if not next(answers, True):
             raise SchemaMissing("Run `flask jobs upgrade`.")
         fired.set()
         return True
 
-    keeper: Any = SimpleNamespace(fire=fire, wait=lambda: 0.01)
+    keeper: Any = SimpleNamespace(fire=fire, wait=lambda: 0.01, is_building=False)
 
     with Scheduler(lambda report: keeper, JobEvents(None)):
         assert fired.wait(5)
