@@ -87,7 +87,14 @@ class UnknownJob(JobsError):
 
 
 class MalformedEnvelope(JobsError):
-    """The stored body is no valid envelope: cut off, not JSON, of a newer format, or not signed with the app's key."""
+    """The stored body is no valid envelope: cut off, not JSON, of a newer format, or not signed with the app's key.
+
+    `has_unknown_key`: the signature is complete but matches no key of this process. Another worker may have the key.
+    """
+
+    def __init__(self, *args: object, has_unknown_key: bool = False) -> None:
+        super().__init__(*args)
+        self.has_unknown_key = has_unknown_key
 
 
 class MaxAttemptsExceeded(JobsError):

@@ -249,7 +249,7 @@ def _outcome_of_rebuilding(error: BaseException) -> Outcome:
     match error:
         case UnknownJob():
             return UnknownJobName(error)
-        case NewerVersion():
+        case NewerVersion() | MalformedEnvelope(has_unknown_key=True):
             return NewerThanWorker(error)
         case ModelNotFound(quietly=True):
             return Skipped(f"a row that it refers to is gone: {error}")

@@ -85,7 +85,10 @@ class UnknownJobName:
 
 @fast_dataclass
 class NewerThanWorker:
-    """The job was stored by a newer version of its class than this worker has."""
+    """The job was stored by a newer version of its class than this worker has, or signed with a key that it lacks.
+
+    Both share one history event, because earlier releases discard a history that contains an unknown event.
+    """
 
     error: BaseException
 

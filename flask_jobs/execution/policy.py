@@ -53,7 +53,7 @@ UNKNOWN_JOB_DELAYS = (1.0, 5.0, 30.0, 90.0)
 """Delays in seconds before an unknown job is tried again, until it fails. They give a rolling deploy time to finish."""
 
 NEWER_VERSION_DELAYS = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0, 600.0)
-"""The same delays for a job that was stored by newer code than this worker's."""
+"""The same delays for a job that was stored by newer code than this worker's, or signed with a newer key."""
 
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 

@@ -8,6 +8,7 @@ from typing import assert_never
 
 from .. import clock
 from ..envelope import Counters, Entry, Event, Hook
+from ..errors import MalformedEnvelope
 from ..execution.attempt_log import DONE
 from ..serializer.metadata import tick_of
 from ..stored import FailedJob, State, StoredBatch, StoredJob
@@ -309,6 +310,8 @@ def _event(entry: Entry) -> str:
             return f"the worker died during attempt {entry.attempt}"
         case Event.UNKNOWN_JOB:
             return "a worker did not know the job's name"
+        case Event.NEWER_VERSION if MalformedEnvelope.__name__ in entry.reason:
+            return "a worker could not verify the job's signature"
         case Event.NEWER_VERSION:
             return "a worker's code was older than the job"
         case Event.RETRIED:

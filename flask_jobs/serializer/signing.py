@@ -14,6 +14,8 @@ from ..errors import ConfigurationError, MalformedEnvelope
 # Distinguishes these signatures from others that the app creates with the same secret key.
 _SALT = b"flask_jobs.envelope"
 
+_SIGNATURE_LENGTH = 43  # SHA-256 in base64 without padding
+
 Key = str | bytes
 
 
@@ -41,7 +43,8 @@ class Signer:
         raise MalformedEnvelope(
             "The payload is not signed with this app's SECRET_KEY, nor with one of SECRET_KEY_FALLBACKS: it was "
             "cut off or changed, written by another app, or SECRET_KEY was replaced without adding the old key to "
-            "SECRET_KEY_FALLBACKS."
+            "SECRET_KEY_FALLBACKS.",
+            has_unknown_key=signed.endswith("}") and len(signature) == _SIGNATURE_LENGTH,
         )
 
 

@@ -66,7 +66,7 @@ def test_what_cannot_be_built_fails_as_it_is_and_the_worker_goes_on(
     failed = {failed.envelope.id: failed for failed in site.failed()}
     assert {what: failed[job_id].envelope.body for what, job_id in ids.items()} == bodies
     assert all(entry.error.message and entry.error.type for entry in failed.values())
-    assert waiting <= {"of a newer format"}
+    assert waiting == {"signed with another key"}
     assert site.ledger("begin", label="raw") == []
     assert len([record for record in caplog.records if record.levelname == "ERROR"]) == len(bodies), caplog.text
 
