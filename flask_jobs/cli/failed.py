@@ -33,7 +33,7 @@ from .output import (
     Interruption,
     RemovalReport,
     complain,
-    confirm,
+    confirm_deletion,
     counted_jobs,
     end_with,
     force_option,
@@ -202,8 +202,8 @@ def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
             known.append(job_id)
         else:
             report.unknown.append(given)
-    if known and not confirm(
-        f"delete {counted_jobs(len(known), 'failed')} from connection {target.name!r}", force=force
+    if known and not confirm_deletion(
+        f"{counted_jobs(len(known), 'failed')} from connection {target.name!r}", force=force
     ):
         known = []
     report.add(forget_jobs(target.state, target.name, store, known, by=target.operator))
@@ -230,14 +230,15 @@ def flush(
 ) -> None:
     """Delete all failed jobs, or only the older ones."""
     target = CommandTarget.of(connection)
-    target.failed_store()  # raises before the question if there is none
+    store = target.failed_store()
     if hours is not None and older_than is not None:
         raise click.UsageError("--hours and --older-than mean the same: give only one of them.")
     target.warn_of_misspelling(queue)
     age = older_than if hours is None else hours * 3600
-    agreed = confirm(f"delete {_selection(age, queue, cause)} from connection {target.name!r}", force=force)
+    selection = select_failed(store, queue=queue, cause=cause, age=age or 0.0)
+    agreed = confirm_deletion(f"{_selection(age, queue, cause)} from connection {target.name!r}", force=force)
     with Interruption() as interruption:
-        count = flush_failed(target, age, queue, interruption, cause=cause) if agreed else 0
+        count = flush_failed(target, selection, interruption) if agreed else 0
     if as_json:
         show_json({"connection": target.name, "flushed": count, "interrupted": interruption.requested})
     else:
@@ -245,17 +246,14 @@ def flush(
     end_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 
-def flush_failed(
-    target: CommandTarget, age: float | None, queue: str | None, interruption: Interruption, *, cause: str | None = None
-) -> int:
-    """Delete failed jobs of this age in portions, and return their number. Jobs that fail meanwhile are kept."""
+def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
+    """Delete the selected failed jobs in chunks, and return their number. Jobs that have failed since are kept."""
     store = target.failed_store()
 
     def go_on(done: int) -> bool:
         progress(f"{counted_jobs(done, 'failed')} deleted")
         return interruption.allows_next_step()
 
-    selection = select_failed(store, queue=queue, cause=cause, age=age or 0.0)
     return forget_selected(target.state, target.name, store, selection, go_on=go_on, by=target.operator).done
 
 

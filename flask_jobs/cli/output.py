@@ -95,6 +95,11 @@ def confirm(what: str, *, force: bool) -> bool:
         raise KeyboardInterrupt from None  # click raises Abort for Ctrl-C
 
 
+def confirm_deletion(jobs: str, *, force: bool) -> bool:
+    """Ask whether to delete these jobs. The question mentions chains, whose later jobs are not counted anywhere."""
+    return confirm(f"delete {jobs}, and the later jobs of any chain this ends", force=force)
+
+
 def counted_jobs(count: int, kind: str = "") -> str:
     """Return a number of jobs in words: ``1 failed job``, ``1,200 jobs``."""
     return " ".join(filter(None, (f"{count:,}", kind, "job" if count == 1 else "jobs")))

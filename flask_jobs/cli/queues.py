@@ -17,7 +17,7 @@ from .output import (
     Interruption,
     RemovalReport,
     complain,
-    confirm,
+    confirm_deletion,
     counted_jobs,
     end_with,
     force_option,
@@ -52,7 +52,7 @@ def clear(
     selections = [select_waiting(driver, queue=queue) for queue in names]
     if total := sum(selection.total or 0 for selection in selections):
         jobs = counted_jobs(total, "waiting")
-        if not confirm(f"delete {jobs} from {_named(names)} of connection {target.name!r}", force=force):
+        if not confirm_deletion(f"{jobs} from {_named(names)} of connection {target.name!r}", force=force):
             selections = []
     with Interruption() as interruption:
         cleared = dict.fromkeys(names, 0)
@@ -117,7 +117,7 @@ def cancel(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     waiting = [job.envelope.id for given in whole_ids if (job := _waiting_job(driver, given, report)) is not None]
     jobs = counted_jobs(len(waiting), "waiting")
-    if waiting and not confirm(f"delete {jobs} from connection {target.name!r}", force=force):
+    if waiting and not confirm_deletion(f"{jobs} from connection {target.name!r}", force=force):
         waiting = []
     report.add(cancel_jobs(target.state, target.name, driver, waiting, by=target.operator))
     report.show(target.name, "cancelled", "No waiting job has the id", as_json=as_json)

@@ -13,7 +13,7 @@ from ..operations.action_log import Action, note_action
 from ..operations.actions import cancel_batch
 from ..operations.browsing import AnyJob
 from ..operations.explain import batch_state, explain, explain_batch_state, relative
-from ..operations.selections import select_failed_of_batch
+from ..operations.selections import select_failed, select_failed_of_batch
 from ..stored import FailedJob, StoredBatch, StoredChain
 from . import output, parameters
 from .failed import RetryRun, flush_failed, show_retried
@@ -23,6 +23,7 @@ from .output import (
     Interruption,
     complain,
     confirm,
+    confirm_deletion,
     counted_jobs,
     end_with,
     force_option,
@@ -121,14 +122,15 @@ def prune(
     """
     target = CommandTarget.of(connection)
     age = hours * 3600
-    store = None if only_batches and not only_failed else target.failed_store()
+    failed = None if only_batches and not only_failed else select_failed(target.failed_store(), age=age)
     driver = None if only_failed and not only_batches else target.batches()
-    what = " and ".join(word for word, part in (("failed jobs", store), ("finished batches", driver)) if part)
-    if not confirm(f"delete the {what} older than {hours:g} h from connection {target.name!r}", force=force):
-        store = driver = None
+    what = " and ".join(word for word, part in (("failed jobs", failed), ("finished batches", driver)) if part)
+    cutoff = clock.monotonic() - age
+    if not confirm_deletion(f"the {what} older than {hours:g} h from connection {target.name!r}", force=force):
+        failed = driver = None
     with Interruption() as interruption:
-        jobs = 0 if store is None else flush_failed(target, age, None, interruption)
-        finished = 0 if driver is None else _prune_batches(driver, age, interruption, by=target.operator)
+        jobs = 0 if failed is None else flush_failed(target, failed, interruption)
+        finished = 0 if driver is None else _prune_batches(driver, cutoff, interruption, by=target.operator)
     if as_json:
         pruned = {"failed": jobs, "batches": finished}
         show_json({"connection": target.name, "pruned": pruned, "interrupted": interruption.requested})
@@ -192,10 +194,10 @@ def explain_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -
     show_lines((sentence,))
 
 
-def _prune_batches(driver: RunsBatches, age: float, interruption: Interruption, *, by: str) -> int:
+def _prune_batches(driver: RunsBatches, cutoff: float, interruption: Interruption, *, by: str) -> int:
     total = 0
     while interruption.allows_next_step():
-        count = driver.prune_batches(older_than=age)
+        count = driver.prune_batches(older_than=clock.monotonic() - cutoff)
         total += count
         if count < PORTION:
             break

@@ -180,6 +180,11 @@ def free_lock(visit: Visit) -> Response:
     found = find_locks(visit.state, visit.connection, visit.driver, key)
     if found and _has_to_ask():
         return page("free.html", {"key": key, "locks": found}, visit=visit)
+    if holders := _ids():  # another job may have taken the lock since the confirmation page was shown
+        named = [lock for lock in found if lock.hold.job_id in holders]
+        if found and not named:
+            return visit.done({"key": key, "freed": []}, f"Nothing was freed: another job now holds {key}.", "locks")
+        found = named
     freed = free_locks(visit.connection, visit.driver, found, by=visit.access.who)
     if freed:
         _log(visit, f"freed lock {key}")

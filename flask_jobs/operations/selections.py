@@ -53,7 +53,8 @@ class Selection:
 
     - `text`: a search as on the pages, with times of the time zone `zone`.
     - `queue` and `name`: an exact queue and name; `cause`: that of failures.
-    - `total`: how many matched at that instant; None if only reading them all could tell.
+    - `total`: how many matched at that instant; None if only reading them all could tell. A confirmation shows this
+      number, so no more jobs are deleted, even if it comes from an outdated count.
     - `done`: for how many of them the action was done.
     - `upto`: the position of the newest failed job that is meant.
     - `older_than`: the age in seconds that a failed job must have had at that instant.
@@ -116,6 +117,16 @@ class Selection:
     def search(self) -> Search:
         """What the text asks for."""
         return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone))
+
+    @property
+    def chunk_size(self) -> int:
+        """How many jobs the next step may delete without exceeding `total`."""
+        return PORTION if self.total is None else min(max(self.total - self.done, 0), PORTION)
+
+    def after_deleting(self, count: int) -> Selection:
+        """Return the selection with `count` more jobs done. It is over once `total` is reached."""
+        rest = replace(self, done=self.done + count)
+        return rest if rest.chunk_size else replace(rest, is_over=True)
 
     def in_words(self, kind: str) -> str:
         """Return the selection as a phrase, such as ``failed jobs of queue mail``."""
@@ -239,12 +250,13 @@ def forget_selected(
 
     def flush(now: Selection) -> Selection:
         age = now.older_than + max(0.0, store_time(driver) - now.asked_at)
-        count = with_cause(driver.flush, now.cause)(older_than=age, queue=now.queue)
-        return replace(now, done=now.done + count, is_over=count < PORTION)
+        limit = now.chunk_size
+        count = with_cause(driver.flush, now.cause)(older_than=age, queue=now.queue, limit=limit) if limit else 0
+        return replace(now, is_over=count < limit).after_deleting(count)
 
     def forget(now: Selection) -> Selection:
         now, ids = _next_failed(driver, now, state.serializer.open_fields)
-        return replace(now, done=now.done + len(forget_jobs(state, connection, driver, ids).done))
+        return now.after_deleting(len(forget_jobs(state, connection, driver, ids[: now.chunk_size]).done))
 
     def report(count: int) -> None:
         ConnectionEvents(state.app, connection).discarded(count, reason="flushed", queue=selection.queue)
@@ -280,10 +292,10 @@ def cancel_selected(
     def cancel(now: Selection) -> Selection:
         assert isinstance(driver, Inspectable)
         now, jobs = _next_waiting(driver, now, state.serializer.open_fields)
-        cancelled = driver.cancel_many([job.envelope.id for job in jobs])
+        cancelled = driver.cancel_many([job.envelope.id for job in jobs[: now.chunk_size]])
         for job in compress(jobs, cancelled):
             events.removed(job, reason="cancelled")
-        return replace(now, done=now.done + sum(cancelled))
+        return now.after_deleting(sum(cancelled))
 
     def report(count: int) -> None:
         ConnectionEvents(state.app, connection).discarded(count, reason="cleared", queue=selection.queue)

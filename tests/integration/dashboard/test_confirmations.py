@@ -1,0 +1,89 @@
+"""Confirming a page or a command deletes no more than the question named."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from flask_jobs.cli import jobs_cli
+from flask_jobs.ids import new_id
+from flask_jobs.operations import levels
+from flask_jobs.operations.queues import store_time
+from flask_jobs.operations.selections import Selection
+from flask_jobs.store import Holder
+from tests.apps import Burst, Note, Shop
+
+from .conftest import Browser
+
+
+class Terminal(io.BytesIO):
+    """Calls `meanwhile` while the command waits for its answer, then answers yes."""
+
+    def __init__(self, meanwhile: Callable[[], None]) -> None:
+        super().__init__(b"y\n")
+        self.meanwhile = meanwhile
+
+    def isatty(self) -> bool:
+        return True
+
+    def read1(self, size: int | None = -1) -> bytes:
+        self.meanwhile()
+        return super().read1(size)
+
+
+def grow_after_count(shop: Shop, monkeypatch: pytest.MonkeyPatch, *, counted: int, added: int) -> None:
+    monkeypatch.setattr(levels, "COUNTED", 4)
+    shop.jobs.batch([Note("old")] * counted, queue="mail")
+    levels.LevelKeeper(shop.driver())()
+    shop.jobs.batch([Note("new")] * added, queue="mail")
+
+
+def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
+    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grow_after_count(ops, monkeypatch, counted=6, added=20)
+
+    question = browser.press(browser.open("queues/mail"), "Cancel all 6 that wait")
+    browser.press(question, "Cancel 6 jobs")
+
+    assert ops.driver().size("mail").ready == 20
+    assert "the later jobs of that chain are deleted too" in question.text
+
+
+@pytest.mark.parametrize("filters", [{}, {"name": "burst"}])
+def test_an_outdated_count_limits_how_many_failed_jobs_are_deleted(
+    ops: Shop, browser: Browser, filters: dict[str, Any]
+) -> None:
+    driver = ops.driver()
+    selection = Selection(store_time(driver), total=1, upto=driver.newest_failed(), **filters)
+    form = {"all": "yes", "selection": str(selection)}
+
+    browser.open("jobs/forget?json", method="POST", data=form, headers={"Authorization": "Bearer x"})
+
+    assert driver.count_failed() == 1
+
+
+def test_a_lock_that_another_job_has_taken_since_the_question_is_not_freed(ops: Shop, browser: Browser) -> None:
+    store, first, second = ops.driver().store, Holder(new_id(), "first"), Holder(new_id(), "second")
+    store.acquire("printer", first, seconds=60)
+    question = browser.press(browser.open("locks"), "Free")
+    store.release("printer", first)
+    store.acquire("printer", second, seconds=60)
+
+    after = browser.press(question, "Free the lock")
+
+    assert "another job now holds printer" in after.text
+    assert [hold.job_id for hold in store.holds()] == [second.job_id]
+
+
+@pytest.mark.parametrize("command", ["flush", "prune --hours 0"])
+def test_a_job_that_fails_while_a_command_waits_for_confirmation_is_kept(ops: Shop, command: str) -> None:
+    late = ops.jobs.dispatch(Burst("late")).id
+
+    result = ops.app.test_cli_runner().invoke(jobs_cli, command, input=Terminal(ops.work))
+
+    assert "the later jobs of any chain" in result.stderr
+    assert [job.envelope.id for job in ops.driver().failed()] == [late]
