@@ -1,0 +1,128 @@
+"""Every kind of note written by release 0.1.0 stays readable. Never regenerate `notes.jsonl`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import time_machine
+from flask import Flask
+
+from flask_jobs import finding_closed
+from flask_jobs.dispatch.schedules import read_notes
+from flask_jobs.dispatch.timetable import StoredSchedule, Tick, TickResult
+from flask_jobs.drivers.brokers.intake import SENT_AND_STORED
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.envelope import At
+from flask_jobs.events import ConnectionEvents
+from flask_jobs.operations.action_log import read_actions
+from flask_jobs.operations.deploys import Deploy, read_deploys
+from flask_jobs.operations.figures import read_figures, summed
+from flask_jobs.operations.finished import EndedJob, finished_body, finished_jobs
+from flask_jobs.operations.levels import read_levels
+from flask_jobs.operations.orders import StopOrder, read_orders
+from flask_jobs.operations.retries import id_of_retry
+from flask_jobs.operations.roster import RunningJob, SupervisorReport, WorkerDeath, WorkerReport, read_roster
+from flask_jobs.operations.watch import FindingWatch
+from flask_jobs.pushes import Note
+from flask_jobs.stored import Sizes
+
+NOTES = [json.loads(line) for line in Path(__file__).with_name("notes.jsonl").read_text().splitlines()]
+NOW = 1_800_000_000
+RUNNING, FAILED, RETRY = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "123")
+
+
+def with_new_fields(kind: str, text: str) -> str:
+    """Return the note as a later release might write it."""
+    if not text.startswith("{") or kind == "retries":
+        return text
+    document = json.loads(text)
+    if kind in ("levels", "findings"):
+        return json.dumps({key: [*row, 7] for key, row in document.items()})
+    for row in document.get("jobs", ()):
+        row.append(7)
+    return json.dumps({**document, "new": 7})
+
+
+@pytest.fixture(params=[lambda kind, text: text, with_new_fields], ids=["as written", "with new fields"])
+def driver(request: pytest.FixtureRequest) -> Iterator[MemoryDriver]:
+    with time_machine.travel(NOW, tick=False):
+        driver = MemoryDriver()
+        for note in NOTES:
+            text = request.param(note["kind"], note["text"])
+            driver.write_notes([Note(note["kind"], note["key"], text, 86_400.0, At(note["at"]))])
+        yield driver
+
+
+def test_a_schedule_keeps_its_next_run_pause_and_history(driver: MemoryDriver) -> None:
+    schedule = StoredSchedule.load(read_notes(driver)[1]["report"])
+
+    assert (schedule.next, schedule.paused_since) == (NOW + 3_600, NOW)
+    assert schedule.ticks == (Tick(NOW, TickResult.PUSHED, RUNNING),)
+
+
+def test_a_job_that_was_both_sent_and_stored_is_found_by_id(driver: MemoryDriver) -> None:
+    assert driver.find_note(SENT_AND_STORED, RUNNING) is not None
+
+
+def test_a_heartbeat_is_read(driver: MemoryDriver) -> None:
+    job = RunningJob(RUNNING, "mail", "default", 1, 2.5, 60.0)
+    worker, death = WorkerReport(1, 41, jobs=(job,), memory=50_000_000, done=9), WorkerDeath("killed", 30.0)
+
+    assert read_roster(driver) == [
+        SupervisorReport("web-1", 40, ("default",), 120.0, "mailers", "v1", False, (worker,), (death,), 4)
+    ]
+
+
+def test_control_commands_are_read(driver: MemoryDriver) -> None:
+    commands = read_orders(driver)
+
+    assert commands.stops == {RUNNING: StopOrder(RUNNING, 1, "cy")}
+    assert {(each.order.value, each.supervisor, each.pid, each.by) for each in commands.workers} == {
+        ("pause", read_roster(driver)[0].key, 41, "ann"),
+        ("restart", "*", None, "bob"),
+    }
+
+
+def test_the_audit_log_is_read(driver: MemoryDriver) -> None:
+    assert {(action.who, action.what, action.why, action.ids) for action in read_actions(driver)} == {
+        ("ann", "pause", "SMTP outage", ()),
+        ("cy", "stop", "", (RUNNING,)),
+    }
+
+
+def test_a_retry_is_found_by_the_id_of_the_failed_job(driver: MemoryDriver) -> None:
+    assert id_of_retry(driver, FAILED) == RETRY
+
+
+def test_a_deploy_is_read(driver: MemoryDriver) -> None:
+    assert read_deploys(driver) == [Deploy("v1", NOW - 120)]
+
+
+def test_an_open_finding_is_closed(driver: MemoryDriver) -> None:
+    app, closed = Flask(__name__), []
+
+    with finding_closed.connected_to(lambda sender, **finding: closed.append(finding)):
+        FindingWatch(driver, ConnectionEvents(app, "database"), list)()
+
+    assert [(finding["kind"], finding["subject"]) for finding in closed] == [("late-queue", "default")]
+
+
+def test_queue_sizes_are_read(driver: MemoryDriver) -> None:
+    assert read_levels(driver, since=NOW - 60) == {NOW: {"default": Sizes(reserved=1)}}
+
+
+def test_a_finished_job_is_read_with_its_body(driver: MemoryDriver) -> None:
+    assert [*finished_jobs(driver)] == [EndedJob(RETRY, "mail", "default", "done", 2, NOW - 3, NOW - 1, 0.5, "web-1")]
+    assert finished_body(driver, RETRY) == '{"to":"ann"}'
+
+
+@pytest.mark.parametrize("span", [60.0, 3_600.0])
+def test_recent_and_rolled_up_statistics_are_summed(driver: MemoryDriver, span: float) -> None:
+    statistics = summed(read_figures(driver, since=NOW - 3_600, span=span).values())
+    total = statistics.total(queue="default", name="mail")
+
+    assert (total.outcomes, statistics.causes) == ({"done": 1, "failed": 1}, {"c0ffee": 1})
+    assert (total.runs.seconds, total.waits.seconds) == (1.0, 4.0)
