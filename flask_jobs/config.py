@@ -11,6 +11,7 @@ from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from .errors import ConfigurationError, InvalidArgument
+from .introspection import signature_of
 from .ticks import UTC, time_zone
 from .validation import count, did_you_mean, queue_name, seconds
 
@@ -345,7 +346,7 @@ def _timezone(value: Any) -> str:
 
 def _takes_nothing(function: Callable[..., object]) -> bool:
     try:
-        inspect.signature(function).bind()
+        signature_of(function).bind()
     except TypeError:
         return False
     except ValueError:  # written in C without saying what it takes; the call will tell

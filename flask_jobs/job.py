@@ -16,6 +16,7 @@ from types import CodeType
 from typing import Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypeVar
 
 from .errors import InvalidArgument, UnrebuildableJob
+from .introspection import signature_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -208,7 +209,7 @@ def require_no_arguments(cls: type[Job]) -> None:
         return
     try:
         # What a decorator wraps may get its arguments from the decorator.
-        inspect.signature(handle, follow_wrapped=False).bind("self")
+        signature_of(handle, follow_wrapped=False).bind("self")
     except TypeError as error:
         raise InvalidArgument(
             f"{cls.__qualname__}.handle() must take self alone, because a worker calls it without arguments: {error}. "
@@ -235,7 +236,7 @@ def task_job(function: Callable[..., Any], options: Mapping[str, object]) -> typ
         raise InvalidArgument("display_name of a task must be a function that takes the arguments of the task.")
     found = {name: options.get(name) for name in ("unique_id", "partition_key", "display_name")}
     methods = {name: _method(function) for name, function in found.items() if callable(function)}
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     members = {
         "__slots__": (),
         "function": staticmethod(function),
@@ -288,7 +289,7 @@ def rebuild(cls: type[T], fields: Mapping[str, object]) -> T:
 
 def advice_on_missing_field(cls: type[Job], name: str, field: str) -> str:
     """Return what to do if the job `name` was stored without this field. Empty if the class does not take the field."""
-    if issubclass(cls, TaskJob) or field not in inspect.signature(cls.__init__).parameters:
+    if issubclass(cls, TaskJob) or field not in signature_of(cls.__init__).parameters:
         return ""
     return (
         f"If the job was stored before {cls.__qualname__} took {field!r}, set version = {cls.version + 1} in the class "

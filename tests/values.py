@@ -88,7 +88,7 @@ class Point(NamedTuple):
 
 class NamelessZone(dt.tzinfo):
     def utcoffset(self, when: dt.datetime | None) -> dt.timedelta:
-        return dt.timedelta(hours=1)
+        return dt.timedelta(hours=2 if 4 <= when.month <= 10 else 1)
 
     def dst(self, when: dt.datetime | None) -> dt.timedelta:
         return dt.timedelta(0)

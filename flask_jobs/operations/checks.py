@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ from ..app_state import AppState
 from ..config import ConnectionSettings
 from ..driver import Driver, Inspectable, Renewable
 from ..errors import ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
+from ..introspection import signature_of
 from ..job import Job
 from ..registry import options
 from ..registry.registry import Registry
@@ -155,7 +155,7 @@ def _check_limiters(state: AppState, cls: type[Job]) -> None:
     from unittest.mock import MagicMock  # imported here, because workers should start fast
 
     job = object.__new__(cls)
-    for field in inspect.signature(cls).parameters:
+    for field in signature_of(cls).parameters:
         object.__setattr__(job, field, MagicMock())
     # An argument may be wrong only because it is a mock. The middleware may leave the caller's session in an error.
     with suppress(InvalidArgument), state.isolated_context():

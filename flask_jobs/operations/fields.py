@@ -17,9 +17,9 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from ..errors import InvalidArgument, ModelNotFound, UnknownJob, UnrebuildableJob
+from ..introspection import annotations_of, signature_of
 from ..job import Job, TaskJob
 from ..registry.registry import Registry
-from ..serializer.annotations import annotations_of
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -49,7 +49,7 @@ def make_job(cls: type[Job], name: str, fields: Mapping[str, object]) -> Job:
 
 
 def _field_names(cls: type[Job]) -> list[str]:
-    return list((cls.signature if issubclass(cls, TaskJob) else inspect.signature(cls)).parameters)
+    return list((cls.signature if issubclass(cls, TaskJob) else signature_of(cls)).parameters)
 
 
 def load_model(registry: Registry, session: Callable[[], Session], text: str) -> object:

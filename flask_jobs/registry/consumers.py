@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..errors import ConfigurationError, InvalidArgument
+from ..introspection import signature_of
 from ..job import Task
 from ..validation import is_reload, queue_name
 
@@ -48,8 +49,9 @@ def check_consumer(queue: str, function: Callable[..., object]) -> None:
     queue_name(queue)
     if not inspect.isfunction(function):
         raise InvalidArgument(f"A consumer of {queue!r} must be a function that takes a message.")
-    parameters = list(inspect.signature(function).parameters.values())
+    parameters = list(signature_of(function).parameters.values())
     if len(parameters) != 1 or parameters[0].annotation not in (Message, "Message", "flask_jobs.Message"):
         raise InvalidArgument(
-            f"{function.__qualname__} cannot take messages: write it as def {function.__name__}(message: Message)."
+            f"{function.__qualname__} cannot take messages: write it as def {function.__name__}(message: Message). "
+            "Import Message at run time, not under TYPE_CHECKING."
         )

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import datetime as dt
-import inspect
 import zoneinfo
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered
+from ..introspection import signature_of
 from ..job import Job, Task, fields_of
 from ..ticks import UTC, Cron, Interval, Timing, cron_text, time_zone
 from ..validation import did_you_mean, job_name, seconds
@@ -111,7 +111,7 @@ class Schedules:
         if isinstance(job, Task):
             kind, signature = job.job, job.job.signature
         elif isinstance(job, type) and issubclass(job, Job):
-            kind, signature = job, inspect.signature(job)
+            kind, signature = job, signature_of(job)
         else:
             raise InvalidArgument(
                 "Only a job can be scheduled: a Job class, a task, or an instance with its fields. Put @jobs.schedule "

@@ -6,7 +6,6 @@ cannot choose other classes.
 
 from __future__ import annotations
 
-import builtins
 import dataclasses
 import inspect
 import sys
@@ -16,11 +15,10 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
+from ..introspection import annotations_of
 from ..job import TaskJob
 
-if sys.version_info >= (3, 14):
-    import annotationlib
-
+_Names = dict[str, Any]
 
 Scope = tuple[type, str]
 """A class and the name of a field, whose annotation applies to a value and to the values inside it."""
@@ -108,13 +106,6 @@ def _of_function(function: Callable[..., Any]) -> tuple[Mapping[str, Any], _Name
     return annotations_of(plain), _Names(getattr(plain, "__globals__", {}))
 
 
-def annotations_of(thing: type | Callable[..., Any]) -> Mapping[str, Any]:
-    """Return the annotations as written. A name that does not exist at run time affects only its own annotation."""
-    if sys.version_info >= (3, 14):  # evaluated here, and a missing name must not affect other annotations
-        return inspect.get_annotations(thing, format=annotationlib.Format.FORWARDREF)
-    return inspect.get_annotations(thing)
-
-
 class _Unknown:
     """Replaces a name in an annotation that does not exist at run time."""
 
@@ -122,18 +113,21 @@ class _Unknown:
         return cls
 
 
-class _Names(dict[str, Any]):
-    """The names for resolving an annotation. Names that exist only for type checkers become `_Unknown`."""
-
-    def __missing__(self, name: str) -> Any:
-        return vars(builtins).get(name, _Unknown)
+def _resolve(annotation: object, names: _Names) -> object:
+    """Evaluate the annotation. Names that exist only for type checkers become `_Unknown`."""
+    holder = type("Holder", (), {"__annotations__": {"field": annotation}})
+    try:
+        # With distinct globals and locals, `typing` does not reuse the cached value of a forward reference.
+        return typing.get_type_hints(holder, names, {**names})["field"]
+    except NameError as error:
+        if error.name is None or error.name in names:
+            raise
+        return _resolve(annotation, {**names, error.name: _Unknown})
 
 
 def _candidates(annotation: object, names: _Names) -> Candidates:
-    found: list[type] = []
     try:
-        holder = type("Holder", (), {"__annotations__": {"field": annotation}})
-        found += _classes_in(typing.get_type_hints(holder, names, names)["field"])
+        found = list(_classes_in(_resolve(annotation, names)))
     except Exception:  # an annotation is any expression, and evaluating it may raise anything
         return Candidates(unclear=True)
     usable = [cls for cls in found if issubclass(cls, Enum) or dataclasses.is_dataclass(cls)]

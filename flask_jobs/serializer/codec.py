@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 from zoneinfo import ZoneInfo
 
 from ..errors import JobsError
+from .datetimes import unfrozen, with_standard_zone
 
 JSON: TypeAlias = Any
 """A value that `json` reads and writes."""
@@ -140,6 +141,7 @@ def _read_date(raw: JSON) -> dt.date:
 
 
 def _write_time(value: dt.time | dt.datetime) -> JSON:
+    value = with_standard_zone(value)
     if not value.fold and _iso_is_enough(value.tzinfo):
         return value.isoformat()
     return [value.replace(tzinfo=None).isoformat(), value.fold, _write_zone(value.tzinfo)]
@@ -236,7 +238,8 @@ SCALAR_TYPES = (
     ScalarType("$uuid", uuid.UUID, str, _read_uuid),
 )
 
-SCALARS_BY_CLASS = {kind.cls: kind for kind in SCALAR_TYPES}
+# This module may be imported while freezegun is active.
+SCALARS_BY_CLASS = {unfrozen(kind.cls): kind for kind in SCALAR_TYPES}
 """The tagged types without parts, by their exact class."""
 
 SCALAR_READERS: dict[str, Callable[[Any], object]] = {

@@ -25,6 +25,7 @@ from .codec import (
     write_int,
     write_split_text,
 )
+from .datetimes import unfrozen
 
 
 class Encoder:
@@ -64,7 +65,7 @@ class Encoder:
         write = _WRITERS.get(cls)
         if write is not None:
             return write(self, value, depth, scope)
-        return self._tagged(value, cls, depth, scope)
+        return self._tagged(value, unfrozen(cls), depth, scope)
 
     def _tagged(self, value: Any, cls: type, depth: int, scope: Scope) -> JSON:
         codec = self._registry.codec_of(cls)
@@ -151,7 +152,7 @@ class Encoder:
         return {"$dict": pairs} if is_escaped else dict(pairs)
 
     def _key(self, key: object, depth: int, scope: Scope) -> JSON:
-        cls: type = type(key)
+        cls: type = unfrozen(type(key))
         if key is None or cls in _SCALARS or isinstance(key, Enum):
             return self._value(key, depth, scope)
         raise InvalidValue(
