@@ -282,7 +282,13 @@ _NAME = ("PyThreadState_SetAsyncExc", ctypes.pythonapi)
 
 _raise_in_thread = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_ulong, ctypes.py_object)(_NAME)
 
-_clear_thread = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_ulong, ctypes.c_void_p)(_NAME)
+
+def _raise_pending_error() -> None:
+    """Receive the error that `_raise_in_thread` has requested, if any: the interpreter checks at each function call.
+
+    Cancelling the request with NULL leaves a flag set in Python 3.11. From then on, any thread that runs under a
+    profiler, a debugger or coverage loops forever.
+    """
 
 
 class ThreadTimer(JobTimer):
@@ -363,10 +369,10 @@ class ThreadTimer(JobTimer):
             self._thread = threading.get_ident()
 
     def _close(self) -> None:
-        """Stop raising errors in this thread, and cancel an error that was requested and not raised yet."""
+        """Stop raising errors in this thread, and discard an error that was requested and not raised yet."""
         while self._thread is not None:
             with contextlib.suppress(JobTimeout, JobInterrupted), self._lock:
-                _clear_thread(threading.get_ident(), None)
+                _raise_pending_error()
                 self._thread = None
 
     def _full_error(self) -> BaseException | None:
