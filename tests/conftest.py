@@ -2,19 +2,20 @@ from __future__ import annotations
 
 import gc
 import os
-import re
 import shutil
-import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
+from tests import rotation
 from tests.apps import KINDS, Shop
 from tests.databases import Databases
 from tests.processes import running_tests
 from tests.ran_where import RanWhere
+from tests.watchdog import Watchdog
 
 _run = ExitStack()
 
@@ -33,9 +34,15 @@ os.environ.update(
 # Some shells export the width of their window, at which the tables of commands would wrap.
 os.environ.pop("COLUMNS", None)
 
+# By default Hypothesis fails a test whose examples are slow, as they are on a busy machine.
+settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
+
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(RanWhere())
+    config.pluginmanager.register(Watchdog())
+    config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))
     _keep_files_in_memory()
     if not hasattr(config, "workerinput"):  # one of several processes shares the servers of the one that started it
         _run.enter_context(running_tests())
@@ -62,30 +69,6 @@ def pytest_collection() -> Iterator[None]:
         gc.collect()
         gc.freeze()
         gc.enable()
-
-
-_STORE = re.compile("sqlite|postgresql|mariadb|redis")
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark as `repeated` what is tried again on another store, and tests of real processes with other parameters.
-
-    One of each is not marked. Which one follows from the name of the test, so that all stores take part. The contract
-    tests, which every store has to pass, are never marked.
-    """
-    alike: dict[str, list[pytest.Item]] = {}
-    for item in items:
-        path, _, parameters = item.nodeid.partition("[")
-        if path.startswith(("tests/chaos/", "tests/faults/")):
-            alike.setdefault(path, []).append(item)
-        elif path.startswith(("tests/acceptance/", "tests/integration/")) and _STORE.search(parameters):
-            alike.setdefault(f"{path}[{_STORE.sub('*', parameters)}", []).append(item)
-    for name, group in alike.items():
-        kept = zlib.crc32(name.encode()) % len(group)
-        for number, item in enumerate(sorted(group, key=lambda item: item.nodeid)):
-            if number != kept:
-                item.add_marker("repeated")
 
 
 @pytest.fixture

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
-import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
@@ -20,6 +18,7 @@ from typing import NoReturn
 
 import pytest
 
+from tests import reaper
 from tests.ran_where import note_missing
 
 LIMIT = 15.0
@@ -91,6 +90,8 @@ class ServerProcess(ABC):
                 cwd=self.folder,
                 start_new_session=True,
             )
+        if _RUN in os.environ:
+            reaper.register_server(Path(os.environ[_RUN]), self.pid, self.killing)
         wait_until(self._has_begun, what=f"the first answer of {self._command[0]}", within=60)
 
     def stop(self) -> None:
@@ -119,45 +120,34 @@ class ServerProcess(ABC):
 
 @contextmanager
 def running_tests() -> Iterator[None]:
-    """A run of the tests: the servers that it shares are started when they are asked for, and ended here."""
+    """A run of the tests: the processes that it starts end with it, even if it is killed."""
     # Servers run as another user than root, who has to reach the folder.
     folder = Path(tempfile.mkdtemp(prefix="flask_jobs-"))
     folder.chmod(0o755)
     os.environ[_RUN] = str(folder)
-    try:
-        yield
-    finally:
-        for note in folder.glob("*.json"):
-            server = json.loads(note.read_text())
-            _end(server["pid"], server["signal"])
-        shutil.rmtree(folder, ignore_errors=True)
+    # In its own session, the reaper survives a signal to the process group of the tests.
+    command = [sys.executable, "-P", reaper.__file__, str(os.getpid()), folder]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as process:
+        try:
+            yield
+        finally:
+            process.communicate(b"\n")
 
 
 def shared(name: str, start: Callable[[Path], tuple[str, ServerProcess]]) -> str:
     """The URL of the server that this run of the tests shares, started by the first process that asks for it."""
     run = Path(os.environ[_RUN])
-    note = run / f"{name}.json"
+    note = run / f"{name}.url"
     with (run / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not note.exists():
             folder = run / name
             folder.mkdir()
             url, server = start(folder)
-            note.write_text(json.dumps({"url": url, "pid": server.pid, "signal": server.stopping}))
+            note.write_text(url)
             _children.append(server)
-    return str(json.loads(note.read_text())["url"])
+    return note.read_text()
 
 
 # Kept, for Python warns of a child that is forgotten while it runs.
 _children: list[ServerProcess] = []
-
-
-def _end(pid: int, politely: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(pid, politely)
-        for _ in range(100):
-            with contextlib.suppress(ChildProcessError):
-                os.waitpid(pid, os.WNOHANG)
-            os.kill(pid, 0)
-            time.sleep(0.05)
-        os.kill(pid, signal.SIGKILL)
