@@ -37,6 +37,8 @@ def setup(plugin: Plugin) -> None:
 
     # A comparator returns a value only to skip those after it, and this one never does.
     plugin.add_autogenerate_comparator(_leave_out, "schema", priority=DispatchPriority.FIRST)  # type: ignore[arg-type]
+    # Runs again after the comparison, in case the filter could not be installed.
+    plugin.add_autogenerate_comparator(_leave_out, "schema", priority=DispatchPriority.LAST)  # type: ignore[arg-type]
 
 
 def exclude_tables_from_autogenerate() -> None:
@@ -60,5 +62,7 @@ def _leave_out(context: AutogenContext, operations: UpgradeOps, schemas: Iterabl
         return table is not None and table.startswith(PREFIX) and table not in described
 
     # Alembic 1.18 and newer compares after this call, older releases have done so.
-    context._object_filters.append(lambda _, name, kind, *__: kind != "table" or not is_spared(name))
+    # The attribute is private. Without it, only the operations that exist by now are filtered.
+    filters = getattr(context, "_object_filters", [])
+    filters.append(lambda _, name, kind, *__: kind != "table" or not is_spared(name))
     operations.ops[:] = [each for each in operations.ops if not is_spared(getattr(each, "table_name", None))]
