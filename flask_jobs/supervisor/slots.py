@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -106,6 +107,8 @@ class WorkerStarter:
         self._max_starting = usable_cores()
         self._failed_starts = 0
         self._last_failed_start = float("-inf")
+        # Per slot: how often creating a process has raised since a process was last created.
+        self._spawn_errors: Counter[int] = Counter()
 
     def start_if_due(self, slot: ProcessSlot) -> None:
         """Start a process in this empty slot, if one is needed and it is time for that."""
@@ -156,18 +159,35 @@ class WorkerStarter:
         is_no_use = has_exited and not self.has_been_ready
         if self._shutdown.reason is None and (is_no_use or self._failed_starts >= _MAX_FAILED_STARTS):
             times = "" if self._failed_starts == 1 else f" {self._failed_starts} times in a row"
-            log.write(logger, logging.ERROR, "A worker could not start%s; stopping. Its own error is above.", times)
-            self._shutdown.exit_code = self._shutdown.exit_code or 1
-            self._shutdown.begin(StopReason.SIGNAL, grace=self._settings.grace)
+            self._give_up(f"A worker could not start{times}; stopping. Its own error is above.")
+
+    def _give_up(self, message: str) -> None:
+        log.write(logger, logging.ERROR, "%s", message)
+        self._shutdown.exit_code = self._shutdown.exit_code or 1
+        self._shutdown.begin(StopReason.SIGNAL, grace=self._settings.grace)
+
+    def _handle_spawn_error(self, slot: ProcessSlot, error: Exception) -> None:
+        """Log the first error of a series. Stop the command if no worker is left and retrying does not help."""
+        is_system_error = isinstance(error, OSError | MemoryError)  # out of memory, processes or files, which may pass
+        if not self._spawn_errors:
+            traceback = None if is_system_error else error
+            log.write(logger, logging.WARNING, "Could not start a worker process: %s", error, error=traceback)
+        self._spawn_errors[slot.number] += 1
+        slot.schedule(Restart.LATER, clock.monotonic())
+        waits_for_fix = self._files is not None and self.has_been_ready
+        if waits_for_fix or self._shutdown.reason is not None or any(other.process for other in self._slots):
+            return
+        if not is_system_error or self._spawn_errors[slot.number] >= _MAX_FAILED_STARTS:
+            self._give_up("No worker process can be started; stopping. The cause is logged above.")
 
     def _start(self, slot: ProcessSlot) -> None:
         try:
             slot.process = WorkerProcess.start(
                 slot.number, self._command, threads=self._settings.threads, template=self._template
             )
-        except OSError as error:  # out of memory, processes or files, which may pass
-            log.write(logger, logging.WARNING, "Could not start a worker process; trying again: %s", error)
-            slot.schedule(Restart.LATER, clock.monotonic())
+        except Exception as error:  # whatever the cause, it must not be retried and logged in every round
+            self._handle_spawn_error(slot, error)
         else:
+            self._spawn_errors.clear()
             # Before the process reads its pipe for the first time, so that it does not stop for lack of work.
             self._hook_queue.send_to(slot.process)

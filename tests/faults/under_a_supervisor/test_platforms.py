@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.faults.app import Brief, Nap
 from tests.faults.workers import Site, wait_for
 
@@ -28,6 +30,57 @@ def test_without_sigalrm_limits_hold(site: Site, tmp_path: Path) -> None:
     assert failed.failed_at - begun["at"] < 5
     assert "is ended" not in worker.log  # its process saw to it
     assert len(site.ledger("end", label="good")) == 1
+
+
+def test_workers_run_without_memfd_create(site: Site, tmp_path: Path) -> None:
+    site.environment.update(at_every_start(tmp_path, "import os\nvars(os).pop('memfd_create', None)\n"))
+    site.dispatch(Brief("one"))
+
+    worker = site.supervise("--stop-when-empty")
+
+    assert worker.ended() == 0
+    assert len(site.ledger("end", label="one")) == 1
+
+
+FAILING_MMAP = """
+import mmap, os
+
+class Failing(mmap.mmap):
+    def __new__(cls, *arguments):
+        if os.path.exists({switch!r}):
+            raise {error}("no shared memory")
+        return super().__new__(cls, *arguments)
+
+mmap.mmap = Failing
+"""
+
+
+@pytest.mark.parametrize("error", ["RuntimeError", pytest.param("OSError", marks=pytest.mark.slow)])
+def test_a_supervisor_that_cannot_create_workers_says_why_once_and_exits(
+    site: Site, tmp_path: Path, error: str
+) -> None:
+    site.environment.update(at_every_start(tmp_path, FAILING_MMAP.format(switch=str(tmp_path), error=error)))
+
+    worker = site.supervise("--processes", "3")
+
+    assert worker.ended() == 1
+    assert worker.log.count("Could not start a worker process: no shared memory") == 1
+    assert worker.log.count("Traceback") <= 1
+
+
+@pytest.mark.slow
+def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tmp_path: Path) -> None:
+    switch = tmp_path / "shortage"
+    switch.touch()
+    code = FAILING_MMAP.format(switch=str(switch), error=f"os.remove({str(switch)!r}) or OSError")
+    site.environment.update(at_every_start(tmp_path, code))
+    site.dispatch(Brief("one"))
+
+    worker = site.supervise("--stop-when-empty")
+
+    assert worker.ended() == 0
+    assert "Could not start a worker process" in worker.log
+    assert len(site.ledger("end", label="one")) == 1
 
 
 def test_gevent_is_refused_in_so_many_words(site: Site, tmp_path: Path) -> None:
