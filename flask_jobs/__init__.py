@@ -1,64 +1,69 @@
 """Background jobs for Flask: a job is a class, and none is lost."""
 
-from .control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, ReleaseJob, current_job
-from .dashboard.access import Access
-from .dispatch.results import Batch, Cancellation, CancelStatus, Dispatched, Status
-from .errors import (
-    BatchNotFound,
-    CapabilityMissing,
-    ConfigurationError,
-    ConnectionLost,
-    InvalidArgument,
-    JobsError,
-    KeyHeld,
-    MalformedEnvelope,
-    MaxAttemptsExceeded,
-    ModelNotFound,
-    NewerVersion,
-    NoCurrentJob,
-    NotRegistered,
-    PushFailed,
-    SchemaMissing,
-    StoreError,
-    StoreRefused,
-    UnknownJob,
-    UnrebuildableJob,
-    UnserializableJob,
-)
-from .events import (
-    batch_cancelled,
-    finding_closed,
-    finding_opened,
-    job_discarded,
-    job_dispatched,
-    job_failed,
-    job_interrupted,
-    job_processed,
-    job_processing,
-    job_promoted,
-    job_released,
-    job_retried,
-    job_timed_out,
-    jobs_discarded,
-    lease_expired,
-    queue_paused,
-    queue_resumed,
-    settlement_lost,
-    worker_idle,
-    worker_interrupted,
-    worker_paused,
-    worker_resumed,
-    worker_started,
-    worker_stopping,
-)
-from .extension import Jobs
-from .job import Job, Middleware, Task
-from .middleware.conditions import FailOnException, Skip
-from .middleware.locks import ConcurrencyLimit, WithoutOverlapping
-from .middleware.rate_limited import RateLimited
-from .middleware.throttles_exceptions import ThrottlesExceptions
-from .registry.consumers import Message
-from .registry.limits import Limit
+from importlib import import_module
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from .control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, ReleaseJob, current_job
+    from .dashboard.access import Access
+    from .dispatch.results import Batch, Cancellation, CancelStatus, Dispatched, Status
+    from .errors import (
+        BatchNotFound,
+        CapabilityMissing,
+        ConfigurationError,
+        ConnectionLost,
+        InvalidArgument,
+        JobsError,
+        KeyHeld,
+        MalformedEnvelope,
+        MaxAttemptsExceeded,
+        ModelNotFound,
+        NewerVersion,
+        NoCurrentJob,
+        NotRegistered,
+        PushFailed,
+        SchemaMissing,
+        StoreError,
+        StoreRefused,
+        UnknownJob,
+        UnrebuildableJob,
+        UnserializableJob,
+    )
+    from .events import (
+        batch_cancelled,
+        finding_closed,
+        finding_opened,
+        job_discarded,
+        job_dispatched,
+        job_failed,
+        job_interrupted,
+        job_processed,
+        job_processing,
+        job_promoted,
+        job_released,
+        job_retried,
+        job_timed_out,
+        jobs_discarded,
+        lease_expired,
+        queue_paused,
+        queue_resumed,
+        settlement_lost,
+        worker_idle,
+        worker_interrupted,
+        worker_paused,
+        worker_resumed,
+        worker_started,
+        worker_stopping,
+    )
+    from .extension import Jobs
+    from .job import Job, Middleware, Task
+    from .middleware.conditions import FailOnException, Skip
+    from .middleware.locks import ConcurrencyLimit, WithoutOverlapping
+    from .middleware.rate_limited import RateLimited
+    from .middleware.throttles_exceptions import ThrottlesExceptions
+    from .registry.consumers import Message
+    from .registry.limits import Limit
 
 __all__ = [
     "Access",
@@ -131,3 +136,33 @@ __all__ = [
     "worker_started",
     "worker_stopping",
 ]
+
+# Flask's CLI, pytest and Alembic import this package through its entry points, even in projects that do not use it.
+# The public names are therefore imported from these modules on first access.
+_MODULES = (
+    "control",
+    "dashboard.access",
+    "dispatch.results",
+    "errors",
+    "events",
+    "extension",
+    "job",
+    "middleware.conditions",
+    "middleware.locks",
+    "middleware.rate_limited",
+    "middleware.throttles_exceptions",
+    "registry.consumers",
+    "registry.limits",
+)
+
+if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
+
+    def __getattr__(name: str) -> object:
+        if name in __all__:
+            for module in _MODULES:
+                members = vars(import_module(f".{module}", __name__))
+                globals().update({public: members[public] for public in __all__ if public in members})
+            return globals()[name]
+        if name.isidentifier() and not name.startswith("_") and find_spec(f".{name}", __name__):
+            return import_module(f".{name}", __name__)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -41,7 +41,7 @@ def private_app(state: AppState, key: str) -> Flask:
     app.name = state.app.name
     app.secret_key = secrets.token_hex()
     cookie = f"flask_jobs_{secrets.token_hex(4)}"  # browsers share cookies among all ports of a host
-    who = os.environ.get("USER", "terminal")
+    who = os.environ.get("USER") or os.environ.get("USERNAME", "terminal")
 
     def is_key(given: str | None) -> bool:
         return hmac.compare_digest((given or "").encode("utf-8", "replace"), key.encode())

@@ -1,31 +1,22 @@
-"""The command group `flask jobs`: error handling and signals that all its commands share."""
+"""The command group `flask jobs`, and the error handling that its commands share.
+
+Every `flask` command of every project imports this module, so it imports the library only when a command runs.
+"""
 
 from __future__ import annotations
 
 import atexit
 import gc
 import io
-import os
-import signal
 import sys
-import threading
 from collections.abc import Callable
 from functools import update_wrapper
-from types import FrameType
 from typing import Any
 
 import click
 from flask.cli import AppGroup, with_appcontext
 
-from ..background import install_handler, restore_handler
-from ..errors import JobsError
-from ..worker.process import VARIABLE
-from ..worker.signals import handled_stop_signals
-from . import output
 from .commands import LazyCommands
-from .output import complain, say
-from .preloading import WATCH_OUTPUTS
-from .streams import lasting_streams
 
 _CLIENTS = {
     "psycopg": 'pip install "psycopg[binary]>=3.1"',
@@ -42,6 +33,9 @@ class JobsGroup(AppGroup):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. An error of the library or Ctrl-C ends the command with a message on stderr."""
+        from ..errors import JobsError
+        from . import output
+
         # Without this the interpreter frees every object at exit, which takes longer than most commands and is most of
         # the time that a worker needs to stop.
         atexit.register(gc.freeze)
@@ -49,15 +43,15 @@ class JobsGroup(AppGroup):
         try:
             return super().invoke(ctx)
         except JobsError as error:
-            complain(str(error))
+            output.complain(str(error))
             ctx.exit(output.ERROR)
         except ModuleNotFoundError as error:
             if error.name not in _CLIENTS:
                 raise
-            complain(f"The app needs the package {error.name}, which is not installed: {_CLIENTS[error.name]}")
+            output.complain(f"The app needs the package {error.name}, which is not installed: {_CLIENTS[error.name]}")
             ctx.exit(output.ERROR)
         except KeyboardInterrupt:
-            say("Interrupted.", err=True)
+            output.say("Interrupted.", err=True)
             ctx.exit(output.INTERRUPTED)
 
 
@@ -96,38 +90,3 @@ def _escape_unencodable_characters() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and stream.errors in ("strict", "surrogateescape"):
             stream.reconfigure(errors="backslashreplace")
-
-
-class StoppableCommand(click.Command):
-    """A command that stop signals end with exit code 0 until the command installs its own signal handlers.
-
-    The first process of a container would otherwise ignore the signals while the application loads. A worker process
-    keeps the default handlers, so that its supervisor sees which signal ended the process.
-    """
-
-    def invoke(self, ctx: click.Context) -> Any:
-        """Load the application and run the command."""
-        # Opened before the application is loaded, because log handlers keep the streams that they find.
-        with lasting_streams() as watch:
-            if ctx.params.get("preload"):
-                ctx.meta[WATCH_OUTPUTS] = watch
-            else:
-                watch()
-            return self._invoke(ctx)
-
-    def _invoke(self, ctx: click.Context) -> Any:
-        if VARIABLE in os.environ or threading.current_thread() is not threading.main_thread():
-            return super().invoke(ctx)
-        # Python handles SIGINT by default.
-        previous = {
-            number: install_handler(number, _exit) for number in handled_stop_signals() if number != signal.SIGINT
-        }
-        try:
-            return super().invoke(ctx)
-        finally:
-            for number, handler in previous.items():
-                restore_handler(number, handler)
-
-
-def _exit(number: int, frame: FrameType | None) -> None:
-    sys.exit(0)

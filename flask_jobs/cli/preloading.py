@@ -2,32 +2,29 @@
 
 from __future__ import annotations
 
-import fcntl
 import gc
 import logging
 import os
 import socket
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import click
 
 from .. import log
+from ..portability import can_fork_workers
 from ..supervisor.template import Template, adopt_descendants, leave_template, requested_connection
 from ..worker.process import SupervisorHandle
 
 logger = logging.getLogger(__name__)
 
-WATCH_OUTPUTS = "flask_jobs.watch_outputs"
-"""The key, in the meta data of the command, of a function that starts a thread. No thread may run before a fork."""
-
 
 def refuse_other_systems(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
     """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
-    if is_wanted and sys.platform != "linux":
+    if is_wanted and not can_fork_workers():
         raise click.BadParameter("Workers can be forked on Linux only. Leave out --preload.", context, parameter)
     return is_wanted
 
@@ -68,12 +65,6 @@ def renew_template(handle: SupervisorHandle) -> SupervisorHandle:
     return leave_template(connection, release=handle.close) or handle
 
 
-def watch_outputs(context: click.Context) -> None:
-    """Start the thread that was put off until here."""
-    watch: Callable[[], None] = context.meta.get(WATCH_OUTPUTS, lambda: None)
-    watch()
-
-
 # What a forked process must not inherit: threads, which end, and connections, which two processes would use.
 
 _SQLITE = b"SQLite format 3\0"
@@ -102,7 +93,7 @@ def find_obstacles() -> Iterator[str]:
     for descriptor in sorted(int(name) for name in os.listdir("/proc/self/fd")):
         with suppress(OSError):  # the one that listed the folder is closed
             # Python closes on exec what it opens. The others are older than this program, such as a log of systemd.
-            if fcntl.fcntl(descriptor, fcntl.F_GETFD) & fcntl.FD_CLOEXEC:
+            if not os.get_inheritable(descriptor):
                 yield from _connection(descriptor)
 
 

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
-import signal
-import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
 from .. import clock, log
 from ..errors import ConfigurationError
 from ..events import ConnectionEvents
+from ..portability import find_green_thread_library
 from ..worker.context import JobBudget, WorkerContext
 from ..worker.fetcher import Fetcher
 from ..worker.memory import over_fair_share, over_memory_limit
@@ -72,22 +70,13 @@ def create_threads(
     return WorkerThreads(make, contexts)
 
 
-def refuse_platform() -> None:
-    """Raise on a platform without process groups and signals, by which workers are watched and ended."""
-    if not (hasattr(os, "killpg") and hasattr(signal, "SIGKILL")):
-        raise ConfigurationError(
-            "Workers need a POSIX system, such as Linux or macOS: this platform has no signals and process groups to "
-            "end a job with. On Windows, run them in WSL; dispatching works everywhere."
-        )
-
-
 def refuse_green_threads() -> None:
-    """Raise if gevent has replaced the threads that time limits and stops rely on."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is not None and monkey.is_module_patched("threading"):
+    """Raise if gevent or eventlet has replaced the threads that time limits and stops rely on."""
+    if library := find_green_thread_library():
         raise ConfigurationError(
-            "gevent has patched the standard library, and with greenlets no time limit could be enforced and no stop "
-            "obeyed. Run the worker without the patch; for jobs that wait on the network there is --threads."
+            f"{library} has patched the standard library, so a worker could not enforce time limits or stop cleanly. "
+            f"Monkey-patch only the web process, for example with `gunicorn -k {library}`. For I/O-bound jobs, use "
+            "--threads."
         )
 
 

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from ..background import start_with_signals_blocked
+from ..portability import can_poll
 
 _GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET, errno.ENOTCONN)
 
@@ -47,7 +48,7 @@ def lasting_streams() -> Iterator[Callable[[], None]]:
     outputs = [stream.fileno() for stream, old in zip(now, before, strict=True) if stream is not old]
 
     def watch() -> None:
-        if outputs:
+        if outputs and can_poll():
             start_with_signals_blocked(threading.Thread(target=_watch, args=(outputs,), name="outputs", daemon=True))
 
     try:
@@ -74,7 +75,7 @@ def _lasting(stream: Any) -> Any:
         output if buffer is raw else io.BufferedWriter(output),  # python -u has no buffer
         encoding=stream.encoding,
         errors=stream.errors,
-        newline="\n",
+        newline=os.linesep,
         line_buffering=stream.line_buffering,
         write_through=stream.write_through,
     )

@@ -33,6 +33,7 @@ from ..operations.recorder import Recorder
 from ..operations.roster import RosterEntry, SupervisorReport
 from ..operations.status import StoreStatus, read_findings
 from ..operations.watch import FindingWatch
+from ..portability import can_supervise
 from ..supervisor.probes import Probes
 from ..supervisor.scheduler import Scheduler
 from ..supervisor.supervisor import Supervisor
@@ -134,7 +135,9 @@ def _run(
     _warn_of_findings(target, settings)
     if command is not None:
         return _run_supervisor(target, settings, command, probes, template)
-    if not in_process:
+    if not can_supervise():
+        click.echo("Development worker: this system has no supervision, hard time limits or reloading.", err=True)
+    elif not in_process:
         message = "Running jobs in this process, without a supervisor: the command was not started by a command line."
         click.echo(message, err=True)
     return _run_standalone_worker(target, settings)

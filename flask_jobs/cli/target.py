@@ -63,8 +63,8 @@ class CommandTarget:
         """Who runs the command, for the log of actions: the login name and the host."""
         try:
             user = getpass.getuser()
-        except (KeyError, OSError):  # a container may run as a user without a name
-            user = str(os.getuid())
+        except (KeyError, OSError, ImportError):  # a container or Windows service may run as a user without a name
+            user = str(os.getuid()) if hasattr(os, "getuid") else "unknown"
         return f"{user}@{socket.gethostname()}"
 
     def inspectable(self) -> Inspectable:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import gc
 import os
-import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -19,23 +18,24 @@ from .. import drivers
 from ..app_state import current_state
 from ..driver import KeepsNotes, Renewable
 from ..errors import ConfigurationError, JobsError
+from ..portability import can_fork_workers, can_supervise, read_peak_memory
 from ..registry.options import WorkerDefaults
 from ..supervisor.early_worker import discard_early_worker, fork_early_worker, import_early
 from ..supervisor.launch import own_command_line
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from . import parameters
-from .group import StoppableCommand, jobs_cli
+from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import end_with
-from .preloading import find_obstacles, refuse_other_systems, renew_template, start_template, watch_outputs
+from .preloading import find_obstacles, refuse_other_systems, renew_template, start_template
 from .processes import (
     SUPERVISOR_NAME,
     WORKER_NAME,
     refuse_green_threads,
-    refuse_platform,
     run_supervised_worker,
 )
+from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
 
@@ -45,7 +45,8 @@ class WorkCommand(StoppableCommand):
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
         if _can_fork_early(ctx):
-            fork_early_worker()
+            with suppress(OSError):  # only an optimization: the supervisor can start the worker itself
+                fork_early_worker()
             ctx.call_on_close(discard_early_worker)
         return super().invoke(ctx)
 
@@ -58,7 +59,7 @@ def _can_fork_early(context: click.Context) -> bool:
     # A program of the application's own may have loaded the application already.
     is_plain_flask = info is not None and info.create_app is None and getattr(info, "_loaded_app", info) is None
     is_main = threading.current_thread() is threading.main_thread()
-    if sys.platform != "linux" or not is_plain_flask or not is_main or _own_command_line() is None:
+    if not can_fork_workers() or not is_plain_flask or not is_main or _own_command_line() is None:
         return False
     return next(find_obstacles(), None) is None
 
@@ -230,7 +231,7 @@ def work(
     """
     handle = SupervisorHandle.take()
     pool = _pool_rules(processes, clear_in, jobs_each, total, must_begin=once or stop_when_empty)
-    refuse_platform()
+    _refuse_unavailable_options(click.get_current_context().params)
     refuse_green_threads()
     _import_driver_early(connection)
     target = CommandTarget.of(connection)
@@ -266,7 +267,7 @@ def work(
         job_timeouts=job_timeouts(target.state.registry),
     )
     _check(target, settings)
-    command = None if in_process or handle is not None else _own_command_line()
+    command = None if in_process or handle is not None or not can_supervise() else _own_command_line()
     template = None
     if preload:
         if command is not None:
@@ -275,7 +276,7 @@ def work(
             handle = renew_template(handle)
         # A forked process has drivers of its own, and its jobs use the same one as its worker.
         target = CommandTarget.of(connection)
-        watch_outputs(click.get_current_context())
+    watch_outputs(click.get_current_context())
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
     with ExitStack() as stack:
         stack.enter_context(thread_named(process_name))
@@ -300,6 +301,19 @@ def work(
                 heartbeat=heartbeat,
             )
             end_with(code)
+
+
+def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
+    """Raise a usage error for options that this system cannot honor."""
+    names = ["--memory"] if options["memory"] and read_peak_memory() is None else []
+    if not can_supervise():
+        names += ["--processes"] if options["processes"] != (1, 1) else []
+        needs_supervisor = ("reload", "recycle", "health_port", "heartbeat")
+        names += [f"--{name.replace('_', '-')}" for name in needs_supervisor if options[name]]
+    if names:
+        raise click.UsageError(
+            f"Not available on this system: {', '.join(names)}. Supervised workers need Linux, macOS or WSL."
+        )
 
 
 def _pool_rules(

@@ -7,7 +7,6 @@ that, the process ends, too, and has written nothing.
 
 from __future__ import annotations
 
-import fcntl
 import importlib
 import os
 import signal
@@ -123,7 +122,7 @@ def _close_inherited_files() -> None:
     os.dup2(nowhere, 0)
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):  # the one that has listed the folder is closed
-            # Python sets the flag on the files that it opens itself.
-            if descriptor > 2 and not fcntl.fcntl(descriptor, fcntl.F_GETFD) & fcntl.FD_CLOEXEC:
+            # Files that Python itself opens are not inheritable.
+            if descriptor > 2 and os.get_inheritable(descriptor):
                 os.close(descriptor)
     os.close(nowhere)

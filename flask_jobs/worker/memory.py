@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from .. import clock
+from ..portability import read_peak_memory
 from .stopping import StopReason
-
-if sys.platform != "win32":
-    import resource
 
 _MEGABYTE = 1_048_576
 
@@ -56,8 +53,7 @@ def memory_used() -> int:
     """Return the resident memory of this process in bytes, or its peak where the system tells only that."""
     if (resident := memory_of("self")) is not None:
         return resident
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak if sys.platform == "darwin" else peak * 1024
+    return read_peak_memory() or 0
 
 
 def memory_of(pid: int | str) -> int | None:

@@ -13,14 +13,13 @@ from typing import Any
 from .. import log
 from ..background import CallThread, install_handler, is_installed, restore_handler
 from ..events import ConnectionEvents
+from ..portability import block_signals, find_signals, restore_signal_mask
 from ..scoreboard.writer import NullWriter
 
 logger = logging.getLogger(__name__)
 
 
-_NAMES = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP")
-
-STOP_SIGNALS = tuple(getattr(signal, name) for name in _NAMES if hasattr(signal, name))
+STOP_SIGNALS = find_signals("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP")
 """The signals that ask for a stop, as far as the platform has them."""
 
 
@@ -57,7 +56,7 @@ class StopSignals:
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():
             self._previous = {number: install_handler(number, self._handler) for number in handled_stop_signals()}
-            self._blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+            self._blocked = block_signals(())
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -72,7 +71,7 @@ class StopSignals:
         for number in self._previous:
             if not is_installed(number, self._handler):
                 signal.signal(number, self._handler)
-        signal.pthread_sigmask(signal.SIG_SETMASK, self._blocked)
+        restore_signal_mask(self._blocked)
 
     def _receive(self, number: int, frame: FrameType | None) -> None:
         is_first, self._has_received = not self._has_received, True
@@ -94,7 +93,7 @@ class PauseSignals:
 
     def __enter__(self) -> PauseSignals:
         if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGUSR2, signal.SIGCONT):
+            for number in find_signals("SIGUSR2", "SIGCONT"):
                 self._previous[number] = install_handler(number, self._receive)
         return self
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from ..execution.timeouts import SignalTimer, ThreadTimer, can_use_signals
+from ..portability import can_supervise
 from .context import WorkerContext
 from .signals import StopSignals
 from .stopping import StopReason
@@ -74,6 +75,9 @@ class WorkerThreads:
             thread.worker.stop()
 
     def _stop_now(self) -> None:
+        if not can_supervise() and all(thread.timer.is_interrupted for thread in self._threads):
+            # The third Ctrl-C: a job is blocked in native code, and there is no supervisor to kill this process.
+            raise KeyboardInterrupt
         for thread in self._threads:
             thread.worker.stop_now()
 

@@ -8,7 +8,7 @@ import sys, time
 began = time.process_time()
 import flask
 after_flask = time.process_time()
-import flask_jobs
+from flask_jobs import Jobs
 ended = time.process_time()
 print(after_flask - began, ended - after_flask, "sqlalchemy" in sys.modules)
 """

@@ -71,7 +71,7 @@ def test_every_command_has_its_help(shop: Any) -> None:
 
 
 def test_the_library_is_imported_without_its_command_line() -> None:
-    code = "import sys, flask_jobs; print({'rich', 'flask_jobs.cli'} & set(sys.modules))"
+    code = "import sys; from flask_jobs import Jobs; print({'rich', 'flask_jobs.cli'} & set(sys.modules))"
 
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
 

@@ -349,7 +349,7 @@ def test_receivers_hear_of_a_stop_signal_at_once_and_of_a_pause(shop: Any) -> No
 
 
 def test_preload_is_refused_where_processes_cannot_be_forked_safely(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sys.platform", "darwin")
+    monkeypatch.delattr("os.fork")
 
     result = shop.invoke("work", "--preload")
 

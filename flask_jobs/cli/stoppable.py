@@ -1,0 +1,59 @@
+"""A command that responds to stop signals while the application is still loading."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from types import FrameType
+from typing import Any
+
+import click
+
+from ..background import install_handler, restore_handler
+from ..worker.process import VARIABLE
+from ..worker.signals import handled_stop_signals
+from .streams import lasting_streams
+
+_WATCH_OUTPUTS = "flask_jobs.watch_outputs"
+
+
+class StoppableCommand(click.Command):
+    """A command that stop signals end with exit code 0 until the command installs its own signal handlers.
+
+    The first process of a container would otherwise ignore the signals while the application loads. A worker process
+    keeps the default handlers, so that its supervisor sees which signal ended the process.
+    """
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Load the application and run the command."""
+        # Opened before the application is loaded, because log handlers keep the streams that they find.
+        with lasting_streams() as watch:
+            ctx.meta[_WATCH_OUTPUTS] = watch
+            return self._invoke(ctx)
+
+    def _invoke(self, ctx: click.Context) -> Any:
+        if VARIABLE in os.environ or threading.current_thread() is not threading.main_thread():
+            return super().invoke(ctx)
+        # Python handles SIGINT by default.
+        previous = {
+            number: install_handler(number, _exit) for number in handled_stop_signals() if number != signal.SIGINT
+        }
+        try:
+            return super().invoke(ctx)
+        finally:
+            for number, handler in previous.items():
+                restore_handler(number, handler)
+
+
+def watch_outputs(context: click.Context) -> None:
+    """Start the thread of `lasting_streams`.
+
+    Call this after loading the app and forking: neither monkey-patching nor a fork is safe with a second thread.
+    """
+    context.meta.get(_WATCH_OUTPUTS, lambda: None)()
+
+
+def _exit(number: int, frame: FrameType | None) -> None:
+    sys.exit(0)
