@@ -23,7 +23,7 @@ from .rate_limits import RateLimits
 from .servers.connection_cache import ConnectionCache
 from .servers.dialect import Dialect, Parameters, SingleStatement, Statement, StatementResult
 from .servers.engines import dialect_of, engine_beside
-from .servers.errors import NotAllowed, ReadOnly
+from .servers.errors import NotAllowed, ReadOnly, describe_lagging_sequence
 from .statements import AppTransaction, Compiler, OwnTransaction, PipelinedTransaction, Row
 
 logger = logging.getLogger(__name__)
@@ -97,7 +97,7 @@ class DatabaseBase(Driver):
         except (SchemaMissing, StoreRefused) as error:
             if not self.has_tables():
                 raise
-            log.write(logger, logging.WARNING, "Jobs run without what this release adds to the tables. %s", error)
+            log.write(logger, logging.WARNING, "Could not update the tables; jobs run on them as they are. %s", error)
 
     def create_tables(self) -> None:
         """Do the same as `prepare`, but raise an error if the tables cannot get all that this release adds."""
@@ -107,6 +107,7 @@ class DatabaseBase(Driver):
                 self.dialect.configure_database(connection, wal=self._wal)
             self._make_tables()
             self._check_server()
+            self.dialect.advance_sequences(self.engine)
         self._ready = True
 
     def problems(self) -> list[str]:
@@ -127,6 +128,8 @@ class DatabaseBase(Driver):
                     raise SchemaMissing(
                         f"The tables of flask_jobs in {where} lack what this release adds. Run `flask jobs init-db`."
                     )
+                if tables := self.dialect.tables_ahead_of_sequence(connection):
+                    return [describe_lagging_sequence(table, self.engine) for table in tables]
                 self._is_complete = True
         except ConfigurationError as error:
             return [str(error)]

@@ -140,9 +140,9 @@ class JobInserter:
     def explain_refusal(self, transaction: Transaction, row: Parameters) -> Pushed | None:
         """Return the answer for a job that was not stored; None if the reason is gone by now."""
         id_, digest = str(row["id"]), row["unique_key"]
-        if digest is None or transaction.rows(self._find_known_id, {"id": id_}):
+        if transaction.rows(self._find_known_id, {"id": id_}):
             return Pushed(id_, stored=False)
-        holder = self.keys.blocking_holder(transaction, str(digest))
+        holder = None if digest is None else self.keys.blocking_holder(transaction, str(digest))
         if holder is None:
             return None
         return Pushed(id_, stored=False, holder=None if holder == id_ else holder)
@@ -358,8 +358,11 @@ def holds_key(compile_: Compiler) -> sa.ColumnElement[bool]:
 
 
 def conflict_error(what: str) -> TransactionConflict:
-    """Return the error for a key that other transactions took and released again and again."""
-    return TransactionConflict(f"{what} failed, because other jobs took the unique key each time; nothing was written.")
+    """Return the error for an insert that keeps conflicting although its id and unique key appear to be free."""
+    return TransactionConflict(
+        f"{what} conflicted with another row each time; nothing was written. Either other jobs keep taking its unique "
+        "key, or the table's sequence is behind its rows, which `flask jobs init-db` repairs."
+    )
 
 
 def key_of(push: Push) -> Key | None:

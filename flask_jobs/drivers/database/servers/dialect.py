@@ -82,6 +82,13 @@ class Dialect(ABC):
         """Return the parameter as a double precision number."""
         return instant
 
+    def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
+        """Return the tables whose sequence is behind their rows. SQLite and InnoDB keep their counters ahead."""
+        return []
+
+    def advance_sequences(self, engine: sa.Engine) -> None:
+        """Move the sequence of each of these tables past its rows."""
+
     def check_server(self, connection: sa.Connection) -> None:
         """Raise `ConfigurationError` if the server lacks a feature that the driver needs."""
 

@@ -89,6 +89,14 @@ def refused_statement(message: str, where: str) -> StoreRefused:
     return StoreRefused(f"{where} refused a statement ({message}); nothing was written.")
 
 
+def describe_lagging_sequence(table: str, engine: sa.Engine) -> str:
+    """Return the message for a sequence that is behind the rows of its table."""
+    return (
+        f"The sequence of {table} in {engine.url.render_as_string()} is behind its rows, so new rows can be refused "
+        "or out of order. Run `flask jobs init-db` as the owner of the tables."
+    )
+
+
 def lost_connection(message: str, where: str, stored: Stored) -> ConnectionLost:
     """Return the error for a server that gave no answer or only a part of it."""
     return ConnectionLost(

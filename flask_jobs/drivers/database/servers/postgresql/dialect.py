@@ -15,7 +15,9 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
+from ...schema import ended, failed, jobs
 from ..dialect import NO_CHANGE, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
+from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol
 from .protocol import PreparedStatements
 from .sessions import STATEMENT_SECONDS, AnswerTimeout, configure_session, session_of, transaction_settings
@@ -36,6 +38,17 @@ SELECT coalesce(
     (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass(%(table)s)),
     quote_ident(current_schema())
 )"""
+
+# Draws a number, because `pg_sequences` shows no value after a restart of the sequence. Read-only sessions get NULL.
+_IS_SEQUENCE_BEHIND = """
+SELECT CASE WHEN current_setting('transaction_read_only') = 'off' AND has_sequence_privilege(name, 'USAGE')
+    THEN nextval(name) < (SELECT max(seq) FROM {table}) END
+FROM pg_get_serial_sequence('{table}', 'seq') AS name"""
+
+_ADVANCE_SEQUENCE = """
+SELECT setval(name, greatest(nextval(name), (SELECT max(seq) FROM {table})))
+FROM pg_get_serial_sequence('{table}', 'seq') AS name
+WHERE has_sequence_privilege(name, 'UPDATE')"""
 
 _NOW = "extract(epoch FROM statement_timestamp())::float8"
 
@@ -114,6 +127,20 @@ class Postgresql(OnConflictDialect):
                 connection.exec_driver_sql(_LOCK_FOR_TABLES)
                 connection.exec_driver_sql(_LOCK_BRIEFLY)
                 yield connection
+
+    def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
+        names = (jobs.name, failed.name, ended.name)
+        return [name for name in names if connection.exec_driver_sql(_IS_SEQUENCE_BEHIND.format(table=name)).scalar()]
+
+    def advance_sequences(self, engine: sa.Engine) -> None:
+        with engine.connect() as connection:
+            tables = self.tables_ahead_of_sequence(connection)
+        for table in tables:
+            with self.creating_tables(engine) as connection:
+                # Otherwise a concurrent insert could draw a higher number than the one that is set.
+                connection.exec_driver_sql(f"LOCK TABLE {table} IN SHARE MODE")
+                if connection.exec_driver_sql(_ADVANCE_SEQUENCE.format(table=table)).scalar() is None:
+                    raise NotAllowed(describe_lagging_sequence(table, engine))
 
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
         return connection.exec_driver_sql(_SCHEMA_OF, {"table": table}).scalar()

@@ -13,7 +13,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
-from .....errors import JobsError, Stored
+from .....errors import JobsError, Stored, StoreRefused
 from ..dialect import Parameters, SingleStatement, StatementResult
 from ..errors import ErrorCodes, access_denied, driver_error, lost_connection, pool_timeout, refused_statement
 from .sessions import Session, session_of, transaction_settings
@@ -94,6 +94,11 @@ def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
     refusal = _ERROR_CODES.error_for(code, _message(cause), where)
     if refusal is not None:
         return refusal
+    if code == "23505" and re.search(r"\bflask_jobs(_failed|_ended)?_pkey\b", str(cause)):
+        return StoreRefused(
+            f"{where} refused a row because a sequence is behind its table ({_message(cause)}); nothing was written. "
+            "Run `flask jobs init-db` to advance it."
+        )
     # Resources (53), operators (57) and internal errors of the server (58, XX). Any other code is a mistake of the
     # driver.
     if code[:2] in ("53", "57", "58", "XX", "54", "22", "23", "25"):

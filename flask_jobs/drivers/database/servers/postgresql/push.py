@@ -10,7 +10,7 @@ from typing import Any
 from .....driver import PORTION
 from .....pushes import Push, Pushed
 from ...base import DatabaseBase
-from ...push import JobInserter, have_ties, key_of, push_rows, wanted_digests
+from ...push import JobInserter, have_ties, push_rows, wanted_digests
 from ...receipts import EndedJobs
 from ...statements import OwnTransaction, Row, Transaction
 from ..dialect import Parameters, Statement
@@ -28,32 +28,35 @@ class PostgresqlJobInserter(JobInserter):
         local_clock = database.compile.local_clock
         self._queue_for_keys = text_statement(sql.QUEUE_FOR_KEYS, local_clock=local_clock)
         self._free_keys = text_statement(sql.FREE_KEYS, local_clock=local_clock)
-        self._store = text_statement(sql.STORE, local_clock=local_clock)
-        self._store_one = text_statement(sql.STORE_ONE, local_clock=local_clock)
+        self._store = _for_each_target(sql.STORE, local_clock=local_clock)
+        self._store_one = _for_each_target(sql.STORE_ONE, local_clock=local_clock)
 
     def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
         if len(pushes) > PORTION or any(push.front or push.envelope.partition is not None for push in pushes):
             return None
+        tied = have_ties(pushes)
+        keys = _keys(pushes) if tied else {}
+        if keys and len(pushes) > 1:  # if a skipped row turns out to be an error, the others must be rolled back
+            return None
         self._ended_jobs.prune_in_own_transaction(self._database, len(pushes))
         # Only the statement for one job needs all columns. Missing ones save time for many jobs.
-        tied = have_ties(pushes)
         rows = push_rows(pushes, "", {}, tied=len(pushes) == 1 or tied)
-        keys = {**_keys(pushes), **_stripes(pushes)} if tied else {}
-        before, queues = self._before(keys), {push.envelope.queue for push in pushes}
+        queues = {push.envelope.queue for push in pushes}
         if len(pushes) == 1:
             given = {**rows[0], **keys}
-            stored = self._database.run_alone(self._store_one, given, lasting=True, before=before, wakes=queues)
+            store, before = self._store_one[bool(keys)], [self._free_keys] if keys else []
+            stored = self._database.run_alone(store, given, lasting=True, before=before, wakes=queues)
             answers = [Pushed(pushes[0].envelope.id, stored=bool(stored))]
         else:
-            given = {**_given(rows, within=False), **keys}
-            found = self._database.run_alone(self._store, given, lasting=True, before=before, wakes=queues)
+            given = _given(rows, within=False)
+            found = self._database.run_alone(self._store[False], given, lasting=True, wakes=queues)
             answers = _answers(pushes, found)
-        if not keys or not _left_out_by_keys(pushes, answers):
+        if not keys or answers[0].stored:
             return answers
         with self._database.writing() as transaction:
             self._database.notifier.wake_after_commit(transaction, queues)
-            return self._explained(transaction, pushes, answers, rows)
+            return self._explained(transaction, answers, rows)
 
     def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new ones of up to `PORTION` jobs."""
@@ -63,7 +66,7 @@ class PostgresqlJobInserter(JobInserter):
         found = self._rows_left_out(transaction, rows)
         answers = _answers(pushes, found)
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
-        return self._explained(transaction, pushes, answers, rows) if keys else answers
+        return self._explained(transaction, answers, rows) if keys else answers
 
     def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait for other transactions that take some of the same unique keys, all in the same order."""
@@ -76,26 +79,24 @@ class PostgresqlJobInserter(JobInserter):
 
     def _rows_left_out(self, transaction: Transaction, rows: Sequence[Parameters]) -> Sequence[Row]:
         """Store these rows, and return the ids of those that were left out."""
-        return transaction.rows(self._store, _given(rows, within=not isinstance(transaction, OwnTransaction)))
-
-    def _before(self, keys: Parameters) -> list[Statement]:
-        """Return the statements that must run before jobs with these unique keys are stored."""
-        waits = [self._queue_for_keys] if "stripes" in keys else []
-        return [*waits, self._free_keys] if keys else []
+        store = self._store[any(row.get("unique_key") for row in rows)]
+        return transaction.rows(store, _given(rows, within=not isinstance(transaction, OwnTransaction)))
 
     def _explained(
-        self,
-        transaction: Transaction,
-        pushes: Sequence[Push],
-        answers: Sequence[Pushed],
-        rows: Sequence[Parameters],
+        self, transaction: Transaction, answers: Sequence[Pushed], rows: Sequence[Parameters]
     ) -> list[Pushed]:
-        """Add the holders of unique keys to the answers, and store the jobs whose keys are free by now."""
-        explained = {
-            place: self.explain_refusal(transaction, rows[place]) or self.store_single(transaction, rows[place])
-            for place in _left_out_by_keys(pushes, answers)
-        }
-        return [explained.get(place, answer) for place, answer in enumerate(answers)]
+        """Add the holders of unique keys to the answers, and store the skipped jobs whose id and key are free."""
+        return [
+            answer if answer.stored else self.explain_refusal(transaction, row) or self.store_single(transaction, row)
+            for answer, row in zip(answers, rows, strict=True)
+        ]
+
+
+def _for_each_target(text: str, *, local_clock: bool) -> dict[bool, Statement]:
+    return {
+        has_keys: text_statement(text.replace("{target}", target), local_clock=local_clock)
+        for has_keys, target in sql.CONFLICT_TARGETS.items()
+    }
 
 
 def _given(rows: Sequence[Parameters], *, within: bool) -> dict[str, object]:
@@ -120,15 +121,6 @@ def _stripes(pushes: Sequence[Push]) -> dict[str, object]:
     if len(digests) < 2:
         return {}
     return {"stripes": json.dumps(sorted({zlib.crc32(digest.encode()) % _STRIPES for digest in digests}))}
-
-
-def _left_out_by_keys(pushes: Sequence[Push], answers: Sequence[Pushed]) -> list[int]:
-    """Return the positions of jobs that may have been left out because of a unique key."""
-    return [
-        place
-        for place, (push, answer) in enumerate(zip(pushes, answers, strict=True))
-        if not answer.stored and key_of(push) is not None
-    ]
 
 
 def _answers(pushes: Sequence[Push], found: Sequence[tuple[Any, ...]]) -> list[Pushed]:

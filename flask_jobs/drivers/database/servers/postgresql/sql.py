@@ -40,13 +40,20 @@ stored AS (
         AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
         AND (%(within)s::bool OR NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0))
     ORDER BY g.place
-    ON CONFLICT DO NOTHING
+    ON CONFLICT {target} DO NOTHING
     RETURNING id
 )
 SELECT g.id FROM given g WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id)"""
 """Stores new jobs, and returns the ids of those that it left out because their id is used or their unique key is held.
 
 `within` says that this happens in a transaction of the app, which may have any isolation level.
+"""
+
+CONFLICT_TARGETS = {False: "(id)", True: ""}
+"""The `{target}` of `STORE` and `STORE_ONE`, by whether any job has a unique key.
+
+A target names a single index, so statements with keys have none. They also skip a row whose `seq` is taken, and the
+caller must find the reason for every skipped row.
 """
 
 ZERO_COUNTS = frozenset({"id", "name", "body", "retry_amount", "key_amount"})
@@ -65,7 +72,7 @@ FROM (SELECT %(id)s::text AS id) AS g
 WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until > {now} OFFSET 0)
     AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
     AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
-ON CONFLICT DO NOTHING
+ON CONFLICT {target} DO NOTHING
 RETURNING j.id"""
 """Stores one job like `STORE`, and returns its id if it was stored. The server plans it in much less time."""
 
