@@ -112,6 +112,11 @@ class Envelope:
     ties: Ties | None = None
 
     @property
+    def stops_partition(self) -> bool:
+        """Whether the job blocks its partition after a permanent failure."""
+        return self.partition is not None and self.partition.stops
+
+    @property
     def partition(self) -> Partition | None:
         """The partition of the job, or None."""
         return None if self.ties is None else self.ties.partition

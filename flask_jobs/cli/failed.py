@@ -228,14 +228,17 @@ def flush(
     connection: str | None,
     as_json: bool,
 ) -> None:
-    """Delete all failed jobs, or only the older ones."""
+    """Delete all failed jobs, or only the older ones.
+
+    With --hours or --older-than, a failed job that stops its partition is kept.
+    """
     target = CommandTarget.of(connection)
     store = target.failed_store()
     if hours is not None and older_than is not None:
         raise click.UsageError("--hours and --older-than mean the same: give only one of them.")
     target.warn_of_misspelling(queue)
     age = older_than if hours is None else hours * 3600
-    selection = select_failed(store, queue=queue, cause=cause, age=age or 0.0)
+    selection = select_failed(store, queue=queue, cause=cause, age=age)
     agreed = confirm_deletion(f"{_selection(age, queue, cause)} from connection {target.name!r}", force=force)
     with Interruption() as interruption:
         count = flush_failed(target, selection, interruption) if agreed else 0

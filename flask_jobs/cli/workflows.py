@@ -119,6 +119,7 @@ def prune(
     """Delete old failed jobs and old finished batches.
 
     A batch is kept as long as one of its callbacks has not run, or one of its failed jobs may still be retried.
+    A failed job that stops its partition is kept.
     """
     target = CommandTarget.of(connection)
     age = hours * 3600

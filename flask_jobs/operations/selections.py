@@ -57,7 +57,7 @@ class Selection:
       number, so no more jobs are deleted, even if it comes from an outdated count.
     - `done`: for how many of them the action was done.
     - `upto`: the position of the newest failed job that is meant.
-    - `older_than`: the age in seconds that a failed job must have had at that instant.
+    - `older_than`: the age in seconds that a failed job must have had at that instant; None for any.
     - `after`: the last job that was looked at, where an action has to read the jobs.
     - `page`: how many waiting jobs are read at a time, as the size of those before allows.
     - `spread`: over how many seconds retried jobs are due, at equal distances; 0: at once.
@@ -73,7 +73,7 @@ class Selection:
     total: int | None = None
     done: int = 0
     upto: int = 0
-    older_than: float = 0.0
+    older_than: float | None = None
     after: str = ""
     page: int = PAGE
     spread: float = 0.0
@@ -92,6 +92,7 @@ class Selection:
         try:
             values: dict[str, Any] = json.loads(text)
             queue, name, cause, total = values["queue"], values["name"], values.get("cause"), values["total"]
+            age = values["older_than"]
             return cls(
                 asked_at=float(values["asked_at"]),
                 text=str(values["text"]),
@@ -101,7 +102,7 @@ class Selection:
                 total=None if total is None else int(total),
                 done=int(values["done"]),
                 upto=int(values["upto"]),
-                older_than=validation.seconds(values["older_than"], what="older_than"),
+                older_than=None if age is None else validation.seconds(age, what="older_than"),
                 after=str(values["after"]),
                 page=min(max(int(values["page"]), PAGE), PORTION),
                 spread=validation.seconds(values["spread"], what="spread"),
@@ -117,6 +118,11 @@ class Selection:
     def search(self) -> Search:
         """What the text asks for."""
         return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone))
+
+    @property
+    def is_by_age(self) -> bool:
+        """Whether jobs are selected for being old. Deleting them then skips those that stop a partition."""
+        return self.older_than is not None or self.search.until is not None
 
     @property
     def chunk_size(self) -> int:
@@ -163,7 +169,7 @@ def select_failed(
     queue: str | None = None,
     name: str | None = None,
     cause: str | None = None,
-    age: float = 0.0,
+    age: float | None = None,
     spread: float = 0.0,
 ) -> Selection:
     """Select the failed jobs that match and that failed at least `age` seconds ago.
@@ -249,13 +255,17 @@ def forget_selected(
     action = Action(by or "", "forget", selection.in_words("failed"), why=why)
 
     def flush(now: Selection) -> Selection:
-        age = now.older_than + max(0.0, store_time(driver) - now.asked_at)
+        age = (now.older_than or 0.0) + max(0.0, store_time(driver) - now.asked_at)
         limit = now.chunk_size
         count = with_cause(driver.flush, now.cause)(older_than=age, queue=now.queue, limit=limit) if limit else 0
-        return replace(now, is_over=count < limit).after_deleting(count)
+        if count or now.is_by_age:
+            return replace(now, is_over=not count).after_deleting(count)
+        # The driver was given an age, so it has kept the jobs that stop a partition.
+        now, ids = _next_failed(driver, now, state.serializer.open_fields)
+        return now.after_deleting(sum(map(driver.forget, ids[:limit])))
 
     def forget(now: Selection) -> Selection:
-        now, ids = _next_failed(driver, now, state.serializer.open_fields)
+        now, ids = _next_failed(driver, now, state.serializer.open_fields, skip_stopping=now.is_by_age)
         return now.after_deleting(len(forget_jobs(state, connection, driver, ids[: now.chunk_size]).done))
 
     def report(count: int) -> None:
@@ -345,10 +355,10 @@ def _retry_portion(driver: StoresFailedJobs, selection: Selection) -> tuple[Sele
 
 
 def _next_failed(
-    driver: StoresFailedJobs, selection: Selection, read_fields: ReadFields
+    driver: StoresFailedJobs, selection: Selection, read_fields: ReadFields, *, skip_stopping: bool = False
 ) -> tuple[Selection, list[str]]:
     """Read the next failed jobs, the newest first, and return the ids of those that match."""
-    search, since = selection.search, selection.asked_at - selection.older_than
+    search, since = selection.search, selection.asked_at - (selection.older_than or 0.0)
     before = int(selection.after) if selection.after else selection.upto + 1
     rows = failed_jobs(
         driver,
@@ -362,6 +372,7 @@ def _next_failed(
             job.envelope.id,
             job.failed_at,
             job.failed_at <= since
+            and not (skip_stopping and job.envelope.stops_partition)
             and search.matches(job.envelope, job.error.type, at=job.failed_at, read_fields=read_fields),
         ),
     )

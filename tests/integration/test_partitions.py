@@ -8,9 +8,11 @@ import pytest
 from flask import Flask
 
 from flask_jobs import Job, clock
+from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.errors import CapabilityMissing, InvalidArgument
 from flask_jobs.operations.explain import explain
+from flask_jobs.operations.selections import forget_selected, select_failed
 from tests.apps import Note, Shop, note
 
 
@@ -112,6 +114,36 @@ def test_a_partition_that_stops_goes_on_with_the_retried_job(shop: Shop) -> None
     assert before == ["another customer"]
     assert f"behind the failed job {failed.id} of 7, second in line, until that one is retried" in explained
     assert shop.noted == ["another customer", "refund", "later"]
+
+
+@pytest.fixture
+def stopped(shop: Shop) -> Shop:
+    shop.jobs.dispatch_many([Refund("deposit"), Change("withdraw"), Refund("without a partition", None)])
+    shop.work()
+    return shop
+
+
+@pytest.mark.parametrize(
+    ("command", "kept"),
+    [("prune --hours 0", 1), ("flush --older-than 0", 1), ("flush", 0), ("flush --queue default", 0)],
+)
+def test_a_command_unblocks_a_stopped_partition_only_without_an_age(stopped: Shop, command: str, kept: int) -> None:
+    stopped.app.test_cli_runner().invoke(jobs_cli, f"{command} --force")
+    stopped.work()
+
+    assert stopped.driver().count_failed() == kept
+    assert stopped.noted == ([] if kept else ["withdraw"])
+
+
+@pytest.mark.parametrize(("search", "kept"), [("until:2999-01-01", 1), ("refund", 0)])
+def test_deleting_search_results_unblocks_a_partition_only_without_an_age(
+    stopped: Shop, search: str, kept: int
+) -> None:
+    driver = stopped.driver()
+
+    forget_selected(stopped.state, "database", driver, select_failed(driver, text=search))
+
+    assert driver.count_failed() == kept
 
 
 def test_a_job_on_sync_runs_after_the_one_of_its_partition_that_dispatched_it(shop: Shop) -> None:

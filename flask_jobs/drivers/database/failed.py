@@ -178,7 +178,7 @@ class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
         filters = {**self._filters(queue, None, cause), "age": age, "limit": min(limit, PORTION)}
         with self.writing() as transaction:
             old = self._failed_statements.old[older_than is not None, queue is not None, cause is not None]
-            found = transaction.rows(old, filters)
+            found = transaction.rows(old, {**filters, "stopping": _STOPS_PARTITION})
             if not found:
                 return 0
             flushed = transaction.run_many(self._failed_statements.remove, [{"row_seq": seq} for seq, *_ in found])
@@ -258,6 +258,9 @@ class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
 _BEYOND_ALL = 2**63 - 1
 
 _GROUPED_AT_ONCE = 200
+
+# Matches `dump_ties` of a job that stops its partition. A join would need a table that older databases lack.
+_STOPS_PARTITION = '%"partition":[%,true]}'
 
 _YES_NO = (False, True)
 
@@ -378,7 +381,8 @@ def _oldest(compile_: Compiler, by_age: bool, by_queue: bool, by_cause: bool) ->
         old = old.where(failed.c.cause == parameter("cause", sa.String))
     if not by_age:
         return old
-    return old.where(failed.c.failed_at <= compile_.now - parameter("age", sa.Double))
+    can_expire = sa.or_(failed.c.ties.is_(None), failed.c.ties.not_like(parameter("stopping", sa.String)))
+    return old.where(failed.c.failed_at <= compile_.now - parameter("age", sa.Double), can_expire)
 
 
 def _put_back(is_delayed: bool, **more: sa.ColumnElement[Any]) -> tuple[list[str], sa.Select[Any]]:

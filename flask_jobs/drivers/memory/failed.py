@@ -126,6 +126,8 @@ class FailedJobs(Workflows, GroupsFailedJobs, SpreadsRetries):
         with self.lock:
             now = self.now()
             old = (failure for failure in self._matching(queue, None, cause) if failure.failed_at <= now - age)
+            if older_than is not None:
+                old = (failure for failure in old if not failure.job.envelope.stops_partition)
             selected = list(islice(old, min(limit, PORTION)))
             for failure in selected:
                 self._forget(failure)

@@ -207,6 +207,39 @@ class RunsPartitionsContract(Contract):
 
         assert run_all(driver) == ids_of(jobs[1:])
 
+    def test_deleting_by_age_skips_the_failed_job_that_stops_a_partition(
+        self, driver: Driver, advance: Advance
+    ) -> None:
+        if not isinstance(driver, StoresFailedJobs):
+            pytest.skip("The driver keeps no failed jobs.")
+        blocking, waiting = partitioned(stops=True), partitioned(stops=True)
+        for job in (blocking, partitioned(8), Push(envelope())):
+            driver.push([job])
+            driver.settle([fail(pop_one(driver))])
+        advance(self.delay)
+
+        deleted = [driver.flush(older_than=0, limit=1) for _ in range(3)]
+        driver.push([waiting])
+
+        assert deleted == [1, 1, 0]
+        assert run_all(driver) == []
+        assert driver.retry(blocking.envelope.id, again := new_id())
+        assert run_all(driver) == [again, waiting.envelope.id]
+
+    def test_keep_failed_does_not_unblock_a_stopped_partition(
+        self, driver: Driver, advance: Advance, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        if not isinstance(driver, StoresFailedJobs):
+            pytest.skip("The driver keeps no failed jobs.")
+        driver.push([partitioned(stops=True) for _ in range(2)])
+        driver.settle([fail(pop_one(driver))])
+        advance(self.delay)
+
+        monkeypatch.setattr(driver, "keep_failed", self.delay / 2)
+
+        assert run_all(driver) == []
+        assert driver.count_failed() == 1
+
     def test_a_deadline_passes_while_a_job_waits_and_the_job_is_popped_all_the_same(
         self, driver: Driver, advance: Advance
     ) -> None:

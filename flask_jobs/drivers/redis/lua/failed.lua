@@ -1,11 +1,11 @@
 -- Finds failed jobs between two positions, one portion at a time.
 --
 -- Arguments: queue, job name, cause, latest time of failure (each empty for any), lowest and highest position, whether
--- newest first, limit, whether to return the records.
+-- newest first, limit, whether to return the records. With a time of failure, jobs that stop a partition are left out.
 -- Returns the position where the next portion begins (empty if there is none), then the id of each job that
 -- matches, with its record if wanted.
--- uses: common job_fields failed_indexes failed_causes
-local SEEN_AT_ONCE = 1000
+-- uses: common job_fields failed_indexes failed_causes failed_records
+local SEEN_AT_ONCE, MAX_BYTES = 1000, 8000000
 local queue, name, cause, until_age = next_argument(), next_argument(), next_argument(), next_number()
 local low, high = next_arguments(2)
 local descending, limit, with_records = next_argument() ~= '', next_number(), next_argument() ~= ''
@@ -23,6 +23,17 @@ local function is_too_young(id)
   return until_age and tonumber(call('ZSCORE', AGES, id) or '') > until_age
 end
 
+local checks_partitions, bytes = until_age and call('EXISTS', key_prefix .. 'partitions') == 1, 0
+
+local function stops_partition(id)
+  local fields = checks_partitions and failed_fields(id)
+  if not fields then
+    return false
+  end
+  bytes = bytes + #fields[#fields]
+  return select(2, string.match(fields[TIES], PARTITION_PATTERN)) == '1'
+end
+
 local order = descending and 'ZREVRANGEBYSCORE' or 'ZRANGEBYSCORE'
 local from, to = low, high
 if descending then
@@ -31,7 +42,7 @@ end
 local seen = call(order, index, from, to, 'WITHSCORES', 'LIMIT', 0, math.min(SEEN_AT_ONCE, 2 * limit))
 local found, last = {}, ''
 for i = 1, #seen, 2 do
-  if #found >= limit then
+  if #found >= limit or bytes >= MAX_BYTES then
     break
   end
   if is_too_young(seen[i]) then
@@ -40,7 +51,7 @@ for i = 1, #seen, 2 do
     break
   end
   last = seen[i + 1]
-  if fits(seen[i]) then
+  if fits(seen[i]) and not stops_partition(seen[i]) then
     found[#found + 1] = with_records and {seen[i], call('HGET', FAILED, seen[i])} or {seen[i]}
   end
 end
