@@ -248,6 +248,10 @@ class Inspectable(Driver):
     def cancel(self, job_id: str) -> bool:
         """Remove a job that is not reserved, and say whether it was there. A job with an expired lease can go, too."""
 
+    def was_cancelled(self, job_id: str) -> bool:
+        """Whether the id is remembered as that of a cancelled or cleared job. False if the driver cannot tell."""
+        return False
+
     def cancel_many(self, job_ids: Sequence[str]) -> list[bool]:
         """Do the same with up to `PORTION` jobs, not necessarily in one step."""
         return [self.cancel(job_id) for job_id in job_ids]
@@ -344,7 +348,10 @@ class StoresFailedJobs(Driver):
 
     @abstractmethod
     def flush(self, *, older_than: float | None = None, queue: str | None = None, limit: int = PORTION) -> int:
-        """Delete up to `limit` failed jobs, those that failed at least `older_than` seconds ago; returns how many."""
+        """Delete up to `limit` failed jobs, those that failed at least `older_than` seconds ago; returns how many.
+
+        With `older_than`, even 0, jobs that stop a partition are kept and do not count towards `limit`.
+        """
 
     @abstractmethod
     def note_hook(self, job_id: str, hook: Hook) -> None:

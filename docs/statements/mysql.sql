@@ -1149,6 +1149,15 @@ WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause;
 
+-- was_cancelled: asks whether the id is that of a cancelled or cleared job.
+-- [_OperatorStatements.was_cancelled]
+--   :job_id  id of the job
+SELECT 1
+FROM flask_jobs_ended
+WHERE flask_jobs_ended.id = :job_id
+    AND flask_jobs_ended.settlement IS NULL
+    AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+
 -- ended_at: tells when a job ended.
 -- [_OperatorStatements.ended_at]
 --   :job_id  id of the job
@@ -1763,23 +1772,27 @@ FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT 0, :limit
 FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :queue  name of the queue
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :queue     name of the queue
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT 0, :limit
 FOR UPDATE;
 
@@ -1807,27 +1820,31 @@ FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause = :cause
     AND flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT 0, :limit
 FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :queue     name of the queue
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause
     AND flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT 0, :limit
 FOR UPDATE;
 

@@ -61,8 +61,81 @@ WHERE NOT EXISTS (
 )
     AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
     AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
+ON CONFLICT (id) DO NOTHING
+RETURNING j.id;
+
+-- push: stores one job unless its id is stored, has failed or is remembered.
+-- [PostgresqlJobInserter._store_one]
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+--   :id              id of the job
+INSERT INTO flask_jobs AS j ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+    unique_key, key_until )
+SELECT g.id, :name::text, :queue::text, :state::smallint,
+    :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+    extract(epoch FROM statement_timestamp())::float8,
+    :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+    :retried_from::text, :body::text, :ties::text, :unique_key::text,
+    :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8
+FROM (SELECT :id::text AS id) AS g
+WHERE NOT EXISTS (
+    SELECT FROM flask_jobs_ended e
+    WHERE e.id = g.id
+        AND e.until > extract(epoch FROM statement_timestamp())::float8
+    OFFSET 0
+)
+    AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+    AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
 ON CONFLICT DO NOTHING
 RETURNING j.id;
+
+-- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
+-- [PostgresqlJobInserter._store]
+--   :rows    JSON: the jobs, each with the arguments that are not 0, '' or NULL
+--   :within  whether this happens in a transaction of the app
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative, 0) * extract(epoch FROM statement_timestamp())::float8,
+        '', extract(epoch FROM statement_timestamp())::float8,
+        g.retry_amount + coalesce(g.retry_relative, 0) * extract(epoch FROM statement_timestamp())::float8,
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * extract(epoch FROM statement_timestamp())::float8
+    FROM given g
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = g.id
+            AND e.until > extract(epoch FROM statement_timestamp())::float8
+        OFFSET 0
+    )
+        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+        AND (:within::bool OR NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0))
+    ORDER BY g.place
+    ON CONFLICT (id) DO NOTHING
+    RETURNING id
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
 
 -- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
 -- [PostgresqlJobInserter._store]
@@ -1465,6 +1538,15 @@ WHERE flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.name = :name::VARCHAR
     AND flask_jobs_failed.cause = :cause::VARCHAR;
 
+-- was_cancelled: asks whether the id is that of a cancelled or cleared job.
+-- [_OperatorStatements.was_cancelled]
+--   :job_id  id of the job
+SELECT 1
+FROM flask_jobs_ended
+WHERE flask_jobs_ended.id = :job_id::VARCHAR
+    AND flask_jobs_ended.settlement IS NULL
+    AND flask_jobs_ended.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
+
 -- ended_at: tells when a job ended.
 -- [_OperatorStatements.ended_at]
 --   :job_id  id of the job
@@ -2041,24 +2123,28 @@ FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :queue  name of the queue
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :queue     name of the queue
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
@@ -2089,28 +2175,32 @@ FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause = :cause::VARCHAR
     AND flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :queue     name of the queue
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.cause = :cause::VARCHAR
     AND flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;

@@ -1080,6 +1080,15 @@ WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause;
 
+-- was_cancelled: asks whether the id is that of a cancelled or cleared job.
+-- [_OperatorStatements.was_cancelled]
+--   :job_id  id of the job
+SELECT 1
+FROM flask_jobs_ended
+WHERE flask_jobs_ended.id = :job_id
+    AND flask_jobs_ended.settlement IS NULL
+    AND flask_jobs_ended.until > (julianday('now') - 2440587.5) * 86400.0;
+
 -- ended_at: tells when a job ended.
 -- [_OperatorStatements.ended_at]
 --   :job_id  id of the job
@@ -1628,23 +1637,27 @@ OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT :limit
 OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :queue  name of the queue
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :queue     name of the queue
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT :limit
 OFFSET 0;
 
@@ -1672,27 +1685,31 @@ OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause = :cause
     AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT :limit
 OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age    seconds since the end
---   :limit  how many rows at most
+--   :queue     name of the queue
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause
     AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
 LIMIT :limit
 OFFSET 0;
 

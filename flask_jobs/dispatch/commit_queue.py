@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import SessionTransaction
 
-Item = TypeVar("Item", contravariant=True)
+Item = TypeVar("Item")
 
 QUEUE = "flask_jobs.commit_queue"
 """The key of the queue in the `info` of its session, and of queues in a connection's execution options."""
@@ -142,10 +142,11 @@ class CommitQueue:
         waiting = [queued for frame in self.frames for queued in frame.queued]
         return [*self.discarded, *self.stored, *waiting]
 
-    def _store(self, connection: sa.Connection, frame: TransactionFrame) -> None:
+    def _store(self, connection: sa.Connection, frame: TransactionFrame, *, is_joined: bool = False) -> None:
         fitting = [queued for queued in frame.queued if queued.handler.shares(queued.item, connection.engine)]
         for handler, items in _by_handler(fitting):
-            handler.store_within(connection, items)
+            postponed = set(map(id, handler.store_within(connection, items, is_joined=is_joined)))
+            fitting = [queued for queued in fitting if id(queued.item) not in postponed]
         frame.queued = [queued for queued in frame.queued if queued not in fitting]
         self.stored += fitting
 
@@ -157,7 +158,7 @@ class CommitQueue:
             is_joined = not connection.closed and connection.in_transaction()
             if is_joined and root.written <= {connection.engine}:
                 try:
-                    self._store(connection, root)
+                    self._store(connection, root, is_joined=True)
                 except BaseException:
                     unreported = self._unreported()
                     self.clear()
@@ -171,8 +172,12 @@ class CommitHandler(Protocol[Item]):
     def shares(self, item: Item, engine: sa.Engine) -> bool:
         """Whether the job can be stored through a connection of this engine."""
 
-    def store_within(self, connection: sa.Connection, items: Sequence[Item]) -> None:
-        """Store the jobs through a connection whose transaction is about to commit. An error rolls it back."""
+    def store_within(self, connection: sa.Connection, items: Sequence[Item], *, is_joined: bool) -> Sequence[Item]:
+        """Store the jobs through a connection whose transaction is about to commit. An error rolls it back.
+
+        Return those that are left for `store_after_commit`. If the session `is_joined` to an outer transaction, none
+        may be left: another connection could wait for that transaction's locks indefinitely.
+        """
 
     def confirm_stored(self, items: Sequence[Item]) -> None:
         """Report the jobs of `store_within`, now that their transaction has committed. Does not raise."""

@@ -40,8 +40,8 @@ from .pusher import (
     as_deferred,
     has_unique_key,
     id_of,
-    key_digest_of,
     new_answer,
+    unique_key_of,
 )
 from .recovery import Failure, add_lost, combine_failures, is_in_log, log_for_recovery
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
@@ -212,14 +212,16 @@ class Dispatcher:
         able = CancelsWithin if isinstance(item, PendingCancel) else Transactional
         return isinstance(driver, able) and driver.shares(engine)
 
-    def store_within(self, connection: sa.Connection, items: Sequence[Pending]) -> None:
-        """Store and cancel jobs through the app's own connection, whose transaction is about to commit."""
+    def store_within(self, connection: sa.Connection, items: Sequence[Pending], *, is_joined: bool) -> list[Pending]:
+        """Store and cancel jobs through the app's own connection, and return those to push after its commit."""
+        postponed: list[Pending] = []
         for group in _by_connection(cancellation.without_cancelled(items)):
             for pushes, cancels in map(separate, _by_type(group)):
                 if pushes:
-                    self.pusher.push_within(connection, pushes)
+                    postponed += self.pusher.push_within(connection, pushes, is_joined=is_joined)
                 if cancels:
                     cancellation.cancel_within(connection, cancels)
+        return postponed
 
     def confirm_stored(self, items: Sequence[Pending]) -> None:
         """Report the jobs of `store_within`, now that their transaction has committed."""
@@ -335,8 +337,8 @@ class Dispatcher:
         self, session: Session | None, push: PendingPush, deferred: Sequence[PendingPush]
     ) -> str | None:
         """Return the id of the queued or stored job that holds this job's unique key, or None."""
-        digest = key_digest_of(push)
-        if digest is None:
+        key = unique_key_of(push.package)
+        if key is None:
             return None
         holder: str | None = None
         cancelled: set[str] = set()
@@ -346,10 +348,11 @@ class Dispatcher:
             if isinstance(other, PendingCancel):
                 cancelled.add(other.answer.id)
                 holder = None if holder in cancelled else holder
-            elif holder is None and key_digest_of(other) == digest:
+            elif holder is None and (taken := unique_key_of(other.package)) and taken.digest == key.digest:
                 holder = answered_pushes(other.package)[0].envelope.id
-        if holder is None and isinstance(push.connection.driver, HoldsKeys):
-            holder = push.connection.driver.holder(digest)
+        # A stored holder may start before the commit, and then would not see this transaction's changes.
+        if holder is None and not key.until_processing and isinstance(push.connection.driver, HoldsKeys):
+            holder = push.connection.driver.holder(key.digest)
         return None if holder in cancelled else holder
 
 

@@ -8,9 +8,9 @@ from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from ..driver import Driver, HoldsKeys, RunsBatches, RunsChains, RunsInline, Transactional
-from ..envelope import After
-from ..errors import CapabilityMissing
+from ..driver import Driver, HoldsKeys, Inspectable, RunsBatches, RunsChains, RunsInline, Transactional
+from ..envelope import After, Key
+from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
 from ..pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from .builder import NamedConnection
@@ -44,17 +44,31 @@ class Pusher:
             if driver.runs_inline:
                 run_if_inline(pending)
 
-    def push_within(self, connection: sa.Connection, pending: Sequence[PendingPush]) -> None:
-        """Push to one driver through the app's own connection: the jobs appear with the commit, or never."""
+    def push_within(
+        self, connection: sa.Connection, pending: Sequence[PendingPush], *, is_joined: bool
+    ) -> list[PendingPush]:
+        """Push to one driver through the app's own connection: the jobs appear with the commit, or never.
+
+        Return the jobs to push again after the commit: the holder of their `until_processing` key may start before it,
+        and miss the transaction's changes. `is_joined` means that the commit belongs to an outer transaction.
+        """
         named = pending[0].connection
         if not isinstance(named.driver, Transactional):
             raise CapabilityMissing(
                 f"The connection {named.settings.name!r} cannot store jobs in a transaction of the app."
             )
         answers = iter(named.driver.push_within(connection, [push.package for push in pending]))
+        # With a single writer, the holder cannot release its key before this transaction ends.
+        is_final = is_joined or named.driver.has_one_writer
+        postponed = []
         for push in pending:
-            answered = answered_pushes(push.package)
-            self.record_answers(push, answered, [next(answers) for _ in answered])
+            answered, key = answered_pushes(push.package), unique_key_of(push.package)
+            results = [next(answers) for _ in answered]
+            if key is not None and key.until_processing and results[0].holder is not None and not is_final:
+                postponed.append(push)
+            else:
+                self.record_answers(push, answered, results)
+        return postponed
 
     def record_answers(self, pending: PendingPush, pushes: Sequence[Push], answers: Sequence[Pushed]) -> None:
         """Record which jobs were stored, and report those that another job's unique key kept out."""
@@ -69,6 +83,8 @@ class Pusher:
         for push in pending:
             if push.answer.holder is None:  # else the job is a duplicate
                 push.answer.status = status
+                if not push.stored:
+                    self._report_if_cancelled(push)
         if not has_dispatch_listeners():
             return
         for push in pending:
@@ -84,10 +100,29 @@ class Pusher:
         if not isinstance(pending.package, BatchPush):
             pending.answer.status, pending.answer.holder = Status.DUPLICATE, holder
         name = pending.connection.settings.name
-        self._events(name).discarded_duplicate(dropped.envelope, holder=holder, answered=not dropped.deferred)
+        key = unique_key_of(dropped)
+        is_expected = not dropped.deferred or (key is not None and key.until_processing)
+        self._events(name).discarded_duplicate(dropped.envelope, holder=holder, answered=is_expected)
         driver = pending.connection.driver
         if isinstance(driver, HoldsKeys):
             driver.duplicate_dropped(dropped, holder)
+
+    def _report_if_cancelled(self, pending: PendingPush) -> None:
+        """Correct the status of a push that repeats the id of a cancelled job."""
+        driver, answer = pending.connection.driver, pending.answer
+        if isinstance(pending.package, BatchPush) or not isinstance(driver, Inspectable):
+            return
+        try:
+            was_cancelled = driver.was_cancelled(answer.id)
+        except JobsError:  # other jobs of this call or commit are stored, so it must not fail
+            answer.status, answer.holder = Status.DUPLICATE, answer.id
+            return
+        if was_cancelled:
+            answer.status = Status.CANCELLED
+            envelopes = [push.envelope for push in pushes_in(pending.package)]
+            self._events(pending.connection.settings.name).discarded(
+                envelopes, reason="the id belongs to a cancelled job"
+            )
 
     def _push_group(self, driver: Driver, pending: Sequence[PendingPush]) -> None:
         """Push packages of one type: single jobs all at once, chains and batches one by one."""
@@ -181,10 +216,10 @@ def has_unique_key(package: Package) -> bool:
     return False
 
 
-def key_digest_of(pending: PendingPush) -> str | None:
-    """Return the digest of the unique key that the push takes. None for a batch: its members take keys one by one."""
-    ties = None if isinstance(pending.package, BatchPush) else answered_pushes(pending.package)[0].envelope.ties
-    return None if ties is None or ties.key is None else ties.key.digest
+def unique_key_of(package: Package) -> Key | None:
+    """Return the unique key that the package takes. None for a batch: its members take keys one by one."""
+    ties = None if isinstance(package, BatchPush) else answered_pushes(package)[0].envelope.ties
+    return None if ties is None else ties.key
 
 
 def _by_type(pending: Sequence[PendingPush]) -> Iterable[Sequence[PendingPush]]:

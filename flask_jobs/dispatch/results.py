@@ -25,16 +25,20 @@ class Status(Enum):
     RAN = "ran"
     DROPPED = "dropped"
     DUPLICATE = "duplicate"
+    CANCELLED = "cancelled"
     DISCARDED = "discarded"
     FAILED = "failed"
 
 
 @dataclass(slots=True)
 class Dispatched:
-    """The answer to a dispatch: the job's id and status. False for a duplicate and for a dropped job.
+    """The answer to a dispatch: the job's id and status. False for `DUPLICATE`, `CANCELLED` and `DROPPED`.
 
     `PUSHED`: the job is stored. `DUPLICATE`: it is not, because the job with the id `holder` has its unique key. On a
     `sync` connection a job has run (`RAN`), or was put back without a queue to wait in (`DROPPED`).
+
+    A dispatch that repeats an id stores nothing. Its status is `PUSHED` if the first job is still stored or has run,
+    and `CANCELLED` if that job was cancelled or cleared.
 
     `DEFERRED`: the job waits for the commit, and then gets one of these statuses, or `FAILED` if it could not be
     stored. After a rollback or a cancellation it is `DISCARDED`.
@@ -49,8 +53,8 @@ class Dispatched:
     connection: str | None = None
 
     def __bool__(self) -> bool:
-        """False if the job was dropped: another job holds its unique key, or a `sync` connection cannot put it back."""
-        return self.status not in (Status.DUPLICATE, Status.DROPPED)
+        """False if the unique key is held, the id is that of a cancelled job, or `sync` has dropped the job."""
+        return self.status not in (Status.DUPLICATE, Status.CANCELLED, Status.DROPPED)
 
 
 class CancelStatus(Enum):

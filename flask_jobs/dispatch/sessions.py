@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from flask import Flask, appcontext_pushed
 
 from ..errors import ConfigurationError
+from .transactions import holds_write_lock
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -62,6 +63,17 @@ class Sessions(ABC):
     @abstractmethod
     def factories(self) -> Sequence[SessionSource]:
         """Return the factories of the sessions."""
+
+    def holds_sqlite_lock(self) -> bool:
+        """Whether the session of the context holds the write lock of a SQLite database."""
+        session = self.existing()
+        return session is not None and holds_write_lock(session, lambda engine: engine.dialect.name == "sqlite")
+
+    def expire_rows(self) -> None:
+        """Reload the rows in the session of the context on their next use, unless it has unflushed changes."""
+        session = self.existing()
+        if session is not None and not session.dirty:
+            session.expire_all()
 
     def watch(self) -> None:
         """Watch all transactions of these sessions. Needs an app context. Safe to repeat."""

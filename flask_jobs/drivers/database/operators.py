@@ -76,6 +76,10 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
             (ended_at,) = transaction.rows(self._operator_statements.ended_at, {"job_id": job_id})[0]
             return None if ended_at is None else float(ended_at)
 
+    def was_cancelled(self, job_id: str) -> bool:
+        """Whether the id is remembered as that of a cancelled or cleared job."""
+        return bool(self.read_alone(self._operator_statements.was_cancelled, {"job_id": job_id}))
+
     def queues(self) -> list[str]:
         """Return the sorted names of all queues that have a job or a pause. Invalid names are left out."""
         with self.reading() as transaction:
@@ -213,6 +217,8 @@ class _OperatorStatements:
         # The end of a mere reservation has no time until which the id is remembered.
         of_job = (ended.c.id == _ID, ended.c.until > constant(0))
         self.ended_at = compile_(sa.select(sa.func.max(ended.c.at)).where(*of_job))
+        is_cancelled = (ended.c.id == _ID, ended.c.settlement.is_(None), ended.c.until > compile_.now)
+        self.was_cancelled = compile_(sa.select(constant(1)).where(*is_cancelled))
         self.levels = compile_(_measured(compile_, _QUEUE))
         self.levels_of = cache(lambda amount: compile_(_measured_each(compile_, amount)))
         used = [_walk()] if compile_.dialect.knows_subquery_bounds else _distinct_queues()

@@ -75,8 +75,14 @@ class Operators(Workflows, MeasuresQueues, Promotable, Clearable, Pausable):
             if job is None or (job.state is State.RESERVED and not job.is_free(now)):
                 return False
             self.remove(job, now)
+            self.cancelled.add(job_id)
             self.job_ended(job.envelope, End.REMOVED)
             return True
+
+    def was_cancelled(self, job_id: str) -> bool:
+        """Whether the id is remembered as that of a cancelled or cleared job."""
+        with self.lock:
+            return job_id in self.cancelled and self.is_known(job_id, self.now())
 
     def promote(self, job_id: str) -> bool:
         """Make a delayed job due now. Returns whether it was delayed."""
@@ -102,6 +108,7 @@ class Operators(Workflows, MeasuresQueues, Promotable, Clearable, Pausable):
             selected = list(islice(waiting, min(limit, PORTION)))
             for job in selected:
                 self.remove(job, now)
+                self.cancelled.add(job.envelope.id)
                 self.job_ended(job.envelope, End.REMOVED)
             return len(selected)
 

@@ -46,6 +46,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.failures: dict[str, FailedRecord] = {}
         self.serial = count(1)
         self.ended: dict[str, float] = {}
+        self.cancelled: set[str] = set()
         self.paused_until: dict[str, float | None] = {}
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
         self._store = MemoryStore(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
@@ -76,6 +77,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         holder = self.take_key(envelope, now)
         if holder is not None:
             return Pushed(envelope.id, stored=False, holder=holder)
+        self.cancelled.discard(envelope.id)
         job = JobRecord(envelope, next(self.serial), pushed_at=now)
         job.retry_until = None if push.retry_until is None else instant(push.retry_until, now)
         if envelope.ties is not None and envelope.ties.partition is not None:
@@ -178,6 +180,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
     def _forget_ended(self, now: float) -> None:
         while self.ended and (oldest := next(iter(self.ended.items())))[1] <= now:
             del self.ended[oldest[0]]
+            self.cancelled.discard(oldest[0])
 
 
 class Position(NamedTuple):

@@ -66,6 +66,10 @@ class RedisOperators(MeasuresQueues, ListsInOrder, RemembersEnds, Promotable, Cl
         found = self._scripts.run("ended_at", job_id)
         return float(found) if found else None
 
+    def was_cancelled(self, job_id: str) -> bool:
+        """Whether the id is remembered as that of a cancelled or cleared job."""
+        return bool(self._scripts.run("was_cancelled", job_id))
+
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:

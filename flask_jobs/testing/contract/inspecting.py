@@ -13,7 +13,7 @@ from ...ids import new_id
 from ...operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds
 from ...pushes import Push
 from ...stored import Levels, Sizes, State, StoredJob
-from .support import Advance, Contract, envelope, id_list, pop, pop_one, push, release, room_for
+from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for
 
 
 class _Tracked(TracksProgress, Inspectable):
@@ -310,6 +310,17 @@ class RemembersEndsContract(Contract):
         driver.cancel(cancelled)
 
         assert driver.ended_at(cancelled) is not None
+
+    def test_only_a_cancelled_job_is_remembered_as_cancelled(self, driver: RemembersEnds, advance: Advance) -> None:
+        if type(driver).was_cancelled is Inspectable.was_cancelled:
+            pytest.skip("The driver does not remember cancellations.")
+        done, failed, released, cancelled = push(driver, 4)
+        driver.settle([Ack(pop_one(driver)), fail(pop_one(driver)), release(pop_one(driver), After(0.0))])
+        driver.cancel(cancelled)
+
+        assert list(filter(driver.was_cancelled, [done, failed, released, cancelled, new_id()])) == [cancelled]
+        advance(self.remember_ids + 0.01)
+        assert not driver.was_cancelled(cancelled)
 
 
 def _found(driver: Inspectable, job_id: str) -> StoredJob:

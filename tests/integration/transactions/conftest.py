@@ -61,11 +61,12 @@ class Outbox:
     def shares(self, item: str, engine: sa.Engine) -> bool:
         return engine is self.engine and item not in self.unshared
 
-    def store_within(self, connection: sa.Connection, items: Sequence[str]) -> None:
+    def store_within(self, connection: sa.Connection, items: Sequence[str], *, is_joined: bool) -> Sequence[str]:
         self.log.append(("within", list(items)))
         connection.execute(OUTBOX.insert(), [{"job": item} for item in items])
         if self.error_within is not None:
             raise self.error_within
+        return ()
 
     def confirm_stored(self, items: Sequence[str]) -> None:
         self.log.append(("committed", list(items)))

@@ -1,0 +1,58 @@
+"""The status of a dispatch that repeats an id."""
+
+from __future__ import annotations
+
+import pytest
+
+from flask_jobs import ConnectionLost, Status
+from flask_jobs.errors import Stored
+from tests.apps import Order
+
+from .conftest import Stage, Step
+
+
+@pytest.mark.parametrize("cleared", [False, True])
+def test_the_id_of_a_cancelled_job_gives_a_false_result(queued: Stage, cleared: bool) -> None:
+    first = queued.dispatch(Step("a"), delay=60)
+    assert queued.driver.clear("default") if cleared else queued.shop.jobs.cancel(first)
+
+    again = queued.dispatch(Step("a"), id=first.id)
+
+    assert not again
+    assert again.status is Status.CANCELLED
+    assert queued.driver.find(first.id) is None
+
+
+def test_an_id_cancelled_in_the_same_transaction_is_reported_at_the_commit(
+    queued: Stage, caplog: pytest.LogCaptureFixture
+) -> None:
+    first = queued.dispatch(Step("a"), delay=60)
+    queued.shop.session.add(Order())
+    queued.shop.jobs.cancel(first)
+    again = queued.dispatch(Step("a"), id=first.id)
+
+    queued.shop.session.commit()
+
+    assert again.status is Status.CANCELLED
+    assert "the id belongs to a cancelled job" in caplog.text
+
+
+def test_the_id_of_a_job_that_has_run_is_still_pushed(queued: Stage) -> None:
+    ids = [queued.dispatch(Step("a", does)).id for does in ("", "fail")]
+    queued.work()
+
+    assert [queued.dispatch(Step("a"), id=id_).status for id_ in ids] == [Status.PUSHED] * 2
+
+
+def test_a_repeated_id_is_a_duplicate_if_the_store_cannot_tell_more(
+    queued: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unavailable(job_id: str) -> bool:
+        raise ConnectionLost("The store is unavailable.", stored=Stored.NO)
+
+    first = queued.dispatch(Step("a"))
+    monkeypatch.setattr(queued.driver, "was_cancelled", unavailable)
+
+    again = queued.dispatch(Step("a"), id=first.id)
+
+    assert (again.status, again.holder) == (Status.DUPLICATE, first.id)
