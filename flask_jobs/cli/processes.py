@@ -8,9 +8,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from .. import clock, log
+from ..driver import KeepsSchedules
 from ..errors import ConfigurationError
 from ..events import ConnectionEvents
 from ..portability import find_green_thread_library
+from ..supervisor.scheduler import Scheduler
 from ..worker.context import JobBudget, WorkerContext
 from ..worker.fetcher import Fetcher
 from ..worker.memory import over_fair_share, over_memory_limit
@@ -48,10 +50,20 @@ def run_supervised_worker(target: CommandTarget, settings: WorkSettings, handle:
     worker = settings.worker
     # Shared by the threads, so that one round trip to the store serves them all.
     threads = create_threads(target, settings, contexts, fetcher=Fetcher(target.driver, worker.queues, worker.shares))
-    with PauseSignals():
+    # The supervisor never reloads its code, so with --reload the workers fire the schedules.
+    with PauseSignals(), create_scheduler(target) if settings.reload else contextlib.nullcontext():
         stop = process.run(threads, settings.name or WORKER_NAME)
     process.end()
     return stop.exit_code
+
+
+def create_scheduler(target: CommandTarget) -> contextlib.AbstractContextManager[object]:
+    """Fire the schedules of the connection, if there are any and the driver can keep them."""
+    state, schedules = target.state, target.state.schedules(target.name)
+    if not schedules or not isinstance(target.driver, KeepsSchedules):
+        return contextlib.nullcontext()
+    make = partial(state.schedule_keeper, target.name, target.driver, schedules)
+    return Scheduler(lambda report: make(report=report), state.events(target.name))
 
 
 def create_threads(

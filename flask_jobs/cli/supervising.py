@@ -16,6 +16,7 @@ from pathlib import Path
 import click
 
 from .. import clock, log
+from ..dispatch.schedules import expire_removed
 from ..driver import Inspectable, KeepsLocks, KeepsNotes, KeepsSchedules
 from ..errors import ConnectionLost, StoreRefused
 from ..events import ConnectionEvents
@@ -35,7 +36,6 @@ from ..operations.status import StoreStatus, read_findings
 from ..operations.watch import FindingWatch
 from ..portability import can_supervise
 from ..supervisor.probes import Probes
-from ..supervisor.scheduler import Scheduler
 from ..supervisor.supervisor import Supervisor
 from ..supervisor.template import Template
 from ..worker import stopping
@@ -46,7 +46,7 @@ from ..worker.signals import BusyFlag, PauseSignals, SignalReporter
 from ..worker.stopping import StopReason
 from .parameters import is_given
 from .probes import answering
-from .processes import WORKER_NAME, create_threads, maintenance_check, memory_limit, set_process_title
+from .processes import WORKER_NAME, create_scheduler, create_threads, maintenance_check, memory_limit, set_process_title
 from .target import CommandTarget
 
 logger = logging.getLogger(__name__)
@@ -59,6 +59,9 @@ _CHECK_OLD_RESTART_EVERY = 10.0
 
 # Seconds between two checks of a database, which compare all its tables. Redis is asked one question in each round.
 _CHECK_TABLES_EVERY = 300.0
+
+# Seconds between two searches for schedules that were removed from the code.
+_EXPIRE_SCHEDULES_EVERY = 3_600.0
 
 
 def supervise(
@@ -201,7 +204,7 @@ def _run_supervisor(
     with (
         _presence(target, settings),
         _roster_entry(target, report),
-        _scheduler(target),
+        nullcontext() if settings.reload else create_scheduler(target),  # see `run_supervised_worker`
         _duty(target, on_status=status.note),
         recorder or nullcontext(),
     ):
@@ -218,7 +221,7 @@ def _run_standalone_worker(target: CommandTarget, settings: WorkSettings) -> int
     with (
         PauseSignals(reporter.report_pause) as pauses,
         _presence(target, settings),
-        _scheduler(target),
+        create_scheduler(target),
         _duty(target),
         recorder or nullcontext(),
     ):
@@ -246,15 +249,6 @@ def _presence(target: CommandTarget, settings: WorkSettings) -> AbstractContextM
     """Let `status` and `explain` know which queues are served, if the driver can store that."""
     driver = target.driver
     return Presence(driver.store, settings.worker.queues) if isinstance(driver, KeepsLocks) else nullcontext()
-
-
-def _scheduler(target: CommandTarget) -> AbstractContextManager[object]:
-    """Fire the schedules of the connection, if there are any and the driver can keep them."""
-    state, schedules = target.state, target.state.schedules(target.name)
-    if not schedules or not isinstance(target.driver, KeepsSchedules):
-        return nullcontext()
-    make = partial(state.schedule_keeper, target.name, target.driver, schedules)
-    return Scheduler(lambda report: make(report=report), state.events(target.name))
 
 
 def _roster_entry(target: CommandTarget, report: Callable[[], SupervisorReport]) -> AbstractContextManager[object]:
@@ -290,6 +284,9 @@ def _duty(
         tasks.append(LevelKeeper(driver))
         events = ConnectionEvents(target.state.app, target.name)
         tasks.append(_in_context(target, FindingWatch(driver, events, _findings(target, driver, note))))
+    if isinstance(driver, KeepsSchedules):
+        declared = {schedule.name for schedule in target.state.schedules(target.name)}
+        tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
     return Duty(driver, tasks, last=partial(_add_up, driver))
 
 

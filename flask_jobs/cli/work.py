@@ -230,7 +230,8 @@ def work(
     command line cannot be used; 3 if the store was away for longer than --give-up-after.
     """
     handle = SupervisorHandle.take()
-    pool = _pool_rules(processes, clear_in, jobs_each, total, must_begin=once or stop_when_empty)
+    reload = current_state().app.debug if reload is None else reload
+    pool = _pool_rules(processes, clear_in, jobs_each, total, must_begin=once or stop_when_empty or reload)
     _refuse_unavailable_options(click.get_current_context().params)
     refuse_green_threads()
     _import_driver_early(connection)
@@ -263,7 +264,7 @@ def work(
         memory=memory,
         name=name,
         force=force,
-        reload=target.state.app.debug if reload is None else reload,
+        reload=reload,
         job_timeouts=job_timeouts(target.state.registry),
     )
     _check(target, settings)

@@ -81,6 +81,22 @@ def test_a_worker_runs_changed_code_with_its_next_job_and_cuts_none(shop: Any) -
     assert shop.json("list")["jobs"] == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--processes", "0-2", "--preload"]])
+def test_schedules_follow_the_reloaded_code(shop: Any, options: list[str]) -> None:
+    def declare(name: str) -> None:
+        schedule = f"shop.jobs.schedule(every=1, job=shop.Note({name!r}), name={name!r})"
+        (shop.folder / "wrapper.py").write_text(APP + schedule)
+
+    (shop.folder / "texts.py").write_text("TEXT = 'ran'")
+    declare("removed")
+    with supervising(shop, "jobs", "work", "--reload", *options):
+        wait_until(lambda: "removed: ran" in shop.notes)
+        declare("added")
+
+        wait_until(lambda: shop.notes[-3:] == ["added: ran"] * 3)
+
+
 def test_a_reload_needs_a_supervisor(shop: Any) -> None:
     result = shop.invoke("work", "--reload", "--in-process")
 
