@@ -38,6 +38,7 @@ class ByBroker:
         monkeypatch.setattr(intake, "_PATIENCE", 30.0)
         monkeypatch.setattr(intake, "_PATIENCE_WHEN_EMPTY", 30.0)
         monkeypatch.setattr(sqs, "_PATIENCE", 5.0)
+        monkeypatch.setattr(sqs, "_SHORTEST_POLL", 0)  # short polls on moto miss nothing
         queues.empty()
         drivers = []
 

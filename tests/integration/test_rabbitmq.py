@@ -130,12 +130,11 @@ class TestStoreAway:
         driver = open_driver(transport, driver_class=FullTables)
 
         popped = [pop(driver).reservations]
-        received = transport.received
         wait_until(lambda: popped.append(pop(driver).reservations) or len(popped) > 100, what="many pops")
         driver.is_full = False
 
         assert set(popped) == {()}
-        assert transport.received == received == 3
+        assert transport.received == 0
         wait_until(lambda: pop_ids(driver, amount=1) == ids[:1], what="the first job")
         assert pop_ids(driver, amount=3) == ids[1:]
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from amqp.exceptions import AMQPError, MessageNacked, NotFound
+from amqp.exceptions import AccessRefused, AMQPError, MessageNacked, NotFound, PreconditionFailed
 
 from ... import clock
 from ...errors import ConfigurationError
@@ -20,6 +20,9 @@ ERRORS = (OSError, AMQPError, MessageNacked)
 HEARTBEAT = 60
 """Seconds after which the broker closes a connection from which it has heard nothing."""
 
+DELIVERY_LIMIT = 2**31 - 1
+"""The delivery limit of new quorum queues. -1 means unlimited on RabbitMQ 4, but makes 3.10 drop messages."""
+
 # Time limits in seconds: for opening a connection, for an answer, and for a polite end.
 _CONNECT_WITHIN, _ANSWER_WITHIN, _CLOSE_WITHIN = 5.0, 10.0, 1.0
 
@@ -27,6 +30,13 @@ _CONNECT_WITHIN, _ANSWER_WITHIN, _CLOSE_WITHIN = 5.0, 10.0, 1.0
 _TRUSTED = 1.0
 
 _TLS_OPTIONS = {"cacertfile": "ca_certs", "certfile": "certfile", "keyfile": "keyfile"}
+
+
+class Blocked(OSError):
+    """RabbitMQ has stopped reading from this connection because of a resource alarm."""
+
+    def __init__(self) -> None:
+        super().__init__("RabbitMQ is blocking publishers because of a memory or disk alarm")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,14 +58,17 @@ class Address:
             if parts is None or parts.scheme not in ("amqp", "amqps") or not parts.hostname:
                 raise ValueError
             options = dict(parse_qsl(parts.query, strict_parsing=True)) if parts.query else {}
-            tls = {_TLS_OPTIONS[name]: value for name, value in options.items()}
+            # An unknown option may be the rest of a password with an unescaped question mark.
+            if options.keys() - _TLS_OPTIONS.keys() and "@" in parts.query + parts.fragment:
+                raise ValueError
             port = parts.port
-        except (ValueError, KeyError):  # the URL may have a password, so it is not repeated
+        except ValueError:  # the URL may have a password, so it is not repeated
             raise ConfigurationError(
                 f"{where} must be a URL like 'amqp://user:password@host:5672/virtual-host', or amqps:// with the "
                 f"options {', '.join(_TLS_OPTIONS)}."
             ) from None
         is_tls = parts.scheme == "amqps"
+        tls = _tls_options(options, where, is_tls=is_tls)
         user = "guest" if parts.username is None and not tls.get("certfile") else parts.username
         return cls(
             host=parts.hostname,
@@ -86,8 +99,21 @@ class Address:
         return connection
 
 
+def _tls_options(options: Mapping[str, str], where: str, *, is_tls: bool) -> dict[str, str]:
+    if unknown := [name for name in options if name not in _TLS_OPTIONS]:
+        raise ConfigurationError(
+            f"{where} has unsupported options: {', '.join(unknown)}. Remove them; the supported options are "
+            f"{', '.join(_TLS_OPTIONS)}."
+        )
+    if options and not is_tls:
+        raise ConfigurationError(
+            f"{where} sets {', '.join(options)}, but amqp:// connects without TLS. Use amqps://, or remove the options."
+        )
+    return {_TLS_OPTIONS[name]: value for name, value in options.items()}
+
+
 class AmqpConnection:
-    """One connection with two channels: `channel` for the work, and one to look at queues.
+    """One connection with a `channel` for publishing, one for inspecting queues, and one per consumed queue.
 
     RabbitMQ closes a channel that asks for a missing queue, with all that is under way on it. Not safe to use from
     several threads. `deliver` gets the messages that come.
@@ -102,25 +128,59 @@ class AmqpConnection:
         self._used_at = 0.0
         self._looks: Any = None
         self._found: set[str] = set()
+        self._consuming: dict[str, Any] = {}
+        self._is_blocked = False
         self.connection: Any = None
         self.channel: Any = None
 
     def open(self) -> bool:
-        """Make sure that the connection is open. Return whether it is a new one."""
+        """Make sure that the connection is open. Return whether it is a new one. Raises `Blocked`."""
+        if self._is_blocked:
+            if self._is_still_blocked():
+                raise Blocked
+            self.close()  # replies to interrupted requests may still arrive
         idle = clock.monotonic() - self._used_at
         if self.connection is not None and (idle < _TRUSTED or (idle < HEARTBEAT and self._answers())):
             return False
         self.close()
         self.connection = self._address.connect(self._deliver)
+        self.connection.on_blocked, self.connection.on_unblocked = self._on_blocked, self._on_unblocked
         self.channel, self._looks = self.connection.channel(), self.connection.channel()
         self.channel.auto_decode = False
         self._used_at = clock.monotonic()
         return True
 
+    def _on_blocked(self, _reason: str) -> None:
+        self._is_blocked, self._used_at = True, clock.monotonic()
+        raise Blocked
+
+    def _on_unblocked(self) -> None:
+        self._is_blocked = False
+
+    def _is_still_blocked(self) -> bool:
+        """Read pending frames. A broker that has stopped sending heartbeats will never unblock the connection."""
+        before = self.connection.bytes_recv
+        try:
+            while self.read(0):
+                pass
+        except ERRORS as error:
+            return isinstance(error, Blocked)
+        if self.connection.bytes_recv != before:
+            self._used_at = clock.monotonic()
+        return self._is_blocked and clock.monotonic() - self._used_at < 2 * HEARTBEAT
+
+    def channel_for(self, queue: str) -> Any:
+        """Return the channel that consumes this queue. An error on it requeues no message of another queue."""
+        if queue not in self._consuming:
+            self._consuming[queue] = self.connection.channel()
+        return self._consuming[queue]
+
     def _answers(self) -> bool:
         """Read what has come meanwhile, and so notice if the broker has closed the connection."""
         try:
             self.read(0)
+        except Blocked:
+            raise
         except ERRORS:
             return False
         return True
@@ -145,9 +205,30 @@ class AmqpConnection:
         """Create those queues that do not exist. An account without that right works with existing ones of any type."""
         for queue in queues:
             if queue not in self._found and self.depth(queue) is None:
-                arguments = {"x-queue-type": self._queue_type}
-                self._looks.queue_declare(queue, durable=True, auto_delete=False, arguments=arguments)
+                with suppress(PreconditionFailed):  # another process has just created it with other arguments
+                    self._declare(queue, self._queue_type)
             self._found.add(queue)
+
+    def may_limit_deliveries(self, queue: str) -> bool:
+        """Whether the queue exists and may be a quorum queue that was declared without `DELIVERY_LIMIT`.
+
+        AMQP cannot read arguments. Declaring the queue again changes nothing, and reports the first that differs.
+        """
+        if self.depth(queue) is None:
+            return False
+        try:
+            self._declare(queue, "quorum")
+        except (PreconditionFailed, AccessRefused) as error:
+            if "'x-delivery-limit'" in str(error):
+                return True
+            return "'x-queue-type'" not in str(error) and self._queue_type == "quorum"
+        return False
+
+    def _declare(self, queue: str, queue_type: str) -> None:
+        limit = {"x-delivery-limit": DELIVERY_LIMIT} if queue_type == "quorum" else {}
+        self._looks.queue_declare(
+            queue, durable=True, auto_delete=False, arguments={"x-queue-type": queue_type, **limit}
+        )
 
     def forget(self, queue: str) -> None:
         """Look for the queue again before its next use."""
@@ -157,8 +238,11 @@ class AmqpConnection:
         """Close the connection, politely if the broker answers. What was received is handed out again."""
         connection, self.connection, self.channel, self._looks = self.connection, None, None, None
         self._found.clear()
+        self._consuming.clear()
+        self._is_blocked = False
         if connection is None or connection.transport is None:
             return
+        connection.on_blocked = None
         with suppress(*ERRORS), connection.transport.having_timeout(_CLOSE_WITHIN):
             connection.close()
         with suppress(*ERRORS):
@@ -169,6 +253,8 @@ class AmqpConnection:
         """Close the connection if the block raises an error: the state of its channels is unknown then."""
         try:
             yield
+        except Blocked:  # stays open to learn when the alarm ends; a new connection would be blocked too
+            raise
         except BaseException:
             self.close()
             raise

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from struct import Struct
 from typing import Any
 
 import amqp
-from amqp.exceptions import UnexpectedFrame
+from amqp.exceptions import FrameSyntaxError, UnexpectedFrame
 from amqp.method_framing import frame_handler
-from amqp.serialization import decode_properties_basic
+from amqp.serialization import loads
 from amqp.transport import SSLTransport, TCPTransport
+
+from .transport import decode_losslessly
 
 # Bytes that one read may bring.
 _READ = 131_072
@@ -33,6 +36,17 @@ _MANDATORY = b"\x01"
 # The properties of the messages that are sent: content type, delivery mode and message id.
 _PROPERTIES = 0x9080
 _PERSISTENT_JSON = b"\x10application/json\x02"
+
+# The flags of the properties up to the message id, in wire order. The unnamed ones are short strings.
+_HEADERS, _DELIVERY_MODE, _PRIORITY, _MESSAGE_ID = 0x2000, 0x1000, 0x0800, 0x0080
+_FLAGS = (0x8000, 0x4000, _HEADERS, _DELIVERY_MODE, _PRIORITY, 0x0400, 0x0200, 0x0100, _MESSAGE_ID)
+
+# Bytes in a header value, by type. Values of other types begin with their length.
+_VALUE_SIZES = {
+    kind: size
+    for kinds, size in {b"V": 0, b"tbB": 1, b"suU": 2, b"Iif": 4, b"D": 5, b"lLdT": 8}.items()
+    for kind in kinds
+}
 
 Frame = tuple[int, int, bytes]
 """The type of a frame, its channel and its payload."""
@@ -68,9 +82,14 @@ class Delivery:
     subscription: str
     tag: int
     message_id: str = ""
-    headers: Mapping[str, object] = field(default_factory=dict)
+    headers: Mapping[str, str] = field(default_factory=dict)
     missing: int = 0
     parts: list[bytes] = field(default_factory=list)
+
+    @property
+    def queue(self) -> str:
+        """The queue of the subscription."""
+        return self.subscription.partition("/")[0]
 
 
 def delivering(deliver: Callable[[Delivery], None]) -> Callable[..., Callable[[Frame], bool]]:
@@ -108,11 +127,46 @@ def delivering(deliver: Callable[[Delivery], None]) -> Callable[..., Callable[[F
 def _read_header(delivery: Delivery, payload: bytes) -> None:
     _, _, delivery.missing, flags = _header.unpack_from(payload)
     if flags == _PROPERTIES and payload.startswith(_PERSISTENT_JSON, _header.size):
-        delivery.message_id = payload[_header.size + len(_PERSISTENT_JSON) + 1 :].decode()
+        delivery.message_id = decode_losslessly(payload[_header.size + len(_PERSISTENT_JSON) + 1 :])
         return
-    properties, _ = decode_properties_basic(payload, _header.size - 2)  # of another program
-    delivery.message_id = str(properties.get("message_id", ""))
-    delivery.headers = properties.get("application_headers") or {}
+    # py-amqp raises for a property that is not UTF-8, which would cost all deliveries of the connection.
+    offset = _header.size
+    for flag in (flag for flag in _FLAGS if flags & flag):
+        if flag in (_DELIVERY_MODE, _PRIORITY):
+            offset += 1
+            continue
+        value, offset = _read_prefixed(payload, offset, 4 if flag == _HEADERS else 1)
+        if flag == _HEADERS:
+            delivery.headers = _read_table(value)
+        elif flag == _MESSAGE_ID:
+            delivery.message_id = decode_losslessly(value)
+
+
+def _read_prefixed(data: bytes, offset: int, width: int) -> tuple[bytes, int]:
+    """Return the value that follows a length of `width` bytes, and the offset of its end."""
+    start = offset + width
+    end = start + int.from_bytes(data[offset:start])
+    return data[start:end], end
+
+
+def _read_table(table: bytes) -> dict[str, str]:
+    """Return the headers as text. A value that Python cannot represent is kept as its bytes."""
+    headers, offset = {}, 0
+    while offset < len(table):
+        name, start = _read_prefixed(table, offset, 1)
+        kind = table[start]
+        if kind in _VALUE_SIZES:
+            offset = start + 1 + _VALUE_SIZES[kind]
+            value = table[start + 1 : offset]
+        else:
+            value, offset = _read_prefixed(table, start + 1, 4)
+        text = decode_losslessly(value)
+        if kind not in b"Sx":
+            with suppress(ValueError, ArithmeticError, OSError, RecursionError, FrameSyntaxError):
+                ((decoded,),), _ = loads("A", (offset - start).to_bytes(4) + table[start:offset], 0)
+                text = str(decoded)
+        headers[decode_losslessly(name)] = text
+    return headers
 
 
 class _Buffering:

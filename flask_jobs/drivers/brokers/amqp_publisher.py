@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from amqp.exceptions import MessageNacked
 
 from ... import clock
-from .amqp_connection import ERRORS, AmqpConnection
+from .amqp_connection import ERRORS, AmqpConnection, Blocked
 from .amqp_frames import publishing
 from .transport import BrokerAway, NotSent, Parcel, Unsure
+
+T = TypeVar("T")
 
 Message = tuple[str, Parcel]
 """A parcel with the name of its queue in RabbitMQ."""
@@ -22,7 +25,7 @@ _AT_ONCE, _WINDOW = 50, 500
 # How long to wait for other threads that may want to send, in seconds.
 _LONGEST_GATHERING = 0.005
 
-# A broker that confirms nothing for so many seconds counts as away: it blocks publishers when it lacks memory or disk.
+# A broker that confirms nothing for so many seconds counts as away.
 _CONFIRM_WITHIN = 10.0
 
 
@@ -38,7 +41,7 @@ class _Dispatch:
         self.messages = messages
         self.began = clock.monotonic()
         self.is_over = False
-        self.error: BrokerAway | None = None
+        self.error: BrokerAway | None = Unsure("timed out while another thread was sending the messages")
 
 
 class Publisher:
@@ -48,7 +51,8 @@ class Publisher:
     want to send while one of them waits for it is sent together in the next step.
     """
 
-    def __init__(self, connection: AmqpConnection) -> None:
+    def __init__(self, connection: AmqpConnection, spare: AmqpConnection) -> None:
+        self._spare = spare
         self._connection = connection
         self._using = threading.RLock()
         self._changed = threading.Condition()
@@ -87,6 +91,7 @@ class Publisher:
                 channel.events["basic_return"].add(self._was_returned)
                 self._tag = 0
                 self._unconfirmed.clear()
+                self._spare.close()
             self._connection.require(queues)
 
     def _gather(self) -> Sequence[_Dispatch]:
@@ -146,16 +151,21 @@ class Publisher:
             if self._returned:
                 raise OSError("RabbitMQ has no queue for the messages")
 
-    def depth(self, queue: str) -> int | None:
-        """Return how many messages are ready, or None if there is no such queue."""
-        with self._using, self._connection.closing_after_errors():
-            self.open(())
-            return self._connection.depth(queue)
+    def inspect(self, query: Callable[[AmqpConnection], T]) -> T:
+        """Run a query about queues; on the spare connection while the publishing one is blocked."""
+        with self._using:
+            with suppress(Blocked), self._connection.closing_after_errors():
+                self.open(())
+                return query(self._connection)
+            with self._spare.closing_after_errors():
+                self._spare.open()
+                return query(self._spare)
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connections."""
         with self._using:
             self._connection.close()
+            self._spare.close()
 
     def _publish(self, messages: Sequence[Message]) -> None:
         self._returned = set()

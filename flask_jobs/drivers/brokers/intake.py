@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import logging
+import secrets
 import types
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from ... import clock, log
 from ...driver import PORTION, Driver
 from ...envelope import After, Envelope, Exchange, Popped, Room, Settlement
-from ...errors import ConnectionLost, InvalidArgument, SchemaMissing, Stored, StoreError, StoreRefused
+from ...errors import ConnectionLost, SchemaMissing, Stored, StoreError, StoreRefused
 from ...ids import new_id
 from ...operator_capabilities import ListsAllJobs, ListsInOrder
 from ...pushes import Note, Push, Pushed, ScheduleStep
@@ -48,6 +49,12 @@ _LONGEST_PAUSE = 30.0
 
 # Longer than any probe stays in the store, in seconds.
 _NEVER = 365 * 86_400.0
+
+# The size of a probe, and of the largest job that a healthy store is expected to accept, in characters. A full
+# database often still has room for a small row.
+_PROBE_SIZE, _LARGEST_PROBE = 262_144, 1_048_576
+
+_PROBE_QUEUE = "flask_jobs.probe"
 
 SENT_AND_STORED = "sent-and-stored"
 """The kind of note that remembers a job which was stored although the broker may have a copy of it."""
@@ -84,7 +91,8 @@ class Intake(StoreDriver):
         self._sending = BrokerOutage(f"Jobs are stored without {transport.name}", longest=_LONGEST_PAUSE)
         self._supply = Supply()
         self._receiver = Receiver(transport, paused=self._ask_store, store=self._store_parcels)
-        self._has_refused = False
+        self._must_probe = True
+        self._probing = BrokerOutage(f"Messages stay in {transport.name}", longest=1.0, subject="The store")
 
     # Dispatch
 
@@ -174,20 +182,24 @@ class Intake(StoreDriver):
         with self._receiver.listening(queues):
             super().wait(queues, timeout=timeout, stopping=stopping)
 
-    def _look_before(self, queues: Sequence[str], limit: int) -> int | None:
+    def _look_before(self, queues: Sequence[str], limit: int) -> tuple[int, bool]:
         """Take in jobs if the store may have few of them.
 
-        Returns how many were ever taken in, or None if the broker has none in any queue.
+        Returns how many were ever taken in, and whether all queues of the broker seemed empty.
         """
         wanted, most = self._supply.next_look(queues, limit)
         taken = self._take(wanted, most, patience=_PATIENCE) if wanted else None
-        return None if taken == 0 and wanted is queues else self._supply.total
+        return self._supply.total, taken == 0 and wanted is queues
 
-    def _popped(self, popped: Popped, seen: int | None, queues: Sequence[str], token: str, room: Room) -> Popped:
+    def _popped(self, popped: Popped, seen: tuple[int, bool], queues: Sequence[str], token: str, room: Room) -> Popped:
         """Return what was popped. If that is nothing, take in jobs, and pop again if any have come since."""
-        if not popped.reservations and seen is not None:
-            self._take(queues, max(self._supply.portion, room.limit), patience=_PATIENCE_WHEN_EMPTY)
-            if self._supply.total != seen:
+        if not popped.reservations:
+            total, is_empty = seen
+            most = max(self._supply.portion, room.limit)
+            is_empty = is_empty or self._take(queues, most, patience=_PATIENCE_WHEN_EMPTY) == 0
+            if is_empty and self._supply.total == total:
+                self._receiver.recheck(queues, patience=_PATIENCE_WHEN_EMPTY)
+            if self._supply.total != total:
                 again = super().pop(queues, token, room)
                 popped = replace(again, reclaimed=popped.reclaimed + again.reclaimed)
         self._supply.note_popped(queues, popped.reservations)
@@ -205,39 +217,47 @@ class Intake(StoreDriver):
     # Taking in
 
     def _ask_store(self) -> Collection[str]:
-        """Return the paused queues. Raise if the store is away, or refuses jobs as it did the last time."""
-        if self._has_refused:
-            # A full store may still answer questions, so it gets a job to refuse.
-            probe = Envelope(new_id(), "probe", "default", "")
-            super().push([Push(probe, due=After(_NEVER))])
-            super().cancel(probe.id)
-            self._has_refused = False
+        """Return the paused queues. Raise if the store is unavailable or full."""
+        if self._must_probe:
+            if self._probing.must_pause:
+                raise StoreRefused("The store has just refused a job.")
+            self._probe_store()
         return super().paused()
 
+    def _probe_store(self, size: int = 0) -> None:
+        """Raise unless the store has room for a job of this size. A full store may still serve reads."""
+        self._must_probe = True
+        filler = secrets.token_hex(min(max(size, _PROBE_SIZE), _LARGEST_PROBE) // 2)  # random, so not compressed away
+        try:
+            super().push([Push(Envelope(new_id(), "probe", _PROBE_QUEUE, filler), due=After(_NEVER))])
+        except StoreRefused as error:
+            self._probing.note_failure(error)
+            raise
+        super().clear(_PROBE_QUEUE)  # also the probe of a process that was killed here
+        self._probing.note_answer()
+        self._must_probe = False
+
     def _store_parcels(self, parcels: Sequence[Parcel], is_whole: bool) -> Sequence[Parcel]:
-        """Store the jobs of these messages, and return the messages that are stored."""
+        """Store the jobs of these messages, and return the messages that are stored.
+
+        Raises if the store is unavailable or full. Otherwise an error affects only the message that causes it.
+        """
         pushes = [push for push, sent in map(self._job_of, parcels) if not self._was_stored(push, sent)]
         try:
             if pushes:
                 super().push(pushes)
                 self._supply.note_taken(len(pushes), is_whole=is_whole)
+            self._must_probe = False
             return parcels
-        except (StoreRefused, InvalidArgument) as error:
-            self._has_refused = True
+        except ConnectionLost:
+            raise
+        except Exception as error:  # a database driver may raise anything for a value from another program
+            self._probe_store(max(len(push.envelope.body) for push in pushes))
             if len(parcels) > 1:
-                return self._store_one_by_one(parcels, is_whole)
-            message = "The store refuses a job from %s, which stays there: id %s, queue %s: %s"
+                return [parcel for parcel in parcels if self._store_parcels([parcel], is_whole)]
+            message = "The store refuses a job from %s, which stays there: id %r, queue %s: %s"
             log.write(logger, logging.ERROR, message, self._transport.name, parcels[0].id, parcels[0].queue, error)
             return []
-
-    def _store_one_by_one(self, parcels: Sequence[Parcel], is_whole: bool) -> Sequence[Parcel]:
-        """Store what the store takes: it may have refused the list for one job. Stop if it refuses the first two."""
-        stored: list[Parcel] = []
-        for place, parcel in enumerate(parcels):
-            stored += self._store_parcels([parcel], is_whole)
-            if place == 1 and not stored:
-                break
-        return stored
 
     def _job_of(self, parcel: Parcel) -> tuple[Push, float]:
         """Return the job that a message becomes, and when it was sent."""
@@ -248,7 +268,7 @@ class Intake(StoreDriver):
             message = Message(parcel.text, dict(parcel.attributes), parcel.id)
             return build(message, id_of(parcel)), clock.now()
         except Exception:  # code of the application may raise anything, and the message must not come again for ever
-            log.exception(logger, "The consumer of queue %s makes no job of the message %s.", parcel.queue, parcel.id)
+            log.exception(logger, "The consumer of queue %s makes no job of the message %r.", parcel.queue, parcel.id)
             return unreadable(parcel), clock.now()
 
     def _was_stored(self, push: Push, sent: float) -> bool:
@@ -337,8 +357,13 @@ class Intake(StoreDriver):
         wanted = min(limit, PORTION) - super().size(queue).ready
         while wanted > 0:
             taken = self._receiver.take([queue], min(wanted, LARGEST), patience=_PATIENCE_WHEN_EMPTY, also_paused=True)
+            if taken == 0:
+                taken = self._receiver.recheck([queue], patience=_PATIENCE_WHEN_EMPTY, also_paused=True)
             if taken is None:
-                raise ConnectionLost(f"{self._transport.name} does not answer, and may have more jobs of {queue!r}.")
+                raise ConnectionLost(
+                    f"Could not clear {queue!r}: its {self._transport.name} queue is unavailable, or the store is "
+                    "full. To free space, clear the queue on the store's own connection."
+                )
             if not taken:
                 break
             wanted -= taken
@@ -350,7 +375,9 @@ class Intake(StoreDriver):
         So operators see the next jobs, and a page that is shown again and again does not empty the broker.
         """
         size = super().size
-        short = [queue for queue in dict.fromkeys(queues) if size(queue).ready < SMALLEST]
+        short = [queue for queue in dict.fromkeys(queues) if size(queue).ready < SMALLEST and self._depth(queue)]
+        if short:  # a message that is received but not stored would count against its delivery limit
+            self._must_probe = True
         patience = _PATIENCE_WHEN_EMPTY
         taken = [self._receiver.take([queue], SMALLEST, patience=patience, also_paused=True) for queue in short]
         return any(taken)
@@ -358,6 +385,13 @@ class Intake(StoreDriver):
     def problems(self) -> list[str]:
         """Return what to change in the store and in the broker."""
         return [*super().problems(), *self._transport.problems()]
+
+    def warnings(self) -> list[str]:
+        """Return possible misconfigurations of the broker's queues."""
+        try:
+            return self._transport.warnings(self._likely_queues())
+        except BrokerAway:  # reported by `problems`
+            return []
 
     def close(self) -> None:
         """Close the connections to the broker and to the store."""

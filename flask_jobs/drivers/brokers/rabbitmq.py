@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 import itertools
-import select
+import re
+import shlex
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Any
+from functools import partial
 
 from amqp import spec
+from amqp.exceptions import ChannelError
 
 from ...config import ConnectionSettings
 from ...driver import Driver
 from ...errors import ConfigurationError
+from ...ids import new_id
+from ...portability import wait_readable
 from .. import Surroundings
 from . import QueueNames, queue_names
 from . import create as create_through
-from .amqp_connection import ERRORS, HEARTBEAT, Address, AmqpConnection
+from .amqp_connection import DELIVERY_LIMIT, ERRORS, HEARTBEAT, Address, AmqpConnection, Blocked
 from .amqp_frames import Delivery
 from .amqp_publisher import Publisher, reason
-from .transport import BrokerAway, Parcel, Transport
+from .transport import BrokerAway, Parcel, Transport, decode_losslessly
 
 # How long to wait for the next message of a queue that has some, in seconds.
 _SILENCE = 0.01
@@ -46,11 +51,14 @@ class RabbitMq(Transport):
     keeps = 30 * 86_400.0
 
     def __init__(self, address: Address, names: QueueNames, *, queue_type: str = "quorum") -> None:
+        super().__init__()
+        self._virtual_host = address.virtual_host
         self._names = names
-        self._publisher = Publisher(AmqpConnection(address, queue_type))
+        self._publisher = Publisher(AmqpConnection(address, queue_type), spare=AmqpConnection(address, queue_type))
         self._receiver = AmqpConnection(address, queue_type, self._receive)
         self._received: list[Delivery] = []
-        self._held: set[int] = set()
+        self._held: defaultdict[str, set[int]] = defaultdict(set)
+        self._subscriptions: dict[str, str] = {}
         self._numbers = itertools.count()
         self._waker: socket.socket | None = None
 
@@ -61,49 +69,73 @@ class RabbitMq(Transport):
     def depth(self, queue: str) -> int:
         """Return how many messages are ready: neither received nor on their way to a worker."""
         with _translating():
-            return self._publisher.depth(self._names.of(queue)) or 0
+            return self._publisher.inspect(lambda connection: connection.depth(self._names.of(queue))) or 0
 
     def problems(self) -> list[str]:
         """Say whether RabbitMQ cannot be reached."""
         try:
-            with _translating():
-                self._publisher.open(())
-        except BrokerAway as error:
-            return [f"RabbitMQ cannot be used: {error}. Check the url of the connection. Jobs are stored without it."]
+            self._publisher.open(())
+        except Blocked as error:
+            return [f"{error}. Free memory or disk space on the broker. Until then, jobs are stored without it."]
+        except ERRORS as error:
+            cause = reason(error)
+            return [f"RabbitMQ cannot be used: {cause}. Check the url of the connection. Jobs are stored without it."]
         return []
+
+    def warnings(self, queues: Collection[str]) -> list[str]:
+        """Report queues that cannot be inspected, and queues that may drop messages at a delivery limit."""
+        warnings, limited = [], []
+        with _translating():
+            self._publisher.open(())
+            for name in sorted({self._names.of(queue) for queue in (*queues, *self._names.names)}):
+                try:
+                    if self._publisher.inspect(partial(AmqpConnection.may_limit_deliveries, queue=name)):
+                        limited.append(name)
+                except ChannelError as error:
+                    warnings.append(f"Cannot use RabbitMQ queue {name!r}: {reason(error)}. Check the permissions.")
+        return [*warnings, _policy_advice(limited, self._virtual_host)] if limited else warnings
 
     def receive(self, queues: Sequence[str], most: int) -> list[Parcel]:
         """Subscribe for as many messages as are there, and cancel when they have come."""
-        with self._receiving(queues) as channel:
-            for queue in queues:
-                ready = self._receiver.depth(self._names.of(queue)) or 0
+        with self._receiving():
+            # Counted first: a queue that breaks the connection does so before any message is delivered.
+            depths: dict[str, int] = {}
+            for queue in self._open_queues(queues):
+                with self._isolating(queue):
+                    # Only a subscription shows that a queue has recovered, so try one even if the queue is empty.
+                    depths[queue] = self._receiver.depth(self._names.of(queue)) or int(self.outages.of(queue).is_on)
+            for queue, ready in depths.items():
                 if (wanted := min(ready, most - len(self._received))) > 0:
                     expected = len(self._received) + wanted
-                    subscription = self._subscribe(channel, queue, wanted)
+                    self._subscribe(queue, wanted)
                     self._read_until(expected)
                     # The broker sends at most `wanted` unconfirmed messages. If fewer have come, more may be on their
                     # way: they arrive before the answer to the cancellation.
-                    self._cancel(channel, subscription, nowait=len(self._received) >= expected)
+                    self._cancel_subscriptions(nowait=len(self._received) >= expected)
             return self._take_received(queues)
 
     def listen(self, queues: Sequence[str], most: int, stopping: Callable[[], bool]) -> list[Parcel]:
         """Subscribe to all queues until a message comes. Meanwhile the connection is kept alive by heartbeats."""
-        with self._receiving(queues) as channel, self._waking() as waker:
+        with self._receiving(), self._waking() as waker:
             # One message of one queue: then no other can be under way, and its job need not wait for the end below.
             is_single = len(queues) == 1
-            subscriptions = [self._subscribe(channel, queue, 1 if is_single else most) for queue in queues]
-            poll = select.poll()
-            for readable in (self._receiver.connection.sock, waker):
-                poll.register(readable, select.POLLIN)
-            while not self._received and not stopping():
+            for queue in self._open_queues(queues):
+                self._subscribe(queue, 1 if is_single else most)
+            # Also ends when a queue without a subscription is due for another attempt.
+            while not (self._received or stopping() or self.outages.due(queues) - self._subscriptions.keys()):
                 if not self._receiver.read(0):
-                    poll.poll(HEARTBEAT * 1_000 // 4)
+                    wait_readable([self._receiver.connection.sock.fileno(), waker.fileno()], HEARTBEAT / 4)
                     with suppress(BlockingIOError):
                         waker.recv(1_024)
                     self._receiver.connection.heartbeat_tick()
-            for subscription in subscriptions:
-                self._cancel(channel, subscription, nowait=is_single and bool(self._received))
+            self._cancel_subscriptions(nowait=is_single and bool(self._received))
             return self._take_received(queues)
+
+    def keep_alive(self) -> None:
+        """Exchange heartbeats, because unacknowledged messages are requeued when the connection closes."""
+        with _translating(), self._receiver.closing_after_errors():
+            self._receiver.read(0)
+            self._receiver.connection.heartbeat_tick()
 
     def interrupt(self) -> None:
         """Wake the thread that listens."""
@@ -113,15 +145,17 @@ class RabbitMq(Transport):
                 waker.send(b"!")
 
     def done(self, parcels: Sequence[Parcel]) -> None:
-        """Acknowledge the messages, with one frame if these are all that were received."""
-        tags = {parcel.receipt for parcel in parcels if isinstance(parcel.receipt, int)}
+        """Acknowledge the messages, with one frame for a queue if these are all that were received from it."""
         with _translating(), self._receiver.closing_after_errors():
-            if tags and tags == self._held:
-                self._receiver.channel.basic_ack(max(tags), multiple=True)
-            else:
-                for tag in tags:
-                    self._receiver.channel.basic_ack(tag)
-            self._held -= tags
+            for queue in {parcel.queue for parcel in parcels}:
+                tags = {each.receipt for each in parcels if each.queue == queue and isinstance(each.receipt, int)}
+                channel = self._receiver.channel_for(queue)
+                if tags == self._held[queue]:
+                    channel.basic_ack(max(tags), multiple=True)
+                else:
+                    for tag in tags:
+                        channel.basic_ack(tag)
+                self._held[queue] -= tags
 
     def give_back(self) -> None:
         """Close the connection that receives. RabbitMQ then hands out again what was not acknowledged."""
@@ -134,24 +168,59 @@ class RabbitMq(Transport):
         self._publisher.close()
 
     @contextmanager
-    def _receiving(self, queues: Sequence[str]) -> Iterator[Any]:
+    def _receiving(self) -> Iterator[None]:
         with _translating(), self._receiver.closing_after_errors():
             if self._receiver.open():
                 self._held.clear()
                 self._received.clear()
-            self._receiver.require([self._names.of(queue) for queue in queues])
-            yield self._receiver.channel
+                self._subscriptions.clear()
+            yield
 
-    def _subscribe(self, channel: Any, queue: str, most: int) -> str:
+    @contextmanager
+    def _isolating(self, queue: str) -> Iterator[None]:
+        """Turn a channel error into an outage of this queue alone."""
+        try:
+            yield
+        except ChannelError as error:
+            self._receiver.forget(self._names.of(queue))
+            self.outages.of(queue).note_failure(error)
+
+    def _open_queues(self, queues: Sequence[str]) -> list[str]:
+        """Create missing queues, and return those that are available."""
+        available = []
+        for queue in self.outages.due(queues):
+            with self._isolating(queue):
+                self._receiver.require([self._names.of(queue)])
+                available.append(queue)
+        return available
+
+    def _subscribe(self, queue: str, most: int) -> None:
         """Ask for messages. They begin to come with the answer."""
-        subscription = f"{queue}/{next(self._numbers)}"
+        channel, subscription = self._receiver.channel_for(queue), f"{queue}/{next(self._numbers)}"
         channel.send_method(spec.Basic.Qos, "lBb", (0, most, False))  # for the next subscription, not for the channel
-        channel.basic_consume(self._names.of(queue), consumer_tag=subscription)
-        return subscription
+        with self._isolating(queue):
+            channel.basic_consume(
+                self._names.of(queue), consumer_tag=subscription, on_cancel=lambda _: self._on_deleted(queue)
+            )
+            self._subscriptions[queue] = subscription
+            self.outages.of(queue).note_answer()
+            return
+        # The error has closed the channel, so its delivery tags are no longer valid.
+        self._held.pop(queue, None)
+        self._received = [delivery for delivery in self._received if delivery.queue != queue]
 
-    def _cancel(self, channel: Any, subscription: str, *, nowait: bool) -> None:
-        channel.basic_cancel(subscription, nowait=nowait)
-        channel.callbacks.pop(subscription, None)  # py-amqp forgets a subscription only with the answer
+    def _on_deleted(self, queue: str) -> None:
+        self._subscriptions.pop(queue, None)
+        self._receiver.forget(self._names.of(queue))
+
+    def _cancel_subscriptions(self, *, nowait: bool) -> None:
+        while self._subscriptions:
+            queue, subscription = self._subscriptions.popitem()
+            channel = self._receiver.channel_for(queue)
+            channel.basic_cancel(subscription, nowait=nowait)
+            # py-amqp forgets a subscription only with the answer.
+            channel.callbacks.pop(subscription, None)
+            channel.cancel_callbacks.pop(subscription, None)
 
     def _read_until(self, amount: int) -> None:
         """Read until so many messages were received, or no more come: other processes may be quicker."""
@@ -160,7 +229,7 @@ class RabbitMq(Transport):
 
     def _receive(self, delivery: Delivery) -> None:
         self._received.append(delivery)
-        self._held.add(delivery.tag)
+        self._held[delivery.queue].add(delivery.tag)
 
     def _take_received(self, queues: Sequence[str]) -> list[Parcel]:
         """Return what was received, in the order of the queues. A message of an earlier subscription can come late."""
@@ -183,10 +252,19 @@ class RabbitMq(Transport):
 
 
 def _parcel(delivery: Delivery) -> Parcel:
-    queue, _, _ = delivery.subscription.partition("/")
-    text = b"".join(delivery.parts).decode(errors="backslashreplace")
-    headers = {name: str(value) for name, value in delivery.headers.items()}
-    return Parcel(queue, delivery.message_id, text, headers, delivery.tag)
+    text, local_id = decode_losslessly(b"".join(delivery.parts)), "" if delivery.message_id else new_id()
+    return Parcel(delivery.queue, delivery.message_id, text, delivery.headers, delivery.tag, local_id)
+
+
+def _policy_advice(queues: Sequence[str], virtual_host: str) -> str:
+    pattern, definition = f"^({'|'.join(map(re.escape, queues))})$", f'{{"delivery-limit": {DELIVERY_LIMIT}}}'
+    arguments = shlex.join(["-p", virtual_host, "--apply-to", "queues", f"{queues[0]}-limit", pattern, definition])
+    return (
+        f"These RabbitMQ queues may drop messages at a delivery limit, 20 by default since RabbitMQ 4: "
+        f"{', '.join(queues)}. Raise the limit with `rabbitmqctl set_policy {arguments}`, or add delivery-limit to "
+        "the policy that they already have. A queue declared with a lower x-delivery-limit must be recreated. "
+        "Policies are not visible over AMQP, so ignore this warning once the policy is set."
+    )
 
 
 @contextmanager

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar
+
+from .outage import QueueOutages
 
 
 class BrokerAway(Exception):
@@ -29,7 +31,7 @@ class Parcel:
     """One message. `queue` is the name that jobs and workers use; the broker may know the queue by another one.
 
     `id` is the message's own, or empty. `attributes` are the headers that other programs have added. `receipt` belongs
-    to the transport that has received the parcel.
+    to the transport that has received the parcel. `local_id` identifies a message without an id while it is held.
     """
 
     queue: str
@@ -37,12 +39,19 @@ class Parcel:
     text: str
     attributes: Mapping[str, str] = field(default_factory=dict)
     receipt: object = field(default=None, compare=False)
+    local_id: str = field(default="", compare=False)
+
+
+def decode_losslessly(data: bytes) -> str:
+    """Decode UTF-8. Invalid bytes become lone surrogates, from which they can be restored."""
+    return data.decode(errors="surrogateescape")
 
 
 class Transport(ABC):
     """Connects to a broker. `send`, `depth` and `problems` are safe to use from several threads.
 
-    One thread at a time calls `receive`, `listen`, `done` and `give_back`. Every method may raise `BrokerAway`.
+    One thread at a time receives and settles messages. Every method may raise `BrokerAway`, but an error in receiving
+    from a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has parcels.
     Connections open at their first use, and again after an error or `close`.
     """
 
@@ -51,6 +60,13 @@ class Transport(ABC):
 
     keeps: ClassVar[float]
     """For how many seconds the broker may keep a message that no consumer takes."""
+
+    may_miss_messages: ClassVar[bool] = False
+    """Whether `receive` can return nothing although messages are waiting."""
+
+    def __init__(self) -> None:
+        self.outages = QueueOutages(self.name)
+        self.on_late_arrival: Callable[[], object] | None = None
 
     @abstractmethod
     def send(self, parcels: Sequence[Parcel]) -> None:
@@ -66,6 +82,18 @@ class Transport(ABC):
 
         May return none after a while, and does so soon after `stopping()` is true.
         """
+
+    def recheck(self, queues: Sequence[str]) -> list[Parcel]:
+        """Return parcels that `receive` has missed. Slower, but an empty result is reliable."""
+        return []
+
+    def collect(self) -> list[Parcel]:
+        """Return the parcels that arrived after the call that requested them had returned."""
+        return []
+
+    @abstractmethod
+    def keep_alive(self) -> None:
+        """Prevent the redelivery of unconfirmed parcels. Called every few seconds while they cannot be stored."""
 
     def interrupt(self) -> None:
         """Let `listen` ask `stopping` at once. Called by other threads, also while nothing listens. Does not raise."""
@@ -84,6 +112,10 @@ class Transport(ABC):
 
     def problems(self) -> list[str]:
         """Return what an operator should change, each with what to do; nothing if all is well."""
+        return []
+
+    def warnings(self, queues: Collection[str]) -> list[str]:
+        """Return possible misconfigurations of these queues, each with its remedy."""
         return []
 
     @abstractmethod

@@ -1,0 +1,243 @@
+"""Requests to Amazon SQS: queue lookup, batched sends and retries."""
+
+from __future__ import annotations
+
+import logging
+import random
+import re
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+import boto3
+from botocore.config import Config
+from botocore.exceptions import (
+    BotoCoreError,
+    ClientError,
+    ConnectTimeoutError,
+    EndpointConnectionError,
+    NoCredentialsError,
+)
+
+from ... import clock, log
+from ...errors import ConfigurationError, InvalidArgument
+from . import QueueNames
+from .transport import BrokerAway, NotAccepted, NotSent, Parcel, Unsure
+
+logger = logging.getLogger(__name__)
+
+BATCH_SIZE = 10
+"""How many messages one request of SQS can carry."""
+
+# What one request can carry, in bytes, unless the queue allows more.
+_LARGEST = 262_144
+
+# After how many seconds to look again for a queue that did not exist.
+_LOOK_AGAIN = 60.0
+
+_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
+
+ERRORS = (BotoCoreError, ClientError)
+
+# These errors occur before a request is sent.
+_NOT_CONNECTED = (ConnectTimeoutError, EndpointConnectionError, NoCredentialsError)
+
+# The longest pause before each retry, in seconds. Quotas are per second.
+_RETRY_PAUSES = (0.1, 0.3, 0.6, 1.0)
+
+
+@dataclass(frozen=True, slots=True)
+class _Queue:
+    """A queue of SQS. `largest` is how many bytes a message may have."""
+
+    url: str
+    largest: int
+
+
+class SqsClient:
+    """Wraps the boto3 client `api`. Safe to use from several threads."""
+
+    def __init__(self, names: QueueNames, *, region: str | None, endpoint: str | None, read_timeout: float) -> None:
+        self._names = names
+        # Repeated by this library, which has to know whether a request may have been carried out.
+        config = Config(retries={"total_max_attempts": 1}, connect_timeout=5, read_timeout=read_timeout)
+        try:
+            session = boto3.session.Session(region_name=region)
+            self.api: Any = session.client("sqs", endpoint_url=endpoint, config=config)
+        except BotoCoreError as error:
+            raise ConfigurationError(f"SQS cannot be used: {error} Give the connection a region.") from None
+        self._queues: dict[str, _Queue] = {}
+        self._missing: dict[str, float] = {}
+
+    def send(self, parcels: Sequence[Parcel]) -> None:
+        """Send in batches, in order. In a FIFO queue the job's id prevents copies, and its queue is the group."""
+        batches = [
+            batch
+            for queue in dict.fromkeys(parcel.queue for parcel in parcels)
+            for batch in self._batches(queue, parcels)
+        ]
+        for number, (url, entries) in enumerate(batches):
+            try:
+                self.call_batch(self.api.send_message_batch, url, entries)
+            except NotSent as error:
+                if number:
+                    raise Unsure(str(error)) from error
+                raise
+
+    def call_batch(self, action: Callable[..., Any], url: str, entries: Sequence[dict[str, str]]) -> None:
+        """Run a batch action, and retry entries that were throttled or failed in SQS.
+
+        Raises `NotSent` if no entry can have taken effect, and `Unsure` after any other failure.
+        """
+        for attempt, pause in enumerate((*_RETRY_PAUSES, None)):
+            try:
+                failed = _retry_throttled(partial(action, QueueUrl=url, Entries=entries)).get("Failed")
+            except ERRORS as error:
+                raise (Unsure if attempt or _may_have_run(error) else NotSent)(str(error)) from error
+            if not failed:
+                return
+            if pause is None or all(each.get("SenderFault") and not _is_throttling(each["Code"]) for each in failed):
+                raise Unsure(failed[0].get("Message") or failed[0]["Code"])
+            entries = [entry for entry in entries if any(each["Id"] == entry["Id"] for each in failed)]
+            _back_off(pause)
+
+    def depth(self, queue: str) -> int:
+        """Return about how many messages wait: SQS only estimates the number."""
+        with _translating():
+            found = self.find(queue)
+            if found is None:
+                return 0
+            count = "ApproximateNumberOfMessages"
+            answer = self.api.get_queue_attributes(QueueUrl=found.url, AttributeNames=[count])
+            return int(answer["Attributes"][count])
+
+    def problems(self) -> list[str]:
+        """Say whether SQS cannot be used, or a queue is missing."""
+        try:
+            with _translating():
+                self.api.list_queues(MaxResults=1)
+        except BrokerAway as error:
+            if "AccessDenied" not in str(error):
+                return [f"SQS cannot be used: {error}. Check region and credentials. Jobs are stored without it."]
+        return self.check_queues({*self._names.names, *self._missing})
+
+    def check_queues(self, queues: Collection[str]) -> list[str]:
+        """Describe each queue that is missing or inaccessible."""
+        problems = []
+        for queue in sorted(queues):
+            name = self._names.of(queue)
+            try:
+                if self.find(queue) is None:
+                    problems.append(
+                        f"SQS has no queue {name!r}, so jobs of {queue!r} are stored without it. Create the queue."
+                    )
+            except ERRORS as error:
+                problems.append(f"Cannot use SQS queue {name!r}: {error}. Check the region and the permissions.")
+        return problems
+
+    def is_missing(self, queue: str) -> bool:
+        """Whether a recent lookup found no such queue."""
+        return clock.monotonic() < self._missing.get(queue, 0.0)
+
+    def is_fifo(self, queue: str) -> bool:
+        """Whether this is a FIFO queue."""
+        return self._names.of(queue).endswith(".fifo")
+
+    def _batches(self, queue: str, parcels: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
+        """Yield the queue's parcels as batches of a size that SQS takes."""
+        if not _NAME.fullmatch(self._names.of(queue)):
+            raise InvalidArgument(
+                f"SQS has no queue named {self._names.of(queue)!r}: it allows letters, digits, dashes and underscores. "
+                f"Give the queue {queue!r} another name there, with the setting `queues` of the connection."
+            )
+        try:
+            with _translating():
+                found = self.find(queue)
+        except BrokerAway as error:
+            raise NotSent(str(error)) from error
+        if found is None:
+            raise NotAccepted(f"SQS has no queue {self._names.of(queue)!r}")
+        entries: list[dict[str, str]] = []
+        left = found.largest
+        for parcel in parcels:
+            if parcel.queue != queue:
+                continue
+            size = len(parcel.text.encode())
+            if size > found.largest:
+                raise NotAccepted(f"the queue takes messages of up to {found.largest} bytes")
+            if len(entries) == BATCH_SIZE or size > left:
+                yield found.url, entries
+                entries, left = [], found.largest
+            entry = {"Id": str(len(entries)), "MessageBody": parcel.text}
+            if self.is_fifo(queue):
+                entry |= {"MessageGroupId": queue, "MessageDeduplicationId": parcel.id}
+            entries.append(entry)
+            left -= size
+        yield found.url, entries
+
+    def find(self, queue: str) -> _Queue | None:
+        """Return the queue, or None if it does not exist. Asks SQS once for each queue that exists."""
+        if (known := self._queues.get(queue)) is not None:
+            return known
+        if self.is_missing(queue):
+            return None
+        name = self._names.of(queue)
+        try:
+            look_up = partial(self.api.get_queue_url, QueueName=name)
+            url = _retry_throttled(look_up)["QueueUrl"] if _NAME.fullmatch(name) else None
+        except ClientError as error:
+            if not str(error.response["Error"].get("Code")).endswith(("NonExistentQueue", "QueueDoesNotExist")):
+                raise
+            url = None
+        if url is None:
+            if queue not in self._missing:
+                log.write(logger, logging.WARNING, "SQS has no queue %r: jobs of %r are stored at once.", name, queue)
+            self._missing[queue] = clock.monotonic() + _LOOK_AGAIN
+            return None
+        self._missing.pop(queue, None)
+        self._queues[queue] = _Queue(url, self._largest(url))
+        return self._queues[queue]
+
+    def _largest(self, url: str) -> int:
+        largest = "MaximumMessageSize"
+        with suppress(ClientError):  # the account may lack the permission
+            answer = self.api.get_queue_attributes(QueueUrl=url, AttributeNames=[largest])
+            return int(answer["Attributes"][largest])
+        return _LARGEST
+
+
+def _retry_throttled(request: Callable[[], Any]) -> Any:
+    for pause in _RETRY_PAUSES:
+        try:
+            return request()
+        except ClientError as error:
+            if not _is_throttling(error.response["Error"].get("Code")) or _may_have_run(error):
+                raise
+        _back_off(pause)
+    return request()
+
+
+def _back_off(longest: float) -> None:
+    time.sleep(random.uniform(longest / 2, longest))
+
+
+def _is_throttling(code: object) -> bool:
+    return "Throttl" in str(code)  # RequestThrottled, ThrottlingException, KmsThrottled
+
+
+def _may_have_run(error: Exception) -> bool:
+    if isinstance(error, ClientError):
+        return bool(error.response["ResponseMetadata"]["HTTPStatusCode"] >= HTTPStatus.INTERNAL_SERVER_ERROR)
+    return not isinstance(error, _NOT_CONNECTED)
+
+
+@contextmanager
+def _translating() -> Iterator[None]:
+    try:
+        yield
+    except ERRORS as error:
+        raise BrokerAway(str(error)) from error
