@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import click
 from flask import current_app
 from flask.cli import ScriptInfo
 
 from ..app_state import AppState, current_state
+from ..drivers.brokers.intake import Intake
 from ..errors import JobsError
 from ..operations import documents
 from ..operations.checks import check_app
@@ -38,6 +39,7 @@ def check(
     the app's settings or its jobs name.
     """
     connections: Sequence[str] = []
+    warnings: list[Finding] = []
     try:
         state = _load_state(context)
         connections = state.stored_connections() if connection is None else [CommandTarget.of(connection).name]
@@ -46,13 +48,25 @@ def check(
     else:
         limit = None if is_given("grace") else grace
         findings = check_app(state, connections, timeout=timeout, grace=limit, with_stores=not no_store)
+        if not no_store:
+            broken = {found.connection for found in findings if found.kind in ("settings", "store")}
+            warnings += _check_brokers(state, [name for name in connections if name not in broken])
     if as_json:
-        show_json({"connections": list(connections), "findings": [documents.finding(found) for found in findings]})
-    elif findings:
+        document = {"connections": list(connections), "findings": [documents.finding(found) for found in findings]}
+        show_json({**document, "warnings": [documents.finding(found) for found in warnings]} if warnings else document)
+    elif findings or warnings:
         show_lines(map(str, findings))
+        for warning in warnings:
+            click.echo(f"Warning: {warning}")  # not wrapped, so that a command in it can be copied
     else:
         say("Nothing is wrong.")
     end_with(output.ERROR if findings else output.OK)
+
+
+def _check_brokers(state: AppState, connections: Sequence[str]) -> Iterator[Finding]:
+    for name in connections:
+        if isinstance(driver := state.connections.driver(name), Intake):
+            yield from (Finding("store", warning, connection=name) for warning in driver.warnings())
 
 
 def _load_state(context: click.Context) -> AppState:

@@ -15,11 +15,19 @@ from ..validation import is_reload, queue_name
 
 @dataclass(frozen=True)
 class Message:
-    """A message of another program. `attributes` are its headers as text; `id` is empty if it has none."""
+    """A message of another program. `attributes` are its headers as text; `id` is empty if it has none.
+
+    Bytes that are not valid UTF-8 appear in all three as lone surrogates (``errors="surrogateescape"``).
+    """
 
     text: str
     attributes: dict[str, str] = field(default_factory=dict)
     id: str = ""
+
+    @property
+    def body(self) -> bytes:
+        """The body exactly as it was sent."""
+        return self.text.encode(errors="surrogateescape")
 
 
 class Consumers:

@@ -35,6 +35,8 @@ def open_connection(name, **connections):
         ({"store": "database", "url": "http://host"}, "amqp://"),
         ({"store": "database", "url": "amqp://host:none"}, "amqp://"),
         ({"store": "database", "url": "amqps://host?cacert=ca.pem"}, "cacertfile"),
+        ({"store": "database", "url": "amqp://host?cacertfile=ca.pem"}, "without TLS"),
+        ({"store": "database", "url": "amqps://host?heartbeat=30"}, "unsupported options: heartbeat"),
         ({"store": "database", "queue_type": "stream"}, "stream"),
         ({"store": "database", "prefix": 7}, "'prefix'"),
         ({"store": "database", "queues": ["a"]}, "'queues'"),
@@ -45,9 +47,10 @@ def test_a_setting_that_cannot_work_is_named(settings, named):
         open_connection("rabbit", rabbit={"driver": "rabbitmq", **settings})
 
 
-def test_an_error_never_repeats_the_url_which_may_have_a_password():
+@pytest.mark.parametrize("url", ["amqp://shop:secret@host:none", "amqp://shop:12?secret=x@host"])
+def test_an_error_never_repeats_the_url_which_may_have_a_password(url):
     with pytest.raises(ConfigurationError) as caught:
-        Address.of("amqp://shop:secret@host:none", "the URL")
+        Address.of(url, "the URL")
 
     assert "secret" not in str(caught.value)
 
