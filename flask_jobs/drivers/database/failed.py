@@ -226,8 +226,9 @@ class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
             ties = load_ties(job.ties, job_id=job.id)
             if ties is not None:
                 self.workflows.chains.replace_failed_link(transaction, ties, str(row["new_id"]))
-                if ties.partition is not None:
-                    self.partitions.job_retried(transaction, ties.partition, job.id, str(row["new_id"]))
+                self.partitions.job_retried(
+                    transaction, ties, old_id=job.id, new_id=str(row["new_id"]), due=row.get("due")
+                )
 
     def _insert_again(
         self, transaction: OwnTransaction, found: Sequence[_Retried], rows: Sequence[Parameters], *, is_delayed: bool

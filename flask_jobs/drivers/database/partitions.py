@@ -17,10 +17,10 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver import PORTION
-from ...envelope import Partition
+from ...envelope import Partition, Ties
 from ...stored import PlaceInLine
 from .notifier import QueueNotifier
-from .rows import load_ties
+from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, WAITING, failed, jobs, partitions
 from .servers.dialect import Parameters, Statement
 from .statements import (
@@ -51,10 +51,11 @@ class Partitions:
         row = {"number": parameter("partition", sa.Double), "queue": parameter("queue", sa.String)}
         self._lock = compile_(compile_.dialect.insert_or_replace(partitions, row))
         self._vacant = cache(lambda amount: compile_(_vacant(amount)))
+        not_before = parameter("not_before", sa.Double)
         self._run = compile_(
             sa.update(jobs)
             .where(jobs.c.seq == parameter("row_seq", sa.BigInteger), jobs.c.state == constant(WAITING))
-            .values(state=constant(DELAYED), at=compile_.now)
+            .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
         )
         self._set_first = compile_(
             sa.update(partitions)
@@ -70,7 +71,7 @@ class Partitions:
         self._wait = compile_(
             sa.update(jobs)
             .where(jobs.c.id == parameter("job_id", sa.String))
-            .values(state=constant(WAITING), at=parameter("partition", sa.Double))
+            .values(state=constant(WAITING), at=parameter("partition", sa.Double), ties=parameter("ties_now", sa.Text))
         )
         self._line = compile_(_line())
         self._next_queue = compile_(
@@ -97,11 +98,14 @@ class Partitions:
         if transaction.rows(self._vacant(1), {"number0": float(partition.number)}):
             transaction.partitions[partition.number] = partition.queue
 
-    def job_retried(self, transaction: Transaction, partition: Partition, old_id: str, new_id: str) -> None:
-        """Let the retried job be the first if the failed one still was, else wait at the end."""
+    def job_retried(self, transaction: Transaction, ties: Ties, *, old_id: str, new_id: str, due: object) -> None:
+        """Let the retried job be the first if the failed one still was, else wait at the end and keep its due time."""
+        if (partition := ties.partition) is None:
+            return
         row = {"partition": float(partition.number), "job_id": old_id, "first_now": new_id}
         if not transaction.run(self._replace_first, row):
-            transaction.run(self._wait, {"partition": float(partition.number), "job_id": new_id})
+            waiting = {"partition": float(partition.number), "job_id": new_id, "ties_now": dump_waiting_ties(ties, due)}
+            transaction.run(self._wait, waiting)
             transaction.partitions[partition.number] = partition.queue
 
     def line(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
@@ -170,7 +174,8 @@ def _run_for_each(transaction: Transaction, statement: Statement, rows: Sequence
 def _first_parameters(number: float, seq: int, job_id: str, text: object) -> dict[str, Any]:
     ties = load_ties(text, job_id=job_id)
     stops = ties is not None and ties.partition is not None and ties.partition.stops
-    return {"partition": number, "row_seq": seq, "first_now": job_id, "stops_now": stops}
+    not_before = 0.0 if ties is None else load_not_before(text)
+    return {"partition": number, "row_seq": seq, "first_now": job_id, "stops_now": stops, "not_before": not_before}
 
 
 def _has_first() -> sa.ColumnElement[bool]:

@@ -237,6 +237,17 @@ def load_ties(text: object, *, job_id: str) -> Ties | None:
         return None
 
 
+def dump_waiting_ties(ties: Ties, not_before: object) -> str:
+    """Return the ties of a job that waits in a partition, with its due time, for which its row has no column."""
+    return dump_ties(ties) if not_before is None else _dump({**_ties_object(ties), "not_before": not_before})
+
+
+def load_not_before(text: object) -> float:
+    """Return the due time in the readable ties of a job that waits in a partition; 0 if it has none."""
+    not_before = _load_object(text).get("not_before")
+    return not_before if isinstance(not_before, int | float) else 0.0
+
+
 def dump_push(push: Push) -> str:
     """Return the whole push as text, to be stored until its turn."""
     envelope = push.envelope

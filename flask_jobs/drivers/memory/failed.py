@@ -163,6 +163,7 @@ class FailedJobs(Workflows, GroupsFailedJobs, SpreadsRetries):
         if partition is None or self.retake_place(partition, old.envelope.id, job):
             self.requeue(job, State.READY if due is None else State.DELAYED, due or 0.0)
         else:
+            job.due = due
             self.join_partition(job, partition)
         self.replace_link(job)
         return None

@@ -120,7 +120,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
             self.first.pop(partition.number, None)
         else:
             self.first[partition.number] = following.envelope.id
-            self.requeue(following, State.DELAYED, self.now())
+            self.requeue(following, State.DELAYED, max(self.now(), following.due or 0.0))
 
     def retake_place(self, partition: Partition, old_id: str, job: JobRecord) -> bool:
         """Let the job be the first of its partition if the failed job with this id still was. Returns whether it is."""

@@ -19,7 +19,7 @@ from ...driver import (
 )
 from ...envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...ids import new_id
-from ...operator_capabilities import MeasuresQueues
+from ...operator_capabilities import MeasuresQueues, SpreadsRetries
 from ...pushes import BatchPush, ChainPush, Push, Role
 from ...stored import PlaceInLine, Sizes, State
 from .support import (
@@ -158,6 +158,21 @@ class RunsPartitionsContract(Contract):
         driver.settle([Ack(late)])
 
         assert pop(driver).reservations == ()
+
+    def test_spread_retries_keep_their_due_times_and_their_order(self, driver: Driver) -> None:
+        if not (isinstance(driver, SpreadsRetries) and isinstance(driver, Inspectable)):
+            pytest.skip("The driver does not spread retries.")
+        for job in (partitioned(1), partitioned(2), partitioned(1), partitioned(3, stops=True)):
+            driver.push([job])
+            driver.settle([fail(pop_one(driver))])
+        began = pop(driver).now
+
+        retried = [new for _, new in driver.retry_many(new_id, upto=driver.newest_failed(), every=1_000.0)]
+        driver.push([partitioned(1)])
+
+        assert run_all(driver) == retried[:1]
+        dues = [found.due - began for found in map(driver.find, retried[1:]) if found and found.due]
+        assert dues == pytest.approx([1_000.0, 2_000.0, 3_000.0], abs=100.0)
 
     def test_after_a_failure_the_next_job_runs_and_a_retried_one_joins_at_the_end(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(3)]

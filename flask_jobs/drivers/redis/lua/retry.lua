@@ -45,10 +45,11 @@ local function retry(old, new, fields)
   local value, queue = value_of(fields), fields[QUEUE]
   call('HSET', JOBS, new, value)
   local partition, stops = string.match(fields[TIES], PARTITION_PATTERN)
+  local due = delay and now + delay + every * #done
   if partition and not partitions().take_place(partition, old, new) then
-    partitions().join(new, queue, partition, stops)
-  elseif delay then
-    call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(now + delay + every * #done), new)
+    partitions().join(new, queue, partition, stops, due)
+  elseif due then
+    call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(due), new)
   else
     call('RPUSH', key_prefix .. 'ready:' .. queue, new)
   end

@@ -1,6 +1,7 @@
 -- Partitions: only the first job of each is in its queue. The hash `partitions` maps the number of a partition to that
 -- job, to whether its failure stops the partition, and to the queue. The other jobs wait in the sorted set
--- `waiting:QUEUE`: by the number of their partition, and there in the order in which they came.
+-- `waiting:QUEUE`: by the number of their partition, and there in the order in which they came. A waiting job with
+-- a due time has it in `not_before:ID`, which expires at that time.
 local FIRST_JOBS, partitions = key_prefix .. 'partitions', {}
 
 local function has_first(number)
@@ -20,14 +21,18 @@ function partitions.advance(number, queue)
     return
   end
   local id, stops = sub(member, 18), sub(member, 17, 17) == '1' and '1' or ''
+  local not_before = tonumber(call('GET', key_prefix .. 'not_before:' .. id) or 0)
   call('ZREM', waiting, member)
   call('HSET', FIRST_JOBS, number, table.concat({id, stops, queue}, SEP))
-  call('ZADD', key_prefix .. 'delayed:' .. queue, NOW, id)
+  call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(math.max(now, not_before)), id)
   wake(queue, 1)
 end
 
 -- Lets a stored job wait behind the others of its partition, or run if there are none.
-function partitions.join(id, queue, number, stops)
+function partitions.join(id, queue, number, stops, due)
+  if due and due > now then
+    call('SET', key_prefix .. 'not_before:' .. id, to_text(due), 'PX', string.format('%.0f', math.ceil((due - now) * 1000)))
+  end
   local place = string.format('%016.0f', call('INCR', FIRST_JOBS .. ':last'))
   call('SADD', key_prefix .. 'queues', queue)
   call('ZADD', key_prefix .. 'waiting:' .. queue, number, place .. (stops == '' and '0' or '1') .. id)
