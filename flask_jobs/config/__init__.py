@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
-from .errors import ConfigurationError, InvalidArgument
-from .introspection import signature_of
-from .ticks import UTC, time_zone
-from .validation import count, did_you_mean, queue_name, seconds
+from ..errors import ConfigurationError, InvalidArgument
+from ..introspection import signature_of
+from ..ticks import UTC, time_zone
+from ..validation import count, did_you_mean, queue_name, seconds
 
 Clock = Literal["store", "local"]
 
