@@ -17,6 +17,15 @@ from .errors import InvalidArgument
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,80}")
 _JOB_NAME = re.compile(r"[A-Za-z0-9_.:/-]{1,120}")
 
+_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?) *([a-z]+) *")
+_DURATION_UNITS = {
+    **dict.fromkeys(("s", "sec", "second", "seconds"), 1),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), 60),
+    **dict.fromkeys(("h", "hour", "hours"), 3_600),
+    **dict.fromkeys(("d", "day", "days"), 86_400),
+    **dict.fromkeys(("w", "week", "weeks"), 604_800),
+}
+
 # Ten thousand years: beyond it, no store and no datetime can hold the instant.
 _LONGEST = 10_000 * 365 * 86_400.0
 
@@ -98,6 +107,17 @@ def seconds(value: object, *, what: str) -> float:
     if not 0 <= value <= _LONGEST:  # false for NaN as well
         raise InvalidArgument(f"{what} must be a finite number of seconds, 0 or more.")
     return float(value)
+
+
+def parse_duration(text: str) -> float | None:
+    """Return the seconds in text such as ``30``, ``5min`` or ``1h30m``, or None. `seconds` checks the range."""
+    text = text.strip().lower()
+    try:
+        if not re.fullmatch(f"(?:{_DURATION_PART.pattern})+", text):
+            return float(text)
+        return sum(float(number) * _DURATION_UNITS[unit] for number, unit in _DURATION_PART.findall(text))
+    except (KeyError, ValueError):
+        return None
 
 
 def when(value: object, *, what: str) -> When:

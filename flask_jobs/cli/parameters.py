@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -67,21 +66,12 @@ def job_id(text: str) -> str:
     return _validated(validation.job_id, text)
 
 
-_SPAN = re.compile(r"(\d+(?:\.\d+)?) ?(s|min|m|h|d)")
-
-_UNITS = {"s": 1.0, "min": 60.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
-
-
 def seconds(text: str) -> float:
-    """Return a finite number of seconds, 0 or more, or a number with a unit, such as ``10m``, ``90s`` or ``2h``."""
-    if found := _SPAN.fullmatch(str(text).strip()):  # a default is a number
-        return _time(float(found[1]) * _UNITS[found[2]])
-    try:
-        return _time(float(text))
-    except ValueError:
-        raise click.BadParameter(
-            f"{text!r} is not a number of seconds. Other units are written 10m, 2h or 1d."
-        ) from None
+    """Return a finite number of seconds, 0 or more, from text such as ``90``, ``10m`` or ``1h30m``."""
+    duration = validation.parse_duration(str(text))  # a default is a number
+    if duration is None:
+        raise click.BadParameter(f"{text!r} is not a number of seconds. Other units are written 10m, 2h or 1d.")
+    return _time(duration)
 
 
 def hours(text: str) -> float:

@@ -22,7 +22,7 @@ from ..errors import ConnectionLost, StoreRefused
 from ..events import ConnectionEvents
 from ..execution.attempt_log import AttemptLog
 from ..operations.causes import group_new
-from ..operations.checks import check_clock, check_jobs, check_server, check_time_limits
+from ..operations.checks import check_clock, check_jobs, check_server, check_time_limits, collect_warnings
 from ..operations.deploys import DeployLog
 from ..operations.duty import Duty
 from ..operations.figures import Figures, fold
@@ -147,9 +147,9 @@ def _run(
 
 
 def _warn_of_findings(target: CommandTarget, settings: WorkSettings) -> None:
-    """Log what `flask jobs check` finds in the jobs, the time limits and the clock."""
+    """Log what `flask jobs check` finds in the settings, the jobs, the time limits and the clock."""
     state, driver = target.state, target.driver
-    findings = list(check_jobs(state))
+    findings = [*check_jobs(state), *collect_warnings(state)]
     grace = None if is_given("grace") else settings.grace
     findings += check_time_limits(state, target.settings, driver, timeout=settings.worker.defaults.timeout, grace=grace)
     with suppress(ConnectionLost, StoreRefused):  # the workers log that the store is away

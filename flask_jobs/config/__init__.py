@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import re
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from difflib import SequenceMatcher
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
@@ -14,6 +14,8 @@ from ..errors import ConfigurationError, InvalidArgument
 from ..introspection import signature_of
 from ..ticks import UTC, time_zone
 from ..validation import count, did_you_mean, queue_name, seconds
+from .normalize import DriverKeys, normalize
+from .urls import masked_repr, resolve_relative_sqlite
 
 Clock = Literal["store", "local"]
 
@@ -31,13 +33,6 @@ KEYS = (
     "JOBS_VERSION",
     "JOBS_TRACE",
     "JOBS_TRACE_URL",
-)
-
-# The options of `flask jobs work` and other commands can be in the environment, such as FLASK_JOBS_WORK_PROCESSES.
-# `app.config.from_prefixed_env()` copies them into the settings of the app, which do not use them.
-_OPTION_OF_A_COMMAND = re.compile(
-    "JOBS_(BATCHES|CANCEL|CHECK|CLEAR|DASHBOARD|DISPATCH|EXPLAIN|FAILED|FLUSH|FORGET|INIT_DB|LIST|LOCKS|LOG|PAUSE|"
-    "PRUNE|PUSH_AGAIN|RESTART|RESUME|RETRY|RUN_NOW|SCHEDULES|SHOW|STATUS|STOP|WORK|WORKERS)_"
 )
 
 LATE_AFTER = 300.0
@@ -98,7 +93,7 @@ class ConnectionSettings:
     prefetch: int | None
     remember_ids: float
     clock: Clock | None
-    options: Mapping[str, object]
+    options: Mapping[str, object] = field(repr=False)  # may contain passwords
     push_failed: Literal["raise", "log"] = "raise"
     keep_failed: float | None = None
     keep_finished: float = 3600.0
@@ -151,6 +146,15 @@ class Config:
         """Return the address of this trace; None without JOBS_TRACE_URL."""
         return None if self.trace_url is None else self.trace_url.replace("{trace}", trace_id)
 
+    def warnings(self) -> list[str]:
+        """Return a message for each setting that works, but is probably a mistake."""
+        return [
+            f"The connection {name!r} has a relative SQLite path, which resolves to {path} here. A process started in "
+            f"another directory uses a different store. Use an absolute path: sqlite:///{path.as_posix()}"
+            for name, settings in self.connections.items()
+            if (path := resolve_relative_sqlite(settings.options.get("url"))) is not None
+        ]
+
     def connection(self, name: str | None) -> ConnectionSettings:
         """Return the settings of the named connection, or of the default one."""
         wanted = self.default if name is None else name
@@ -158,19 +162,20 @@ class Config:
             return self.connections[wanted]
         except (KeyError, TypeError):
             raise InvalidArgument(
-                f"There is no connection {wanted!r}; known are {_listed(self.connections)}."
+                f"There is no connection {masked_repr(wanted)}; known are {_listed(self.connections)}."
             ) from None
 
 
-def read(source: Mapping[str, Any], driver_keys: Callable[[str], Collection[str]]) -> Config:
+def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
     """Read the settings of an app. `driver_keys` returns the names of a driver's own settings, or raises."""
-    _refuse_unknown(source)
+    source = normalize(source, DEFAULT_CONNECTIONS, driver_keys)
+    _refuse_misspelled(source)
     connections = _connections(source.get("JOBS_CONNECTIONS", {}), driver_keys)
     default = source.get("JOBS_DEFAULT", "database")
     if default not in connections:
         raise ConfigurationError(
-            f"JOBS_DEFAULT names the connection {default!r}, which JOBS_CONNECTIONS lacks; known are "
-            f"{_listed(connections)}."
+            f"JOBS_DEFAULT names the connection {masked_repr(default)}, which JOBS_CONNECTIONS lacks; "
+            f"known are {_listed(connections)}."
         )
     return Config(
         default=default,
@@ -195,18 +200,25 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
     if value is None or value == MEMORY or value in known:
         return value
     raise ConfigurationError(
-        f"JOBS_STORE names the store {value!r}: give the name of a connection ({_listed(known)}), {MEMORY!r}, or "
-        "None for the one beside each job's own connection."
+        f"JOBS_STORE names the store {masked_repr(value)}: give the name of a connection ({_listed(known)}), "
+        f"{MEMORY!r}, or None for the one beside each job's own connection."
     )
 
 
-def _refuse_unknown(source: Mapping[str, Any]) -> None:
+def _refuse_misspelled(source: Mapping[str, Any]) -> None:
+    """Raise for near misses only: other `JOBS_…` keys are the app's own, or command options from the environment."""
     for key in source:
-        if key.startswith("JOBS_") and key not in KEYS and not _OPTION_OF_A_COMMAND.match(key):
-            raise ConfigurationError(f"There is no setting {key}.{did_you_mean(key, KEYS)} Known are {_listed(KEYS)}.")
+        if key not in KEYS and (meant := next((known for known in KEYS if _is_misspelling(key, known)), None)):
+            raise ConfigurationError(f"There is no setting {key}. Did you mean {meant!r}? Known are {_listed(KEYS)}.")
 
 
-def _connections(given: object, driver_keys: Callable[[str], Collection[str]]) -> dict[str, ConnectionSettings]:
+def _is_misspelling(key: str, known: str) -> bool:
+    key, known = key.upper().removeprefix("JOBS_"), known.removeprefix("JOBS_")
+    # Swapped letters give a short word a low ratio.
+    return sorted(key) == sorted(known) or SequenceMatcher(None, key, known).ratio() >= 0.85
+
+
+def _connections(given: object, driver_keys: DriverKeys) -> dict[str, ConnectionSettings]:
     if not isinstance(given, Mapping):
         raise ConfigurationError(f"JOBS_CONNECTIONS must be a dict of connections, not {type(given).__name__}.")
     names = [*DEFAULT_CONNECTIONS, *(name for name in given if name not in DEFAULT_CONNECTIONS)]
@@ -216,9 +228,7 @@ def _connections(given: object, driver_keys: Callable[[str], Collection[str]]) -
     }
 
 
-def _connection(
-    name: object, given: object, driver_keys: Callable[[str], Collection[str]], *, is_behind_broker: bool
-) -> ConnectionSettings:
+def _connection(name: object, given: object, driver_keys: DriverKeys, *, is_behind_broker: bool) -> ConnectionSettings:
     if not isinstance(name, str) or "\0" in name:
         raise ConfigurationError(
             f"JOBS_CONNECTIONS has the name {name!r}, which no --connection can give. Use 1 to 80 letters, digits, "
@@ -239,7 +249,8 @@ def _connection(
     try:
         own = driver_keys(merged["driver"])
     except ConfigurationError as error:
-        raise ConfigurationError(f"{where}['driver']: {error}") from None
+        message = str(error).replace(repr(merged["driver"]), masked_repr(merged["driver"]))
+        raise ConfigurationError(f"{where}['driver']: {message}") from None
     for key in merged:
         if key not in COMMON and key != "driver" and key not in own:
             known = [*COMMON, "driver", *sorted(own)]
@@ -251,11 +262,13 @@ def _connection(
 
 def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[str]) -> ConnectionSettings:
     if merged["clock"] not in ("store", "local", None):
-        raise ConfigurationError(f'{where}[\'clock\'] is "store" or "local", not {merged["clock"]!r}.')
+        raise ConfigurationError(f'{where}[\'clock\'] is "store" or "local", not {masked_repr(merged["clock"])}.')
     if merged["push_failed"] not in ("raise", "log"):
-        raise ConfigurationError(f'{where}[\'push_failed\'] is "raise" or "log", not {merged["push_failed"]!r}.')
+        raise ConfigurationError(
+            f'{where}[\'push_failed\'] is "raise" or "log", not {masked_repr(merged["push_failed"])}.'
+        )
     keep_failed = merged["keep_failed"]
-    retry_after = _checked(seconds, merged["retry_after"], f"{where}['retry_after']")
+    retry_after = _duration(merged["retry_after"], f"{where}['retry_after']")
     if retry_after <= 0:
         raise ConfigurationError(f"{where}['retry_after'] must be more than 0 seconds: it is how long a lease lasts.")
     return ConnectionSettings(
@@ -266,12 +279,12 @@ def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[
         renew=_flag(merged["renew"], f"{where}['renew']"),
         after_commit=_flag(merged["after_commit"], f"{where}['after_commit']"),
         prefetch=_prefetch(merged["prefetch"], f"{where}['prefetch']"),
-        remember_ids=_checked(seconds, merged["remember_ids"], f"{where}['remember_ids']"),
+        remember_ids=_duration(merged["remember_ids"], f"{where}['remember_ids']"),
         clock=merged["clock"],
         options={key: merged[key] for key in own if key in merged},
         push_failed=merged["push_failed"],
-        keep_failed=None if keep_failed is None else _checked(seconds, keep_failed, f"{where}['keep_failed']"),
-        keep_finished=_checked(seconds, merged["keep_finished"], f"{where}['keep_finished']"),
+        keep_failed=None if keep_failed is None else _duration(keep_failed, f"{where}['keep_failed']"),
+        keep_finished=_duration(merged["keep_finished"], f"{where}['keep_finished']"),
         keep_fields=_flag(merged["keep_fields"], f"{where}['keep_fields']"),
     )
 
@@ -280,8 +293,16 @@ def _checked(check: Callable[..., Any], value: object, what: str) -> Any:
     try:
         return check(value, what=what)
     except InvalidArgument as error:
-        message = str(error)
+        message = str(error).replace(repr(value), masked_repr(value))
         raise ConfigurationError(message if what in message else f"{what}: {message}") from None
+
+
+def _duration(value: object, what: str) -> float:
+    if isinstance(value, str):
+        raise ConfigurationError(
+            f"{what} must be a number of seconds or a duration such as '1h30m', not {masked_repr(value)}."
+        )
+    return float(_checked(seconds, value, what))
 
 
 def _prefetch(value: object, what: str) -> int | None:
@@ -289,36 +310,38 @@ def _prefetch(value: object, what: str) -> int | None:
         return None
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
         return value
-    raise ConfigurationError(f'{what} is "auto" or how many short jobs a worker may take at a time, not {value!r}.')
+    raise ConfigurationError(
+        f'{what} is "auto" or how many short jobs a worker may take at a time, not {masked_repr(value)}.'
+    )
 
 
 def _flag(value: object, what: str) -> bool:
     if isinstance(value, bool):
         return value
-    raise ConfigurationError(f"{what} must be True or False, not {value!r}.")
+    raise ConfigurationError(f"{what} must be True or False, not {masked_repr(value)}.")
 
 
 def _late_after(value: object) -> float | Mapping[str, float]:
     if not isinstance(value, Mapping):
-        return float(_checked(seconds, value, "JOBS_LATE_AFTER"))
-    return {queue: _checked(seconds, limit, f"JOBS_LATE_AFTER[{queue!r}]") for queue, limit in value.items()}
+        return _duration(value, "JOBS_LATE_AFTER")
+    return {queue: _duration(limit, f"JOBS_LATE_AFTER[{queue!r}]") for queue, limit in value.items()}
 
 
 def _version(value: object) -> str | None:
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        return str(value)  # `from_prefixed_env` takes a commit of digits for a number
     if value is None or (isinstance(value, str) and 0 < len(value) <= 100):
         return value
-    raise ConfigurationError(f"JOBS_VERSION is text of 1 to 100 characters, such as a commit, not {value!r}.")
+    raise ConfigurationError(
+        f"JOBS_VERSION is text of 1 to 100 characters, such as a commit, not {masked_repr(value)}."
+    )
 
 
 def _trace(value: object) -> Literal["link", "parent"] | None:
     match value:
-        case None | False:
+        case False:
             return None
         case "link" | "parent":
             return value
-    raise ConfigurationError(f'JOBS_TRACE is "link", "parent" or False, not {value!r}.')
+    raise ConfigurationError(f'JOBS_TRACE is "link", "parent" or False, not {masked_repr(value)}.')
 
 
 def _trace_url(value: object) -> str | None:
@@ -326,7 +349,9 @@ def _trace_url(value: object) -> str | None:
         return None
     if isinstance(value, str) and value.startswith(("http://", "https://")) and "{trace}" in value:
         return value
-    raise ConfigurationError(f"JOBS_TRACE_URL must be like 'https://traces.example/{{trace}}', not {value!r}.")
+    raise ConfigurationError(
+        f"JOBS_TRACE_URL must be like 'https://traces.example/{{trace}}', not {masked_repr(value)}."
+    )
 
 
 def _maintenance(value: object) -> Callable[[], bool]:
@@ -335,7 +360,8 @@ def _maintenance(value: object) -> Callable[[], bool]:
     if callable(value) and not inspect.iscoroutinefunction(value) and _takes_nothing(value):
         return value
     raise ConfigurationError(
-        f"JOBS_MAINTENANCE must be True, False, or a plain function without arguments that says which, not {value!r}."
+        f"JOBS_MAINTENANCE must be True, False, or a plain function without arguments that says which, "
+        f"not {masked_repr(value)}."
     )
 
 
@@ -361,7 +387,7 @@ def _base_url(value: object) -> str | None:
         parts = urlsplit(value) if isinstance(value, str) else None
         if parts is not None and parts.scheme in ("http", "https") and parts.hostname:
             return str(value)
-    raise ConfigurationError(f"JOBS_BASE_URL must be like 'https://shop.example', not {value!r}.")
+    raise ConfigurationError(f"JOBS_BASE_URL must be like 'https://shop.example', not {masked_repr(value)}.")
 
 
 def _listed(names: Collection[str]) -> str:

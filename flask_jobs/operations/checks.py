@@ -19,6 +19,7 @@ from ..registry.registry import Registry
 from ..worker.settings import check_timeouts, job_timeouts
 from .findings import Finding
 from .queues import store_time
+from .schedules import check_cron_steps
 
 CLOCK_TOLERANCE = 5.0
 """How many seconds the clocks of this host and of a store may differ."""
@@ -49,6 +50,11 @@ def check_app(
         if with_stores:
             findings += check_store(name, driver) or check_names(state.registry, name, driver)
     return findings
+
+
+def collect_warnings(state: AppState) -> list[Finding]:
+    """Return what works but is probably a mistake. Warnings do not make `flask jobs check` fail."""
+    return [*(Finding("settings", message) for message in state.config.warnings()), *check_cron_steps(state)]
 
 
 def check_jobs(state: AppState) -> Iterator[Finding]:

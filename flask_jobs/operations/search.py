@@ -12,6 +12,7 @@ from ..envelope import Envelope
 from ..serializer.codec import JSON
 from ..serializer.describing import has_value
 from ..serializer.metadata import display_name, read_metadata
+from ..validation import parse_duration
 
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
@@ -23,9 +24,6 @@ _LONGEST = 200
 
 # A quoted part may contain spaces.
 _WORD = re.compile(r'(?:"[^"]*"|\S)+')
-
-_SPAN = re.compile(r"([0-9]+)([smhdw])")
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 # By how much the clock of a store may have been set back, in seconds.
 _CLOCK_STEP = 600.0
@@ -144,8 +142,9 @@ def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float |
 
     A time is the latest one that has passed. A date is the beginning of the day, or its end if `is_end`.
     """
-    if (span := _SPAN.fullmatch(text)) is not None:
-        return now - int(span[1]) * _SECONDS[span[2]]
+    # A bare number may be a date, such as 20300301.
+    if text[:1].isdigit() and text[-1].isalpha() and (span := parse_duration(text)) is not None:
+        return now - span
     try:
         if _CLOCK.fullmatch(text):
             present = dt.datetime.fromtimestamp(now, zone)

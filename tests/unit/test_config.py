@@ -3,6 +3,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
+import click
 import pytest
 
 from flask_jobs import config
@@ -44,7 +45,12 @@ def test_other_keys_of_the_app_are_none_of_our_business() -> None:
 
 
 def test_options_of_commands_that_the_environment_brings_into_the_apps_settings_are_left_alone() -> None:
-    options = {f"JOBS_{name.upper().replace('-', '_')}_CONNECTION": "redis" for name in jobs_cli.commands}
+    context = click.Context(jobs_cli)
+    options = {
+        f"JOBS_{name}_{option.name}".upper().replace("-", "_"): "1"
+        for name in jobs_cli.list_commands(context)
+        for option in jobs_cli.get_command(context, name).params
+    }
 
     assert read(**options) == read()
 
@@ -73,25 +79,24 @@ def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
         ({"JOBS_CONNECTIONS": {"database": {"retry_after": -1}}}, r"\['retry_after'\] must be a finite number"),
         ({"JOBS_CONNECTIONS": {"database": {"retry_after": 0}}}, r"\['retry_after'\] must be more than 0"),
         ({"JOBS_CONNECTIONS": {"database": {"retry_after": float("nan")}}}, r"\['retry_after'\]"),
-        ({"JOBS_CONNECTIONS": {"database": {"renew": "yes"}}}, r"\['renew'\] must be True or False"),
+        ({"JOBS_CONNECTIONS": {"database": {"renew": "maybe"}}}, r"\['renew'\] must be True or False"),
         ({"JOBS_CONNECTIONS": {"database": {"queue": "a b"}}}, r"\['queue'\]: 'a b' is no queue name"),
         ({"JOBS_CONNECTIONS": {"database": {"clock": "sun"}}}, r"\['clock'\] is"),
         ({"JOBS_STORE": "sync"}, "JOBS_STORE names the store 'sync'"),
-        ({"JOBS_SIGN": 0}, "JOBS_SIGN must be True or False"),
+        ({"JOBS_SIGN": 2}, "JOBS_SIGN must be True or False"),
         ({"JOBS_MAX_PAYLOAD": "1MB"}, "JOBS_MAX_PAYLOAD must be a whole number"),
         ({"JOBS_BASE_URL": "shop.example"}, "JOBS_BASE_URL must be like"),
         ({"JOBS_BASE_URL": "https://"}, "JOBS_BASE_URL must be like"),
         ({"JOBS_BASE_URL": "https:///shop"}, "JOBS_BASE_URL must be like"),
         ({"JOBS_BASE_URL": "http://[::1"}, "JOBS_BASE_URL must be like"),
         ({"JOBS_BASE_URL": "ftp://shop.example"}, "JOBS_BASE_URL must be like"),
-        ({"JOBS_MAINTENANCE": 1}, "JOBS_MAINTENANCE must be True, False, or a plain function"),
-        ({"JOBS_MAINTENANCE": "true"}, "JOBS_MAINTENANCE must be"),
-        ({"JOBS_MAINTENANCE": None}, "JOBS_MAINTENANCE must be"),
+        ({"JOBS_MAINTENANCE": 2}, "JOBS_MAINTENANCE must be True, False, or a plain function"),
+        ({"JOBS_MAINTENANCE": "soon"}, "JOBS_MAINTENANCE must be"),
         ({"JOBS_MAINTENANCE": lambda app: True}, "JOBS_MAINTENANCE must be"),
         ({"JOBS_MAINTENANCE": later}, "JOBS_MAINTENANCE must be"),
         ({"JOBS_TIMEZONE": "Berlin"}, "JOBS_TIMEZONE: There is no time zone 'Berlin'. Did you mean 'Europe/Berlin'"),
         ({"JOBS_BASE_URL": 7}, "JOBS_BASE_URL must be like"),
-        ({"JOBS_LATE_AFTER": "5 min"}, "JOBS_LATE_AFTER must be a number of seconds"),
+        ({"JOBS_LATE_AFTER": "5 months"}, "JOBS_LATE_AFTER must be a number of seconds"),
         ({"JOBS_LATE_AFTER": {"mail": -1}}, r"JOBS_LATE_AFTER\['mail'\] must be a finite number"),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TypeVar
 
@@ -9,6 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.exc import ArgumentError, NoSuchModuleError
 
 from ...config import ConnectionSettings
+from ...config.urls import ENCODE_PASSWORD
 from ...errors import ConfigurationError
 from .. import Surroundings
 from .driver import DatabaseDriver, TableDriver
@@ -89,11 +91,24 @@ def _own_engine(
     if not isinstance(url, str | sa.URL):
         raise ConfigurationError(f"{where}['url'] must be a database URL, not {type(url).__name__}.")
     try:
-        return open_engine(url, durable=durable, answer_within=answer_within)
+        return open_engine(_parse_url(url, where), durable=durable, answer_within=answer_within)
     except (ArgumentError, NoSuchModuleError):
         raise ConfigurationError(
             f"{where}['url'] is no database URL that SQLAlchemy knows, such as 'sqlite:////var/lib/shop/jobs.sqlite'."
         ) from None
+
+
+def _parse_url(given: str | sa.URL, where: str) -> sa.URL:
+    try:
+        url = sa.make_url(given)
+    except ValueError:  # its message quotes the port, which may be part of a password
+        url = None
+    # SQLAlchemy ends a password at the first "@". The rest would appear in errors as the host or the database.
+    if url is None or (
+        url.password is not None and re.match(r".*?://[^:]*:[^@]*@([^/?]*@|[^=]*@[^?]*[:/])", str(given))
+    ):
+        raise ConfigurationError(f"{where}['url'] has an invalid host or port: check both, and {ENCODE_PASSWORD}.")
+    return url.set(drivername=re.sub(r"^postgres\b", "postgresql", url.drivername))
 
 
 def _make(folder: Path) -> None:

@@ -13,6 +13,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from ... import clock as clocks
 from ... import log
+from ...config.urls import mask_password
 from ...driver import Driver
 from ...errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 from ...validation import seconds
@@ -124,7 +125,7 @@ class DatabaseBase(Driver):
                 self.dialect.check_server(connection)
                 # SQLite gets what is missing with the first use.
                 if not self.dialect.creates_tables and schema.missing_sql(connection):
-                    where = self.engine.url.render_as_string()
+                    where = mask_password(self.engine.url)
                     raise SchemaMissing(
                         f"The tables of flask_jobs in {where} lack what this release adds. Run `flask jobs init-db`."
                     )
@@ -392,7 +393,7 @@ class DatabaseBase(Driver):
         self._create_tables(connection)
 
     def _create_tables(self, connection: sa.Connection) -> None:
-        where, found = self.engine.url.render_as_string(), self._tables_are_there(connection)
+        where, found = mask_password(self.engine.url), self._tables_are_there(connection)
         missing = schema.missing_sql(connection)
         try:
             schema.create_tables(connection, missing)
@@ -415,7 +416,7 @@ class DatabaseBase(Driver):
     def _require_right_to_make_tables(self) -> None:
         if not self.dialect.creates_tables:
             raise SchemaMissing(
-                f"The tables of flask_jobs are missing in {self.engine.url.render_as_string()}. "
+                f"The tables of flask_jobs are missing in {mask_password(self.engine.url)}. "
                 "Make them with `flask jobs init-db`."
             )
 
@@ -427,7 +428,7 @@ class DatabaseBase(Driver):
     def _check_version(self, version: int | None) -> None:
         if version is not None and version > schema.VERSION:
             raise SchemaMissing(
-                f"The tables of flask_jobs in {self.engine.url.render_as_string()} are of version {version}, made by a "
+                f"The tables of flask_jobs in {mask_password(self.engine.url)} are of version {version}, made by a "
                 f"newer release; this one knows version {schema.VERSION}. Install the newer release here, too."
             )
 

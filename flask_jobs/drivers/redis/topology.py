@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
@@ -11,10 +12,13 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 import redis
 from redis import RedisCluster
 from redis.backoff import NoBackoff
+from redis.cluster import ClusterNode
 from redis.connection import parse_url, to_bool
 from redis.exceptions import AuthenticationError, RedisError
 from redis.retry import Retry
 from redis.sentinel import MasterNotFoundError, Sentinel
+
+from ...config.urls import ENCODE_PASSWORD, has_unescaped_password
 
 CONNECT_LIMIT = 2.0
 """Seconds to connect, unless the URL says otherwise (``?socket_connect_timeout=``)."""
@@ -133,19 +137,38 @@ class ClusterTopology:
 
 def find_topology(url: str, key: str) -> Topology:
     """Return the topology for a URL. Raises `ValueError` or `TypeError` if the URL is invalid."""
+    if has_unescaped_password(url):
+        raise ValueError(ENCODE_PASSWORD)
+    # redis-py accepts "none", but not the name of the constant, "CERT_NONE".
+    url = re.sub(r"(?i)(?<=ssl_cert_reqs=)(?:ssl\.)?(?:CERT_)?(\w+)", lambda found: found[1].lower(), url)
     if url.startswith(("redis+cluster://", "rediss+cluster://")):
-        plain = url.replace("+cluster", "", 1)
-        address = urlsplit(plain)
-        if not address.hostname or address.port == 0:
-            raise ValueError("the URL has no host or port")
-        return ClusterTopology(lambda: RedisCluster.from_url(plain, **_limits()), key, is_owned=True)
+        return _cluster_topology(url.replace("+cluster", "", 1), key)
     is_sentinel = url.startswith(("redis+sentinel://", "rediss+sentinel://"))
     pool = _sentinel_pool(url) if is_sentinel else QuickPool.from_url(url, **_limits())
     return PoolTopology(_checked(pool), is_owned=True)
 
 
+def _cluster_topology(url: str, key: str) -> ClusterTopology:
+    # `urlsplit` rejects a list of hosts that includes an IPv6 address.
+    scheme, authority, rest = re.split(r"(?<=://)([^/?#]*)", url, maxsplit=1)
+    credentials, at, hosts = authority.rpartition("@")
+    addresses = [urlsplit(f"//{host.strip()}") for host in hosts.split(",")]
+    if any(not address.hostname or address.port == 0 for address in addresses):
+        raise ValueError("the URL has no host or port")
+    *others, last = addresses
+
+    def connect() -> RedisCluster:
+        # redis-py appends the node of the URL to this list, and keeps connections in the nodes.
+        nodes = [ClusterNode(str(address.hostname), address.port or 6379) for address in others]
+        return RedisCluster.from_url(f"{scheme}{credentials}{at}{last.netloc}{rest}", startup_nodes=nodes, **_limits())
+
+    return ClusterTopology(connect, key, is_owned=True)
+
+
 def with_limit(url: str, seconds: float) -> str:
     """Return the URL with this time limit for connecting and for each answer, in place of its own."""
+    if has_unescaped_password(url):  # re-encoding the query would hide that from `find_topology`
+        return url
     address, _, query = url.partition("?")
     limits = dict.fromkeys(("socket_connect_timeout", "socket_timeout"), f"{seconds}")
     return f"{address}?{urlencode({**dict(parse_qsl(query, keep_blank_values=True)), **limits})}"

@@ -59,6 +59,17 @@ def test_every_step_of_a_life_runs_on_the_one_node_of_its_connection(nodes, clus
     assert len(homes) == 1
 
 
+@pytest.mark.parametrize("hosts", ["{down},{up}", "{up}, {down}"])
+def test_one_reachable_node_in_the_url_is_enough(nodes, hosts):
+    hosts = hosts.format(down=f"127.0.0.1:{free_port()}", up=f"127.0.0.1:{nodes[1].port}")
+    driver = RedisDriver(f"redis+cluster://{hosts}", prefix=f"test-{secrets.token_hex(6)}", connection="redis")
+
+    push(driver)
+
+    assert driver.size("default") == Sizes(ready=1)
+    driver.close()
+
+
 def test_several_connections_fill_the_whole_cluster(nodes, cluster_url):
     prefix = f"test-{secrets.token_hex(6)}"
     drivers = [RedisDriver(cluster_url, prefix=prefix, connection=f"jobs-{number}") for number in range(12)]

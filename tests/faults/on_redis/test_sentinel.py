@@ -124,6 +124,10 @@ def test_sentinels_and_primary_are_reached_by_tls(tmp_path, open_driver):
         with pytest.raises(ConnectionLost, match="CERTIFICATE_VERIFY_FAILED"):
             push(open_driver(url))
         assert push(open_driver(f"{url}?ssl_ca_certs={tmp_path / 'cert.pem'}"))
+        for address in (url, f"rediss://127.0.0.1:{ports[0]}/0"):
+            assert push(open_driver(f"{address}?ssl_cert_reqs=CERT_NONE"))
+            with pytest.raises(ConnectionLost, match="CERTIFICATE_VERIFY_FAILED"):
+                push(open_driver(f"{address}?ssl_cert_reqs=CERT_REQUIRED"))
 
 
 def sentinel_of(primary, folder, *options, port=None, down_after=500):

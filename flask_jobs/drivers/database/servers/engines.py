@@ -13,6 +13,7 @@ from sqlalchemy.engine.interfaces import DBAPIConnection
 from sqlalchemy.pool import ConnectionPoolEntry
 
 from .... import clock
+from ....config.urls import mask_password
 from ....errors import ConfigurationError
 from ....portability import wait_readable
 from . import connection_cache
@@ -156,7 +157,7 @@ def _with_driver(url: sa.URL, known: Mapping[str, str]) -> sa.URL:
         return candidate
     install = next(iter(wanted.values()))
     raise ConfigurationError(
-        f"{url.render_as_string()} needs a package that is not installed ({' or '.join(wanted)}): {install}"
+        f"{mask_password(url)} needs a package that is not installed ({' or '.join(wanted)}): {install}"
     )
 
 

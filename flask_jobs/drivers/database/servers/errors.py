@@ -12,6 +12,7 @@ from typing import Generic, ParamSpec, TypeVar
 import sqlalchemy as sa
 
 from .... import clock
+from ....config.urls import mask_password
 from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 
 C = TypeVar("C", int, str)
@@ -92,7 +93,7 @@ def refused_statement(message: str, where: str) -> StoreRefused:
 def describe_lagging_sequence(table: str, engine: sa.Engine) -> str:
     """Return the message for a sequence that is behind the rows of its table."""
     return (
-        f"The sequence of {table} in {engine.url.render_as_string()} is behind its rows, so new rows can be refused "
+        f"The sequence of {table} in {mask_password(engine.url)} is behind its rows, so new rows can be refused "
         "or out of order. Run `flask jobs init-db` as the owner of the tables."
     )
 

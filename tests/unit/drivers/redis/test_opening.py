@@ -62,7 +62,7 @@ def test_the_time_limit_of_a_page_goes_before_that_of_the_url(place):
         {"url": "redis://127.0.0.1:6379/0?socket_timeout=soon"},
         {"url": "redis://127.0.0.1:6379/0?colour=red"},
         {"url": 7},
-        {"prefix": 7},
+        {"prefix": ["shop"]},
         {"prefix": "{tag}"},
         {"client": "redis://127.0.0.1"},
     ],

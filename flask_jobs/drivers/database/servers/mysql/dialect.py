@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.pool import PoolProxiedConnection
 
+from .....config.urls import mask_password
 from .....errors import ConfigurationError, ConnectionLost, JobsError, Stored, StoreRefused
 from ..dialect import (
     BoundStatement,
@@ -74,7 +75,7 @@ class Mysql(Dialect):
             if isinstance(own, ConnectionLost | TransactionConflict):
                 raise
             raise ConfigurationError(
-                f"{connection.engine.url.render_as_string()} cannot keep jobs: it does not know FOR UPDATE SKIP "
+                f"{mask_password(connection.engine.url)} cannot keep jobs: it does not know FOR UPDATE SKIP "
                 "LOCKED on InnoDB tables. That takes MySQL 8.0.1, MariaDB 10.6, or later."
             ) from error
 
@@ -145,7 +146,7 @@ class Mysql(Dialect):
             # 0 after the timeout, and NULL if the server could not even wait.
             if connection.exec_driver_sql(f"SELECT GET_LOCK('flask_jobs', {_LOCK_SECONDS})").scalar() != 1:
                 raise StoreRefused(
-                    f"Another session on {engine.url.render_as_string()} is making tables of flask_jobs: it has held "
+                    f"Another session on {mask_password(engine.url)} is making tables of flask_jobs: it has held "
                     f"the lock GET_LOCK('flask_jobs') for more than {_LOCK_SECONDS} seconds. Nothing was written. "
                     "Try again when that session has ended."
                 )
@@ -240,7 +241,7 @@ def number(error: BaseException) -> int:
 
 def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
     """Return the library's error, or None if the statement itself is wrong."""
-    where = engine.url.render_as_string()
+    where = mask_password(engine.url)
     timeout = pool_timeout(error, where)
     if timeout is not None:
         return timeout

@@ -13,6 +13,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
+from .....config.urls import mask_password
 from .....errors import JobsError, Stored, StoreRefused
 from ..dialect import Parameters, SingleStatement, StatementResult
 from ..errors import ErrorCodes, access_denied, driver_error, lost_connection, pool_timeout, refused_statement
@@ -67,7 +68,7 @@ _ERROR_CODES = ErrorCodes(
 
 def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
     """Return the library's error, or None if the statement itself is wrong."""
-    where = engine.url.render_as_string()
+    where = mask_password(engine.url)
     timeout = pool_timeout(error, where)
     if timeout is not None:
         return timeout

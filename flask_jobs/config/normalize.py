@@ -1,0 +1,225 @@
+"""Converts settings written as text, typically environment variables, to their canonical keys and values.
+
+Nothing is validated here: a value that cannot be converted passes through, to be rejected where it is read.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+import os
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Any
+from zoneinfo import ZoneInfo, available_timezones
+
+from ..errors import ConfigurationError, InvalidArgument
+from ..ticks import UTC, time_zone
+from ..validation import parse_duration
+
+DriverKeys = Callable[[str], Collection[str]]
+"""Returns the names of a driver's own options, or raises `ConfigurationError` for an unknown driver."""
+
+_Converters = Mapping[str, Callable[[Any], object]]
+
+_BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+
+
+def normalize(
+    source: Mapping[str, Any], defaults: Mapping[str, Mapping[str, object]], driver_keys: DriverKeys
+) -> dict[str, Any]:
+    """Return the `JOBS_…` settings in canonical form, without the unset ones. `defaults` are connections."""
+    given = {
+        key if key.upper() in source else key.upper(): value for key, value in source.items() if key.startswith("JOBS_")
+    }
+    settings = _convert(given, _SETTINGS)
+    if given.get("JOBS_TRACE", "") is None:
+        settings["JOBS_TRACE"] = False
+    if not isinstance(connections := settings.get("JOBS_CONNECTIONS", {}), Mapping):
+        return settings
+    connections = _merge_connections(connections, defaults)
+    names = [*defaults, *connections]
+    for name, options in connections.items():
+        if isinstance(options, Mapping):
+            connections[name] = _normalize_options(options, defaults.get(name, {}).get("driver"), names, driver_keys)
+    references: _Converters = {
+        "JOBS_DEFAULT": lambda name: _match(name, names),
+        "JOBS_STORE": lambda name: _match(name, [*names, "memory"]),
+    }
+    return {**_convert(settings, references), "JOBS_CONNECTIONS": connections}
+
+
+def _merge_connections(given: Mapping[Any, Any], defaults: Collection[str]) -> dict[Any, Any]:
+    """Merge entries such as ``DATABASE`` into the connection that they refer to.
+
+    An entry with the key ``driver``, in lower case, keeps its exact name: Redis stores jobs under that name.
+    """
+    declared = [name for name, options in given.items() if isinstance(options, Mapping) and "driver" in options]
+    merged: dict[Any, Any] = {}
+    for name, options in given.items():
+        if isinstance(name, str) and name not in declared:
+            name = _match(name.lower() if name.isupper() else name, [*defaults, *declared, *merged])
+        if isinstance(options, Mapping) and isinstance(merged.get(name), Mapping):
+            merged[name] = {**merged[name], **options}
+        elif _text(options) is not None:
+            merged[name] = options
+    return merged
+
+
+def _normalize_options(
+    given: Mapping[Any, Any], default_driver: object, connections: Collection[str], driver_keys: DriverKeys
+) -> dict[str, Any]:
+    drivers = [value for key, value in given.items() if _word(key) == "driver" and _text(value) is not None]
+    driver, own = _find_driver(drivers[-1] if drivers else default_driver, driver_keys)
+    options: dict[str, Any] = {}
+    for key, value in given.items():
+        key = _match(key, ["driver", *_COMMON_OPTIONS, *own])
+        if key not in options or _text(value) is not None:
+            options[key] = value
+    converters = {**_COMMON_OPTIONS, **_DRIVER_OPTIONS.get(str(driver), {})}
+    if "store" in converters:
+        converters["store"] = lambda name: _match(name, connections)
+    return {**_convert(options, converters), "driver": driver}
+
+
+def _find_driver(name: object, driver_keys: DriverKeys) -> tuple[object, Collection[str]]:
+    for spelling in (name, name.strip(), name.strip().lower()) if isinstance(name, str) else ():
+        with suppress(ConfigurationError):
+            return spelling, driver_keys(spelling)
+    return name, ()
+
+
+def _convert(values: Mapping[str, Any], converters: _Converters) -> dict[str, Any]:
+    """Apply each key's converter. A key is dropped if its converter returns None."""
+    converted = {key: converters[key](value) if key in converters else value for key, value in values.items()}
+    return {key: value for key, value in converted.items() if value is not None or key not in converters}
+
+
+def _match(name: Any, known: Collection[Any]) -> Any:
+    """Return the known name that differs at most in case and surrounding spaces, unless that is ambiguous."""
+    if name in list(known):
+        return name
+    if (word := _word(name)) is None:
+        return None
+    matches = {each for each in known if _word(each) == word}
+    return matches.pop() if len(matches) == 1 else name
+
+
+def _text(value: Any) -> Any:
+    if type(value) is int:  # `from_prefixed_env` parses digits as a number
+        return str(value)
+    return (value.strip() or None) if isinstance(value, str) else value
+
+
+def _word(value: object) -> object:
+    return text.lower() if isinstance(text := _text(value), str) else text
+
+
+def _boolean(value: object) -> object:
+    return _BOOLEANS.get(word, value) if isinstance(word := _word(value), str) else word
+
+
+def _integer(value: object) -> object:
+    if isinstance(word := _word(value), str):
+        with suppress(ValueError):
+            return int(word)
+    return word
+
+
+def _duration(value: object) -> object:
+    if not isinstance(value, str):
+        return value
+    return _text(value) if (seconds := parse_duration(value)) is None else seconds
+
+
+def _mapping(value: Any) -> Any:
+    if not isinstance(value, str):
+        return value
+    with suppress(ValueError):
+        if isinstance(parsed := json.loads(value), dict):
+            return parsed
+    return _text(value)
+
+
+def _late_after(value: object) -> object:
+    if isinstance(by_queue := _mapping(value), Mapping):
+        return _convert(by_queue, dict.fromkeys(by_queue, _duration))
+    return _duration(value)
+
+
+def _url(value: object) -> object:
+    if not isinstance(value, str):
+        return value
+    scheme, separator, rest = value.strip().partition("://")
+    return f"{scheme.lower()}://{rest}" if separator else _text(value)
+
+
+def _trace(value: object) -> object:
+    if isinstance(enabled := _boolean(value), bool):
+        return "link" if enabled else False
+    return False if _word(value) == "none" else _word(value)
+
+
+def _timezone(value: object) -> object:
+    if value is dt.UTC or _word(value) == "utc":
+        return UTC
+    name = (value.key or value) if isinstance(value, ZoneInfo) else _text(value)
+    if isinstance(name, str):
+        try:
+            time_zone(name)
+        except InvalidArgument:  # listing all zones is slow, so the exact name is tried first
+            return _match(name, available_timezones())
+    return name
+
+
+def _version(value: object) -> object:
+    if not isinstance(value, float):
+        return _text(value)
+    # `from_prefixed_env` parses "1.10" as 1.1 and the commit "12e3456" as infinity. The variable has the original.
+    for variable, text in os.environ.items():
+        with suppress(ValueError):
+            if variable.endswith("_JOBS_VERSION") and float(text) == value:
+                return text.strip()
+    return str(value)
+
+
+def _prefix(value: object) -> object:
+    # Stored jobs are found by their prefix, so it is never trimmed.
+    return value if isinstance(value, str) else _text(value)
+
+
+_SETTINGS: _Converters = {
+    "JOBS_CONNECTIONS": _mapping,
+    "JOBS_SIGN": _boolean,
+    "JOBS_MAX_PAYLOAD": _integer,
+    "JOBS_BASE_URL": _url,
+    "JOBS_RELEASES_SPEND_ATTEMPTS": _boolean,
+    "JOBS_MAINTENANCE": _boolean,
+    "JOBS_TIMEZONE": _timezone,
+    "JOBS_LATE_AFTER": _late_after,
+    "JOBS_VERSION": _version,
+    "JOBS_TRACE": _trace,
+    "JOBS_TRACE_URL": _url,
+}
+
+_COMMON_OPTIONS: _Converters = {
+    "queue": _text,
+    "retry_after": _duration,
+    "renew": _boolean,
+    "after_commit": _boolean,
+    "push_failed": _word,
+    "prefetch": _integer,
+    "remember_ids": _duration,
+    "keep_failed": lambda value: None if _word(value) == "none" else _duration(value),
+    "keep_finished": _duration,
+    "keep_fields": _boolean,
+    "clock": _word,
+}
+
+# Third-party drivers receive the values of their own options unchanged.
+_DRIVER_OPTIONS: Mapping[str, _Converters] = {
+    "database": {"url": _url, "engine": _text, "bind": _text, "durable": _boolean, "wal": _boolean, "notify": _boolean},
+    "redis": {"url": _url, "client": _text, "prefix": lambda value: None if value == "" else _prefix(value)},
+    "rabbitmq": {"url": _url, "store": _text, "prefix": _prefix, "queues": _mapping, "queue_type": _word},
+    "sqs": {"region": _word, "endpoint": _url, "store": _text, "prefix": _prefix, "queues": _mapping},
+}

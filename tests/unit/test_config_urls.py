@@ -1,0 +1,92 @@
+"""Connection URLs as hosting providers and users write them."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+
+import pytest
+import sqlalchemy as sa
+from flask import Flask
+
+from flask_jobs import ConfigurationError, Jobs
+from flask_jobs.config import COMMON, KEYS
+from flask_jobs.driver import Driver
+
+MISPLACED = "redis://shop:hunter/sesame@127.0.0.1/0"
+
+
+def create_driver(**settings: object) -> Driver:
+    """Create the driver of the default connection, without connecting."""
+    app = Flask(__name__)
+    app.config.update(settings)
+    jobs = Jobs(app)
+    with app.app_context():
+        driver = jobs.driver()
+    driver.close()
+    return driver
+
+
+def settings_for(url: str | sa.URL) -> dict[str, object]:
+    options = {"driver": "redis" if str(url).startswith(("redis", "unix")) else "database", "url": url}
+    if str(url).startswith("amqp"):
+        options |= {"driver": "rabbitmq", "store": "redis"}
+    return {"JOBS_DEFAULT": "main", "JOBS_CONNECTIONS": {"main": options}}
+
+
+def assert_refused_without_password(settings: dict[str, object], match: str | None = None) -> None:
+    with pytest.raises(ConfigurationError, match=match) as refused:
+        create_driver(**settings)
+    printed = "".join(traceback.format_exception(refused.value, limit=0))
+    assert not [part for part in ("hunter", "sesame", "4711") if part in printed]
+
+
+@pytest.mark.parametrize("scheme", ["postgres", " Postgres", "postgres+psycopg"])
+def test_postgres_means_postgresql(scheme: str) -> None:
+    url = create_driver(**settings_for(f"{scheme}://shop:a/b@127.0.0.1/shop")).engine.url
+
+    assert (url.drivername, url.password, url.database) == ("postgresql+psycopg", "a/b", "shop")
+
+
+@pytest.mark.parametrize("scheme", ["redis", "rediss+cluster", "redis+sentinel"])
+def test_an_unescaped_password_is_refused_without_being_shown(scheme: str) -> None:
+    passwords = ["hunter/sesame", "4711/sesame", "4711#sesame", "4711?sesame", "hunter?sesame=", "hunter@sesame/4711"]
+    for password in [*passwords, "hunter℀sesame", "hunter[sesame"]:
+        assert_refused_without_password(settings_for(f"{scheme}://shop:{password}@127.0.0.1:1/0"), "percent-encode")
+
+
+@pytest.mark.parametrize(
+    "password", ["hunter@sesame", "hunter@sesame/4711", "4711@hunter:sesame", "hunter@sesame?4711"]
+)
+def test_an_unescaped_database_password_is_refused_without_being_shown(password: str) -> None:
+    assert_refused_without_password(settings_for(f"postgresql://shop:{password}@127.0.0.1/shop"), "percent-encode")
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "redis://shop:a@b@127.0.0.1:1/0",
+        "redis://127.0.0.1:1/0?password=a@b",
+        "redis+sentinel://shop:a%2Fb@127.0.0.1:1,127.0.0.1:2/main/0?sentinel_password=a@b",
+        "redis+cluster://shop:secret@127.0.0.1:1,[::1]:2",
+        "amqp://127.0.0.1:5672/shop@eu",
+        "unix:///run/redis@shop/redis.sock",
+        "amqp://shop:secret@127.0.0.1/shop@eu",
+        "postgresql://shop@eu:secret@127.0.0.1/shop?application_name=a@b",
+    ],
+)
+def test_an_unambiguous_at_sign_is_accepted(url: str) -> None:
+    assert isinstance(create_driver(**settings_for(url)), Driver)
+
+
+def test_a_url_under_the_wrong_key_is_shown_without_its_password() -> None:
+    for key in set(KEYS) - {"JOBS_VERSION"}:
+        assert_refused_without_password({key: MISPLACED})
+    for key in [*COMMON, "driver"]:
+        assert_refused_without_password({"JOBS_CONNECTIONS": {"database": {key: MISPLACED}}})
+
+
+def test_a_password_in_the_query_is_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pymysql", None)
+
+    assert_refused_without_password(settings_for("mysql://shop@127.0.0.1/shop?password=hunter"), "not installed")
