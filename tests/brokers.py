@@ -93,10 +93,14 @@ class OwnQueues:
             if self._connection.depth(name) is not None:
                 self._connection.channel.queue_purge(name)
 
-    def delete(self) -> None:
-        """Delete the queues, and close the transports."""
+    def disconnect(self) -> None:
+        """Close the transports."""
         for transport in self._transports:
             transport.end()
+
+    def delete(self) -> None:
+        """Delete the queues, and close the transports."""
+        self.disconnect()
         self._connection.open()
         for name in self._used:
             self._connection.channel.queue_delete(name)

@@ -40,6 +40,7 @@ class Proxy:
         self.halted = threading.Event()
         self.carried_out = threading.Event()
         self._let_go = threading.Event()
+        self._clients: list[socket.socket] = []
         self._frozen = threading.Event()
         self._closing = threading.Event()
         self._lock = threading.Lock()
@@ -80,6 +81,12 @@ class Proxy:
         """Pass on what was held back; `carried_out` is set when the server has answered."""
         self._let_go.set()
 
+    def tell_clients(self, data: bytes) -> None:
+        """Send this to all connected clients, as if it came from the server."""
+        for client in self._clients:
+            if client.fileno() >= 0:
+                client.sendall(data)
+
     def heal(self) -> None:
         """Cut nothing more, and halt nowhere."""
         self._cut = None
@@ -107,6 +114,7 @@ class Proxy:
             except (OSError, ValueError):
                 return
             if client is not None:
+                self._clients.append(client)
                 thread = threading.Thread(target=self._serve, args=(client,))
                 thread.start()
                 self._threads.append(thread)
