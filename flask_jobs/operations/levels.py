@@ -146,8 +146,9 @@ def bounded_levels(
 ) -> Mapping[str, Levels | None]:
     """Return how full and how late each queue is, in a time that does not grow with the queues.
 
-    Of a queue with many jobs this is the last level that was noted. If there is none, all its jobs are counted. None if
-    the driver cannot measure queues. `noted` is the answer of `recent_levels`, if the caller has read it already.
+    Of a queue with many jobs this is the last level that was noted. If there is none, or the queue was short then,
+    all its jobs are counted. None if the driver cannot measure queues. `noted` is the answer of `recent_levels`, if the
+    caller has read it already.
     """
     if not isinstance(driver, MeasuresQueues):
         return dict.fromkeys(queues)
@@ -156,10 +157,19 @@ def bounded_levels(
     long = [] if driver.counts_all else [queue for queue in found if max(astuple(found[queue].sizes)) >= upto]
     if long:
         last = _last_noted(driver, noted)
-        found |= {queue: Levels(last[queue], found[queue].oldest) for queue in long if queue in last}
-        if unknown := [queue for queue in long if queue not in last]:
+        sizes = {queue: _complete(found[queue].sizes, last.get(queue, Sizes()), upto) for queue in long}
+        found |= {queue: Levels(size, found[queue].oldest) for queue, size in sizes.items() if size is not None}
+        if unknown := [queue for queue in long if sizes[queue] is None]:
             found |= driver.levels_of(unknown, upto=_EVERY_JOB)
     return found
+
+
+def _complete(counted: Sizes, noted: Sizes, upto: int) -> Sizes | None:
+    """Raise the counts that stopped at `upto` to the noted ones. None if one of those is evidently outdated."""
+    pairs = list(zip(astuple(counted), astuple(noted), strict=True))
+    if any(before < upto <= now for now, before in pairs):
+        return None
+    return Sizes(*(now if now < upto else max(now, before) for now, before in pairs))
 
 
 def count_failed(

@@ -41,6 +41,14 @@ def grow_after_count(shop: Shop, monkeypatch: pytest.MonkeyPatch, *, counted: in
     shop.jobs.batch([Note("new")] * added, queue="mail")
 
 
+def test_a_queue_that_was_short_at_the_last_count_is_counted_again(
+    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grow_after_count(ops, monkeypatch, counted=3, added=20)
+
+    assert "Cancel all 23 that wait" in browser.open("queues/mail").buttons
+
+
 def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
     ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:

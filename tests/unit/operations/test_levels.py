@@ -76,7 +76,7 @@ def test_a_long_queue_is_shown_as_it_was_counted_last(monkeypatch) -> None:  # t
     monkeypatch.setattr(levels, "COUNTED", 4)
     counted_now = bounded_levels(driver, ["long"])["long"]
     LevelKeeper(driver)()
-    driver.push([Push(Envelope(new_id(), "mail", "long", "{}"))])
+    driver.clear("long", limit=1)
 
     noted = bounded_levels(driver, ["long", "other"])
 
