@@ -17,7 +17,7 @@ from ..job import Job, TaskJob, advice_on_missing_field, fields_of, rebuild
 from ..pushes import Push
 from ..stored import FailedJob
 from .action_log import Action, note_action
-from .fields import FieldText, converted, converted_like
+from .fields import FieldText, converted, converted_like, is_annotated_as
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,9 @@ def retry_changed(
 ) -> str:
     """Dispatch a failed job with these fields changed, delete the failed one, and return the new id.
 
-    The values are those of `flask jobs dispatch --field`: rows, values from JSON, and `FieldText` for the annotations
-    to convert. An `EditedText` keeps the type of the old value. The other fields, also hidden ones, keep their values.
+    The values are those of `flask jobs dispatch --field`: rows, values from JSON, and `FieldText`. Each takes the type
+    of the old value, unless its annotation names one scalar type; an `EditedText` always does. The other fields,
+    including hidden ones, keep their values.
 
     A crash between the two steps leaves both jobs. Repeating the call then deletes the failed one, and stores no second
     job as long as the store remembers its id.
@@ -101,15 +102,14 @@ def _with(job: Job, name: str, fields: Mapping[str, object]) -> Job:
     if unknown := [field for field in fields if field not in allowed]:
         message = f"The stored job {name} has no field {unknown[0]!r}. It has {', '.join(allowed) or 'none'}."
         raise InvalidArgument(f"{message} {advice_on_missing_field(type(job), name, unknown[0])}".rstrip())
-    edited = {
-        field: _edited(type(job), name, field, known.get(field), value)
-        for field, value in fields.items()
-        if isinstance(value, EditedText)
-    }
-    others = {field: value for field, value in fields.items() if field not in edited}
-    return rebuild(type(job), {**known, **converted(type(job), name, others), **edited})
+    changed = {field: _new_value(type(job), name, field, known.get(field), given) for field, given in fields.items()}
+    return rebuild(type(job), {**known, **changed})
 
 
-def _edited(cls: type[Job], name: str, field: str, old: object, edited: EditedText) -> object:
-    is_row = edited.text.startswith("@") and type(old) is not str
-    return converted_like(cls, name, field, old, edited.load(edited.text) if is_row else FieldText(edited.text))
+def _new_value(cls: type[Job], name: str, field: str, old: object, given: object) -> object:
+    if isinstance(given, EditedText):
+        text = given.text
+        given = text if type(old) is str else given.load(text) if text.startswith("@") else FieldText(text)
+    elif is_annotated_as(cls, field, value := converted(cls, name, {field: given})[field]):
+        return value  # this also repairs a job that was dispatched with the wrong type
+    return converted_like(cls, name, field, old, given)

@@ -12,13 +12,15 @@ import typing
 import uuid
 from collections import abc
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, is_dataclass
 from enum import Enum
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from ..errors import InvalidArgument, ModelNotFound, UnknownJob, UnrebuildableJob
 from ..introspection import annotations_of, signature_of
-from ..job import Job, TaskJob
+from ..job import Job, TaskJob, attributes_of, rebuild
 from ..registry.registry import Registry
 
 if TYPE_CHECKING:
@@ -133,25 +135,81 @@ def converted(cls: type[Job], name: str, fields: Mapping[str, object]) -> dict[s
 
 
 def converted_like(cls: type[Job], name: str, field: str, old: object, given: object) -> object:
-    """Convert the new value of a field to the type of the old one. If the old value is a text, "7" stays a text.
+    """Convert the new value of a field to the type of the old one, and likewise the values nested in it.
 
-    `given` is `FieldText` or a row. Raises `InvalidArgument` if the value cannot have that type.
+    `given` is `FieldText`, a value from JSON, or a row. Raises `InvalidArgument` if the value cannot have that type.
     """
     if old is None:
         return converted(cls, name, {field: given})[field]
-    if isinstance(given, FieldText) and type(old) is str:
-        value = converted(cls, name, {field: given.text})[field]
-        return value if type(value) is str else given.text
-    expected = f"a value of the type {type(old).__name__}, as before"
-    for kind in (_annotation(_function_of(cls), field), type(old)):
-        try:
-            value = _convert(kind, given)
-        except _ConversionError as error:
-            expected = str(error)
-        else:
-            if type(value) is type(old) or (not isinstance(given, FieldText) and isinstance(value, type(old))):
-                return value
-    raise InvalidArgument(f"The field {field!r} of {name} takes {expected}.")
+    if isinstance(old, dict) or type(old) in _COLLECTIONS:
+        # Only the annotation knows the type of items that are added to an empty collection.
+        with suppress(_ConversionError):
+            return _keep_type(old, _convert(_annotation(_function_of(cls), field), given))
+    try:
+        return _keep_type(old, given)
+    except _ConversionError as expected:
+        raise InvalidArgument(f"The field {field!r} of {name} takes {expected}.") from None
+
+
+def is_annotated_as(cls: type[Job], field: str, value: object) -> bool:
+    """Whether the annotation leaves no doubt about this value: None if optional, or its one scalar type."""
+    kind = _annotation(_function_of(cls), field)
+    kinds = typing.get_args(kind) if typing.get_origin(kind) in (typing.Union, types.UnionType) else (kind,)
+    if value is None:
+        return types.NoneType in kinds
+    is_scalar = type(value) in _PARSERS or isinstance(value, str | Enum)
+    return is_scalar and [each for each in kinds if each is not types.NoneType] == [type(value)]
+
+
+def _keep_type(old: Any, given: object) -> object:
+    kind, value = type(old), given.value if isinstance(given, FieldText) else given
+    if old is None or given is None:
+        return value
+    if kind is dict and isinstance(value, dict):
+        return _keep_entry_types(old, value)
+    if kind in _COLLECTIONS and isinstance(value, list | tuple | set | frozenset):
+        is_aligned = isinstance(old, list | tuple) and len(old) == len(value)
+        return kind(map(_keep_type, old if is_aligned else repeat(_typical(old)), value))
+    if kind is decimal.Decimal and isinstance(given, float) and given == float(old):
+        return old  # unchanged, but JSON has dropped digits
+    if is_dataclass(kind) and isinstance(value, dict):
+        new = _convert(kind, value)
+        return rebuild(kind, _keep_entry_types(attributes_of(old), attributes_of(new)))
+    value = _convert(kind, given)
+    if not isinstance(value, kind):
+        raise _ConversionError(f"a value of the type {kind.__name__}, as before")
+    if isinstance(value, dt.datetime) and (value.tzinfo is None) != (old.tzinfo is None):
+        raise _ConversionError(f"a date and time {'without' if old.tzinfo is None else 'with'} a UTC offset, as before")
+    return value
+
+
+def _keep_entry_types(old: Mapping[Any, object], new: Mapping[Any, object]) -> dict[Any, object]:
+    keys = {str(key): key for key in old}  # JSON has only string keys
+    entries = {}
+    for text, item in new.items():
+        key = keys[str(text)] if str(text) in keys else _keep_type(_typical(old), text)
+        # The other values of a record say nothing about a new one, unless JSON cannot express their type.
+        like = old[key] if key in old else None if _is_json([*old.values()]) else _typical(old.values())
+        entries[key] = _keep_type(like, item)
+    return entries
+
+
+def _typical(values: abc.Collection[object]) -> object:
+    """Return a value whose type an added item takes, or None if JSON decides. Raises if the type is ambiguous."""
+    by_type = {type(value): value for value in values if value is not None}
+    if len(by_type) == 1:
+        return by_type.popitem()[1]
+    if _is_json([*values]):
+        return None
+    raise _ConversionError("the same items as before, because they have different types")
+
+
+def _is_json(value: object) -> bool:
+    if isinstance(value, dict):
+        return all(type(key) is str and _is_json(item) for key, item in value.items())
+    if isinstance(value, list):
+        return all(map(_is_json, value))
+    return value is None or type(value) in (bool, int, float, str)
 
 
 def _function_of(cls: type[Job]) -> Callable[..., object]:
