@@ -200,6 +200,7 @@ class AppState:
         tracing = self._find_tracing()
         return Executor(
             decode=lambda envelope: self.serializer.decode(envelope, restores=True),
+            find_redactor=lambda envelope: self.serializer.redactor(envelope),
             context=self.job_context,
             cleanup=lambda: self.sessions.remove(),
             events=self.events(connection),

@@ -15,6 +15,7 @@ from werkzeug.local import LocalProxy
 
 from .envelope import Progress, Reservation
 from .errors import ConfigurationError, InvalidArgument, JobsError, NoCurrentJob
+from .redaction import redact
 from .registry.limits import Limit
 from .store import Store
 from .validation import seconds
@@ -224,7 +225,7 @@ class JobContext:
         """Store how far the job is, for ``flask jobs show``."""
         if not isinstance(done, int | float) or not isinstance(total, int | float | None):
             raise InvalidArgument("progress() takes numbers: done, and total if it is known.")
-        self.run.report(Progress(done, total, str(message)))
+        self.run.report(Progress(done, total, redact(str(message))))
 
     def release(self, delay: float = 0) -> NoReturn:
         """Stop here and put the job back into its queue, due in `delay` seconds. The attempt is spent."""

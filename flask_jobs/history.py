@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from .envelope import Entry, ErrorRecord, Event
 from .log import application_frames, needs_traceback
+from .redaction import redact, redact_error
 
 ENTRIES = 20
 """How many of the latest entries a history keeps."""
@@ -126,10 +127,11 @@ def _type_name(error: BaseException) -> str:
 
 
 def _message(error: BaseException) -> str:
-    return _call_or(lambda: str(error), f"<str() of {_type_name(error).rpartition('.')[2]} raises>")
+    return _call_or(lambda: redact(str(error)), f"<str() of {_type_name(error).rpartition('.')[2]} raises>")
 
 
 def _traceback(error: BaseException) -> str:
+    error = redact_error(error)
     # Formatting calls str() of every cause.
     frames = application_frames(error.__traceback__) or error.__traceback__
     whole = _call_or(lambda: "".join(traceback.format_exception(type(error), error, frames, limit=60)), "")

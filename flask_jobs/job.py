@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypeVar
 
 from .errors import InvalidArgument, UnrebuildableJob
 from .introspection import signature_of
+from .redaction import sensitive_names
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -106,7 +107,13 @@ class Job:
     """The version of the stored fields. Raise it when the fields change, and register an upcaster."""
 
     sensitive: tuple[str, ...] = ()
-    """Names of fields that are never logged or shown."""
+    """Names of fields that are never logged or shown. A subclass adds to the names of its base classes."""
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        names = dict.fromkeys(name for base in cls.__mro__ for name in sensitive_names(vars(base).get("sensitive")))
+        if isinstance(cls.sensitive, Iterable | None) and names.keys() - sensitive_names(cls.sensitive):
+            cls.sensitive = tuple(names)
 
     def handle(self) -> Awaitable[None] | None:
         """Do the work. May be `async def`."""

@@ -10,6 +10,8 @@ import traceback
 from collections.abc import Mapping
 from types import TracebackType
 
+from .redaction import redact_error
+
 
 def is_enabled(logger: logging.Logger, level: int) -> bool:
     """Whether the application's logging accepts lines of this level from one of the library's loggers.
@@ -35,7 +37,10 @@ def exception(
     """
     try:
         if is_enabled(logger, level):
-            logger.log(level, message, *args, extra=fields, exc_info=True, stacklevel=2)
+            error = sys.exception()
+            shown = None if error is None else redact_error(error)
+            about = None if shown is None else (type(shown), shown, shown.__traceback__)
+            logger.log(level, message, *args, extra=fields, exc_info=about, stacklevel=2)
     except Exception:  # the application's own handlers and filters may raise anything
         # A job may have closed stderr.
         with contextlib.suppress(Exception):
@@ -57,6 +62,7 @@ def write(
     """
     about = None
     if error is not None:
+        error = redact_error(error)
         about = type(error), error, application_frames(error.__traceback__) or error.__traceback__
     try:
         if is_enabled(logger, level):

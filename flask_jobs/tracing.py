@@ -15,6 +15,7 @@ from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode
 
 from .envelope import Envelope, Reservation
 from .execution.outcome import Done, Interrupted, Released, Skipped
+from .redaction import redact_error
 
 if TYPE_CHECKING:
     from .execution.executor import AttemptCall
@@ -105,6 +106,7 @@ def _mark(span: Span, outcome: object) -> None:
         case _:
             error = getattr(outcome, "error", None)
             if isinstance(error, BaseException):
+                error = redact_error(error)
                 span.record_exception(error)
                 span.set_attribute(_ERROR, type(error).__qualname__)
                 span.set_status(Status(StatusCode.ERROR, f"{type(error).__name__}: {error}"))

@@ -24,7 +24,7 @@ from ..operations.explain import iso
 from ..operations.hints import misspelt_queues, misspelt_words, no_jobs_in
 from ..operations.levels import last_counted
 from ..operations.search import Search
-from ..serializer.describing import HIDDEN
+from ..redaction import HIDDEN
 from .access import BROWSER_COOKIE, TOKEN_FIELD, Access, browser_id, form_token, signer
 from .commands import summary
 from .last_known import RETRY_AFTER, LastKnown
@@ -122,7 +122,7 @@ class Visit:
         """Return the document of a job without the values of its fields, unless the person may see them."""
         if self.access.may_act:
             return document
-        hidden: dict[str, Any] = {"unique_key": HIDDEN} if "unique_key" in document else {}
+        hidden: dict[str, Any] = {key: HIDDEN for key in ("unique_key", "partition") if key in document}
         if "fields" in document:
             hidden["fields"] = dict.fromkeys(document["fields"], HIDDEN)
         return {**document, **hidden}

@@ -9,8 +9,9 @@ import shlex
 from collections.abc import Mapping
 
 from ..operations.explain import plain
+from ..redaction import HIDDEN
 from ..serializer.codec import JSON
-from ..serializer.describing import HIDDEN, readable
+from ..serializer.describing import readable
 
 # The characters of a line that a list has room for.
 _LINE = 200

@@ -34,6 +34,7 @@ from ..operations.queues import similar_served_queue, store_time
 from ..operations.retries import id_of_retry
 from ..operations.selections import Selection, select_failed_of_batch
 from ..operator_capabilities import ListsInOrder, Promotable, RemembersEnds
+from ..redaction import HIDDEN
 from ..serializer.metadata import display_name
 from ..stored import FailedJob, State, StoredChain, StoredJob
 from .answers import Refusal, Visit
@@ -155,6 +156,7 @@ def job(visit: Visit, job_id: str) -> Response:
     found = None if id_ is None else find_stored_job(driver, id_)
     if found is None:
         return _gone_job(visit, driver, job_id, id_)
+    found = found if visit.access.may_act else _hide_partition_key(found)
     now, queue = clock.now(), found.envelope.queue
     paused = driver.paused() if isinstance(driver, Pausable) else {}
     served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
@@ -193,6 +195,15 @@ def job(visit: Visit, job_id: str) -> Response:
         can_promote=isinstance(found, StoredJob) and found.state is State.DELAYED and isinstance(driver, Promotable),
         chain=_chain_of(driver, found),
     )
+
+
+def _hide_partition_key(job: AnyJob) -> AnyJob:
+    """Return the job without the key of its partition, which its explanation would quote."""
+    ties = job.envelope.ties
+    if ties is None or ties.partition is None:
+        return job
+    hidden = replace(ties, partition=replace(ties.partition, said=HIDDEN))
+    return replace(job, envelope=replace(job.envelope, ties=hidden))
 
 
 def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) -> Response:

@@ -161,12 +161,15 @@ class EnvelopeBuilder:
         self._check(job)
         # The connection's default queue was checked when the settings were read.
         queue = connection.settings.queue if queue is None else queue_name(queue)
-        name, body = self._serializer(connection.driver).encode(job, overrides, tick, queue, id_)
+        serializer = self._serializer(connection.driver)
+        name, body = serializer.encode(job, overrides, tick, queue, id_)
         require_body(job)
+        # Only the displayed text of a key is redacted. Stores compare a hash of the real key.
+        redactor = serializer.redactor(Envelope(id_, name, queue, body)) if job.sensitive else None
         if job.unique:
             connection.require_keys()
-            ties = replace(ties or Ties(), key=unique_key_of(job, name))
-        if (partition := partition_of(job, queue)) is not None:
+            ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str))
+        if (partition := partition_of(job, queue, redactor or str)) is not None:
             connection.require_partitions()
             ties = replace(ties or Ties(), partition=partition)
         return Envelope(id_, name, queue, body, None, ties)

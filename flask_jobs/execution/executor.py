@@ -28,6 +28,7 @@ from ..errors import (
 )
 from ..events import JobEvents, log_fields
 from ..job import Job
+from ..redaction import Redactor, current_redactor, redact
 from ..registry.options import JobOptions, Resolver, WorkerDefaults, override
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
@@ -53,7 +54,8 @@ class Executor:
 
     `decode` rebuilds a job with its models. `context` makes an app context. `cleanup` removes the sessions that the
     attempt used. `find_batch` returns the batch with an id. `services` gives middleware its limiters and stores.
-    `run_in_span` makes the call of an attempt within a span, if the application traces.
+    `run_in_span` makes the call of an attempt within a span, if the application traces. `find_redactor` returns the
+    redactor for a job's sensitive values.
     """
 
     def __init__(
@@ -66,7 +68,9 @@ class Executor:
         find_batch: Callable[[str | None], Batch | None] = lambda batch_id: None,
         services: MiddlewareServices | None = None,
         run_in_span: Callable[[JobRun, AttemptCall], BaseException | None] | None = None,
+        find_redactor: Callable[[Envelope], Redactor | None] = lambda envelope: None,
     ) -> None:
+        self._find_redactor = find_redactor
         self._run_in_span = run_in_span
         self._find_batch = find_batch
         self._decode = decode
@@ -110,7 +114,9 @@ class Executor:
             run.end(Raised(error))
         options = run.options or self._resolve(None, defaults)
         assert run.outcome is not None
-        return Attempt(run.outcome, options, run.job, clock.monotonic() - began, run.undo_calls(), started_at)
+        return Attempt(
+            run.outcome, options, run.job, clock.monotonic() - began, run.undo_calls(), started_at, run.redactor
+        )
 
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
@@ -127,8 +133,11 @@ class Executor:
             run.job = self._decode(reservation.envelope)
             run.options = override(self._resolve(run.job, defaults), options_of(reservation.envelope))
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
+            run.redactor = self._start_redacting(reservation.envelope)
             run.end(_outcome_of_rebuilding(error))
             return error
+        if run.job.sensitive:
+            run.redactor = self._start_redacting(reservation.envelope)
         if defaults.lease is not None and (unsafe := _outlasts_lease(run.options.timeout, defaults.lease, reservation)):
             run.end(Unretryable(unsafe))
             return unsafe
@@ -139,6 +148,12 @@ class Executor:
         running.set(run)
         self._events.processing(reservation, job=run.job, now=now)
         return run.run()
+
+    def _start_redacting(self, envelope: Envelope) -> Redactor | None:
+        """Redact the job's sensitive values for the rest of this `Context`."""
+        redactor = self._find_redactor(envelope)
+        current_redactor.set(redactor)
+        return redactor
 
     def run_hook(
         self,
@@ -164,6 +179,7 @@ class Executor:
         self, reservation: Reservation, error: BaseException, timer: Timer, limit: Callable[[Job], float]
     ) -> Hook:
         envelope, fields = reservation.envelope, log_fields(reservation)
+        self._start_redacting(envelope)
         try:
             job = self._decode(envelope)
         except Exception:  # without the job there is no hook to call; the signal `job_failed` is sent all the same
@@ -211,6 +227,7 @@ class Attempt:
 
     `job` is None if it could not be rebuilt. `seconds` is the time of the whole attempt, rebuilding included. `undo`
     cancels what the job has booked for a later attempt. `started_at` is by the store's clock, 0 if unknown.
+    `redactor` must be current wherever the outcome's error is turned into text.
     """
 
     outcome: Outcome
@@ -219,6 +236,7 @@ class Attempt:
     seconds: float
     undo: tuple[Callable[[], object], ...] = ()
     started_at: float = 0.0
+    redactor: Redactor | None = None
 
     def run_undo(self) -> None:
         """Cancel the job's bookings, because it will not be released. Never raises: bookings expire by themselves."""
@@ -252,7 +270,7 @@ def _outcome_of_rebuilding(error: BaseException) -> Outcome:
         case NewerVersion() | MalformedEnvelope(has_unknown_key=True):
             return NewerThanWorker(error)
         case ModelNotFound(quietly=True):
-            return Skipped(f"a row that it refers to is gone: {error}")
+            return Skipped(f"a row that it refers to is gone: {redact(str(error))}")
         case MalformedEnvelope() | UnrebuildableJob() | ModelNotFound():
             return Unretryable(error)
         case _:

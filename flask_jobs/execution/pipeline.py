@@ -18,6 +18,7 @@ from ..driver import Driver, HoldsKeys, RunsBatches
 from ..envelope import Event, Progress, Reservation
 from ..errors import ConfigurationError
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field
+from ..redaction import Redactor, redact
 from ..registry.options import JobOptions
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
@@ -65,6 +66,7 @@ class JobRun:
     job: Job | None = None
     options: JobOptions | None = None
     outcome: Outcome | None = None
+    redactor: Redactor | None = None
     _deadline = math.inf
     _innermost = ""
     _interruption: JobTimeout | JobInterrupted | None = None
@@ -270,9 +272,9 @@ class JobRun:
                 services = self.services
                 spends = services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
                 # A job that releases itself because the worker stops pays no attempt, like one that is interrupted.
-                return Released(error.delay, error.reason, self.has_started and not self._is_stopping(), spends)
+                return Released(error.delay, redact(error.reason), self.has_started and not self._is_stopping(), spends)
             case DiscardJob():
-                return Skipped(str(error) or "discarded by the job")
+                return Skipped(redact(str(error)) or "discarded by the job")
             case FailJob():
                 cause = error.error
                 return Unretryable(cause if cause.__traceback__ else cause.with_traceback(error.__traceback__))

@@ -7,6 +7,7 @@ from typing import assert_never
 
 from ..envelope import Ack, Fail, Followed, Release, Settled, Settlement, instant
 from ..events import JobEvents, has_success_listeners
+from ..redaction import redacting
 from . import policy
 from .executor import Attempt, AttemptAndSettlement
 from .outcome import Interrupted, Skipped, TimedOut
@@ -37,21 +38,25 @@ class OutcomeReporter:
         for attempt, settlement in ended:
             if settlement.reservation.receipt in stale:
                 self.report_lost(attempt, settlement, LEASE_PASSED, known=True)
-            else:
+            elif attempt.redactor is None:
                 self._report(attempt, settlement)
+            else:
+                with redacting(attempt.redactor):
+                    self._report(attempt, settlement)
         for followed in settled.followed:
             self._report_followed(followed)
 
     def report_lost(self, attempt: Attempt, settlement: Settlement, reason: str, *, known: bool) -> None:
         """Report a settlement that changed nothing (`known`), or that may or may not have reached the store."""
-        self._events.settlement_lost(
-            settlement.reservation,
-            job=attempt.job,
-            reason=reason,
-            operation=type(settlement).__name__.lower(),
-            error=getattr(attempt.outcome, "error", None),
-            known=known,
-        )
+        with redacting(attempt.redactor):
+            self._events.settlement_lost(
+                settlement.reservation,
+                job=attempt.job,
+                reason=reason,
+                operation=type(settlement).__name__.lower(),
+                error=getattr(attempt.outcome, "error", None),
+                known=known,
+            )
 
     def _report(self, attempt: Attempt, settlement: Settlement) -> None:
         self._report_interruption(attempt, settlement)

@@ -12,6 +12,7 @@ from .. import clock, log
 from ..driver import Driver, TracksProgress
 from ..envelope import Ack, Progress, Release, Reservation, Settlement
 from ..events import log_fields
+from ..redaction import redacting
 from ..registry.options import WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from . import policy
@@ -75,7 +76,8 @@ class JobRunner:
 
     def decide(self, held_job: HeldJob, attempt: Attempt) -> FinishedJob:
         """Decide how to settle the job after this attempt."""
-        settlement = policy.decide(
+        decide = policy.decide if attempt.redactor is None else redacting(attempt.redactor)(policy.decide)
+        settlement = decide(
             held_job.reservation,
             attempt.outcome,
             attempt.options,

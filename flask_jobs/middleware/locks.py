@@ -8,6 +8,7 @@ from typing import Any, Self
 
 from ..control import LockBackend, Run
 from ..errors import InvalidArgument
+from ..redaction import redact
 from ..registry.limits import MAX_AMOUNT
 from ..store import Holder, Taken
 from ..validation import count
@@ -130,7 +131,7 @@ def _holder(run: Run, backend: LockBackend) -> Holder:
 
 def _keep_extending(run: Run, backend: LockBackend, key: str, holder: Holder, seconds: float) -> Callable[[], None]:
     """Extend the lock until the returned function is called."""
-    what = f"The lock {key!r} of job {holder.job_id}"
+    what = f"The lock {redact(key)!r} of job {holder.job_id}"
     return run.services.keep_extending(
         what, lambda: backend.store.extend(key, holder, seconds=seconds), seconds=seconds
     )

@@ -12,6 +12,7 @@ from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.locks import ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
+from ..redaction import HIDDEN
 from ..store import BookedTurn, Hold, InspectableStore, stored_key
 from ..stored import StoredJob
 from .action_log import Action, note_action
@@ -59,25 +60,27 @@ def read_locks(
     holds = inspectable_store(connection, driver).holds(after=after, limit=limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
     found = [(hold, _find(state, connection, driver, hold.job_id)) for hold in held_by_jobs]
-    return [LockStatus(_readable(state, hold.key, job), hold, job) for hold, job in found]
+    return [LockStatus(_display_key(state, hold.key, job), hold, job) for hold, job in found]
 
 
 def read_turns(state: AppState, connection: str, driver: Driver, *, limit: int = 50) -> list[TurnStatus]:
     """Return the jobs that wait for their turn with a rate limit, the earliest first."""
     turns = inspectable_store(connection, driver).turns(limit=limit)
     found = [(turn, _find(state, connection, driver, turn.job_id)) for turn in turns]
-    return [TurnStatus(_readable(state, turn.key, job), turn, job) for turn, job in found]
+    return [TurnStatus(_display_key(state, turn.key, job), turn, job) for turn, job in found]
 
 
 def find_locks(state: AppState, connection: str, driver: Driver, key: str) -> list[LockStatus]:
     """Return the held places of the lock with this key, in its readable or its stored form."""
+    if HIDDEN in key:
+        return list(_find_redacted(state, connection, driver, key))
     places: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
         # The places of a key follow each other.
         page = inspectable_store(connection, driver).holds(after=(stored, -1), limit=_PAGE)
         holds = [hold for hold in page if hold.key == stored]
         jobs = [_find(state, connection, driver, hold.job_id) for hold in holds]
-        places += [LockStatus(key, hold, job) for hold, job in zip(holds, jobs, strict=True)]
+        places += [LockStatus(_redact_key(state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)]
     return places
 
 
@@ -103,6 +106,28 @@ def _find(state: AppState, connection: str, driver: Driver, job_id: str) -> Stor
         if isinstance(each, Inspectable) and (job := each.find(job_id)) is not None:
             return job
     return None
+
+
+def _find_redacted(state: AppState, connection: str, driver: Driver, key: str) -> Iterator[LockStatus]:
+    """Yield the locks that are displayed under this redacted key, which ends with the id of their holder."""
+    store, after = inspectable_store(connection, driver), ("", -1)
+    while page := store.holds(after=after, limit=_PAGE):
+        for hold in page:
+            job = _find(state, connection, driver, hold.job_id) if key.endswith(hold.job_id) else None
+            if _display_key(state, hold.key, job) == key:
+                yield LockStatus(key, hold, job)
+        after = page[-1].key, page[-1].place
+
+
+def _display_key(state: AppState, key: str, job: StoredJob | None) -> str:
+    return _redact_key(state, _readable(state, key, job), job)
+
+
+def _redact_key(state: AppState, key: str, job: StoredJob | None) -> str:
+    """Hide the job's sensitive values in the key. The job's id then tells apart keys that would look the same."""
+    if job is None or (redact := state.serializer.redactor(job.envelope)) is None or redact(key) == key:
+        return key
+    return f"{redact(key)}@{job.envelope.id}"
 
 
 def _readable(state: AppState, key: str, job: StoredJob | None) -> str:

@@ -291,7 +291,7 @@ def _check_unique(job: Job | type[Job]) -> None:
         raise InvalidArgument(f"{_class_name(job)}.unique_for must be more than 0 seconds, or None for no bound.")
 
 
-def unique_key_of(job: Job, name: str) -> Key | None:
+def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Key | None:
     """Return the job's unique key, or None if the job is not unique. `name` is its registered name."""
     if job.unique is False:
         return None
@@ -300,7 +300,7 @@ def unique_key_of(job: Job, name: str) -> Key | None:
         raise InvalidArgument(
             f"{_class_name(job)}.unique_id() must give a string, a whole number or a UUID, not {type(id_).__name__}."
         )
-    shown = f"{name}:{id_}" if id_ != "" else name
+    shown = f"{name}:{redact(str(id_))}" if id_ != "" else name
     return Key(
         # A registered name contains no zero byte, so two different pairs of name and id never give the same text.
         digest=hashlib.sha256(f"{name}\0{id_}".encode("utf-8", "surrogatepass")).hexdigest(),
@@ -310,7 +310,7 @@ def unique_key_of(job: Job, name: str) -> Key | None:
     )
 
 
-def partition_of(job: Job, queue: str) -> Partition | None:
+def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Partition | None:
     """Return the job's partition in its queue, or None if it has none."""
     # A job of an older program may have a field of this name.
     if type(job).partition_key is Job.partition_key or not callable(job.partition_key):
@@ -328,7 +328,7 @@ def partition_of(job: Job, queue: str) -> Partition | None:
         # 52 bits, above every instant and exact as a double. Should two keys ever give the same number, their jobs
         # would share a partition.
         number=(1 << 52) + int(digest[:13], 16),
-        said=_shown(str(key)),
+        said=_shown(redact(str(key))),
         stops=_flag(job.partition_stops, what=_label(job, "partition_stops")),
     )
 

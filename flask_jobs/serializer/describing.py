@@ -6,9 +6,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS
 
-HIDDEN = "[hidden]"
-"""Replaces the value of a sensitive field."""
-
 CHARACTERS = 300
 """The number of characters of a value that are shown."""
 

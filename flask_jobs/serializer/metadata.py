@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from ..envelope import Envelope
@@ -44,14 +44,15 @@ def metadata_of(
     tick: JobTick | None = None,
     carried: Metadata | None = None,
     trace: Metadata | None = None,
+    redact: Callable[[str], str] = str,
 ) -> Metadata:
     """Return the metadata to store with the job. `name` is its registered name."""
     cls = type(job)
     metadata: dict[str, Any] = {}
     if cls.tags is not Job.tags:
-        metadata["tags"] = _tags(name, job)
+        metadata["tags"] = [redact(tag) for tag in _tags(name, job)]
     # A field or property of this name is not the method.
-    if cls.display_name is not Job.display_name and callable(cls.display_name) and (title := _title(name, job)):
+    if cls.display_name is not Job.display_name and callable(cls.display_name) and (title := _title(name, job, redact)):
         metadata["title"] = title
     if options:
         metadata["options"] = options
@@ -122,9 +123,9 @@ def _tags(name: str, job: Job) -> list[str]:
     return words
 
 
-def _title(name: str, job: Job) -> str:
+def _title(name: str, job: Job, redact: Callable[[str], str]) -> str:
     title = job.display_name()
     if not isinstance(title, str):
         raise UnserializableJob(f"{name} cannot be stored: display_name() returned {type(title).__name__}, not text.")
-    line = " ".join("".join(c if c.isprintable() else " " for c in title).split())
+    line = " ".join("".join(c if c.isprintable() else " " for c in redact(title)).split())
     return line if len(line) <= _LONGEST_TITLE else f"{line[: _LONGEST_TITLE - 1]}…"

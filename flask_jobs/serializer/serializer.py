@@ -13,13 +13,15 @@ from typing import NoReturn, TypedDict
 from ..envelope import Envelope
 from ..errors import MalformedEnvelope, ModelNotFound, NewerVersion, UnknownJob, UnrebuildableJob, UnserializableJob
 from ..job import Job, TaskJob, fields_of, rebuild
+from ..redaction import HIDDEN, Redactor, sensitive_names
 from ..registry.registry import Registry
 from .annotations import Annotations
 from .codec import JSON, InvalidValue, LoadRows, References
 from .decoding import Decoder, are_plain, references_in
-from .describing import HIDDEN, names_in, readable
+from .describing import readable
 from .encoding import Encoder
 from .metadata import JobTick, Metadata, metadata_of
+from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
 
 FORMAT = 1
@@ -96,14 +98,18 @@ class Serializer:
         """
         cls = type(job)
         name = self._registry.name_of(cls)
-        fields = _dumps(self._encode_fields(name, job))
+        fields = self._encode_fields(name, job)
         carried = self._registry.carried
         values = carried.read() if carried.by_name else None
         trace = None if self._trace is None or not job_id else self._trace(name, queue, job_id)
-        metadata = metadata_of(name, job, options, tick, values, trace)
+        redactor = None
+        if job.sensitive:
+            warn_of_unmatched(cls, name, fields)
+            redactor = redactor_for(cls, cls.version, fields)
+        metadata = metadata_of(name, job, options, tick, values, trace, redactor or str)
         meta = _dumps(metadata) if metadata else "{}"
         # A registered name needs no escapes.
-        text = f'{{"v":{FORMAT},"job":"{name}","jv":{cls.version},"fields":{fields},"meta":{meta}}}'
+        text = f'{{"v":{FORMAT},"job":"{name}","jv":{cls.version},"fields":{_dumps(fields)},"meta":{meta}}}'
         body = self._signer.sign(text)
         if len(body) > self._max_payload:
             raise self._too_large(name, f"takes {len(body)} bytes")
@@ -162,8 +168,7 @@ class Serializer:
     def describe(self, envelope: Envelope) -> Description:
         """Describe the job of an envelope for operators. Loads no rows, and raises no error for invalid data.
 
-        The job's `sensitive` fields are hidden. All fields are hidden if the class is unknown, or if the class has
-        sensitive fields and the job was stored in another version, in which the fields may have had other names.
+        The job's `sensitive` fields are hidden (see `hidden_fields`). All fields are hidden if the class is unknown.
         """
         try:
             payload = self._payload(envelope)
@@ -171,7 +176,7 @@ class Serializer:
             return Description(job=envelope.name, version=None, tags=[], fields={}, problem=str(error))
         name, version, stored = payload["job"], payload["jv"], payload["fields"]
         try:
-            hidden = _hidden(self._registry.job_class(name), version, stored)
+            hidden = hidden_fields(self._registry.job_class(name), version, stored)
             problem = None
         except UnknownJob as error:
             hidden, problem = set(stored), str(error)
@@ -184,10 +189,18 @@ class Serializer:
         try:
             payload = self._payload(envelope)
             stored = payload["fields"]
-            hidden = _hidden(self._registry.job_class(payload["job"]), payload["jv"], stored)
+            hidden = hidden_fields(self._registry.job_class(payload["job"]), payload["jv"], stored)
         except (MalformedEnvelope, UnknownJob):
             return {}
         return {field: raw for field, raw in stored.items() if field not in hidden}
+
+    def redactor(self, envelope: Envelope) -> Redactor | None:
+        """Return the redactor for the job's sensitive values; None if it has none or cannot be read."""
+        try:
+            payload = self._payload(envelope)
+            return redactor_for(self._registry.job_class(payload["job"]), payload["jv"], payload["fields"])
+        except (MalformedEnvelope, UnknownJob):
+            return None
 
     def _encode_fields(self, name: str, job: Job) -> dict[str, JSON]:
         encoder = Encoder(self._registry, self.references, self._annotations, self._max_values)
@@ -238,12 +251,6 @@ class Serializer:
         return fields
 
 
-def _hidden(cls: type[Job], version: int, fields: Mapping[str, JSON]) -> set[str]:
-    declared = (cls.sensitive,) if isinstance(cls.sensitive, str) else tuple(cls.sensitive)
-    sensitive = {*declared, *names_in(fields.get("sensitive"))}
-    return set(fields) if sensitive and version != cls.version else sensitive
-
-
 def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:
     """Whether a job whose row is gone ends quietly; None leaves this to the model. An instance may have set it."""
     chosen = cls.delete_when_missing if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
@@ -251,7 +258,9 @@ def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | N
 
 
 def _refuse(name: str, job: Job, invalid: InvalidValue) -> NoReturn:
-    sensitive = (job.sensitive,) if isinstance(job.sensitive, str) else job.sensitive
+    sensitive = hidden_fields(
+        type(job), job.version, {**fields_of(job), "sensitive": [*sensitive_names(job.sensitive)]}
+    )
     # The path may contain keys of a dict, which are values, too.
     path = invalid.field if invalid.field in sensitive else invalid.path
     raise (invalid.error or UnserializableJob)(

@@ -184,3 +184,16 @@ def test_an_app_that_uses_no_extra_imports_none_for_dispatches_and_workers(tmp_p
     ran = subprocess.run(command, capture_output=True, text=True, check=True)
 
     assert ran.stdout.splitlines() == ["0", "[]"]
+
+
+def test_a_span_hides_a_sensitive_value_that_the_error_quotes(jobs_shop: Shop, spans: Spans) -> None:
+    @jobs_shop.jobs.task("login", sensitive=("password",))
+    def login(password: str) -> None:
+        raise PermissionError(f"rejected {password}")
+
+    jobs_shop.jobs.dispatch(login("open-sesame"))
+    jobs_shop.work()
+
+    (run,) = spans()["run login"]
+    assert run.status.description == "PermissionError: rejected [hidden]"
+    assert "open-sesame" not in run.to_json()

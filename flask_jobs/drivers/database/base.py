@@ -46,6 +46,8 @@ class Translation:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None and isinstance(error, sa.exc.StatementError):
+            error.hide_parameters = True  # they contain the fields of jobs
         # Only the dialect knows which classes the server's Python driver raises.
         if isinstance(error, Exception) and (translated := self._translate(error, self.stored)) is not None:
             raise translated from error

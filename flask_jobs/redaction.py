@@ -1,0 +1,152 @@
+"""Removes the values of a job's sensitive fields from text and exceptions before they are stored, logged or traced."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cached_property
+from itertools import takewhile
+from operator import eq
+from urllib.parse import quote, quote_plus
+
+HIDDEN = "[hidden]"
+"""Replaces the value of a sensitive field."""
+
+# Shorter values match only as whole words, so that the code 123 does not garble the order number 41234.
+_SHORT = 6
+
+# Libraries truncate long values in their messages. So many characters at either end identify a value.
+_FRAGMENT = 16
+
+# How many levels of causes and exception groups a redacted copy keeps.
+_DEPTH = 30
+
+_URL_DELIMITERS = "!#$%&'()*+,/:;=?@[]"
+
+
+class Redactor:
+    """Replaces these values in text: verbatim, escaped as in Python, JSON or a URL, or truncated."""
+
+    def __init__(self, values: Iterable[str | bytes]) -> None:
+        self._values = {value for value in values if value.strip()}
+
+    def __call__(self, text: str) -> str:
+        """Return the text with `HIDDEN` in place of each value. Overlapping values are replaced together."""
+        parts: list[str] = []
+        position = 0
+        for start, end in sorted(span for spelling in self._spellings for span in _find(spelling, text)):
+            if start >= position:
+                parts += text[position:start], HIDDEN
+            position = max(position, end)
+        return "".join(parts) + text[position:]
+
+    @cached_property
+    def _spellings(self) -> set[str]:
+        return {spelling for value in self._values for spelling in _spell(value) if spelling}
+
+
+current_redactor: ContextVar[Redactor | None] = ContextVar("flask_jobs.redactor", default=None)
+"""The redactor of the job that is being run or reported; None if it has no sensitive fields."""
+
+
+@contextmanager
+def redacting(redactor: Redactor | None) -> Iterator[None]:
+    """Within the block, `redact` and `redact_error` use this redactor. None keeps the current one."""
+    token = current_redactor.set(redactor or current_redactor.get())
+    try:
+        yield
+    finally:
+        current_redactor.reset(token)
+
+
+def redact(text: str) -> str:
+    """Return the text without the sensitive values of the current job."""
+    redactor = current_redactor.get()
+    return text if redactor is None else redactor(text)
+
+
+def redact_error(error: BaseException) -> BaseException:
+    """Return the error, or a copy for display if it or one of its causes quotes a sensitive value of the current job.
+
+    The copy has the same class name and traceback. The original is unchanged, because the application receives it.
+    """
+    if current_redactor.get() is None or all(redact(text) == text for each in _walk(error) for text in _texts(each)):
+        return error
+    return _copy(error, {}, _DEPTH)
+
+
+def sensitive_names(declared: object) -> tuple[str, ...]:
+    """Return the field names in a value of `Job.sensitive`, which may also be a single name."""
+    return (declared,) if isinstance(declared, str) else tuple(declared) if isinstance(declared, Iterable) else ()
+
+
+def _spell(value: str | bytes) -> Iterator[str]:
+    text = value if isinstance(value, str) else value.decode("utf-8", "replace")
+    data = value if isinstance(value, bytes) else value.encode("utf-8", "replace")
+    yield from (text.strip(), repr(text)[1:-1], repr(data)[2:-1])
+    yield from (json.dumps(text)[1:-1], json.dumps(text, ensure_ascii=False)[1:-1])
+    yield from (quote_plus(data), *(quote(data, safe) for safe in ("", "/", _URL_DELIMITERS)))
+
+
+def _find(value: str, text: str) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each occurrence of the value, or of its beginning or its end."""
+    if len(value) >= _SHORT:
+        yield from _find_beginnings(value, text)
+        if len(value) > _FRAGMENT and value[-_FRAGMENT:] in text:
+            for start, end in _find_beginnings(value[::-1], text[::-1]):
+                yield len(text) - end, len(text) - start
+    elif value in text:
+        yield from (match.span() for match in re.finditer(rf"(?<![^\W_]){re.escape(value)}(?![^\W_])", text))
+
+
+def _find_beginnings(value: str, text: str) -> Iterator[tuple[int, int]]:
+    end = 0
+    while (start := text.find(value[:_FRAGMENT], end)) >= 0:
+        end = start + sum(takewhile(bool, map(eq, value, text[start : start + len(value)])))
+        yield start, end
+
+
+def _walk(error: BaseException) -> Iterator[BaseException]:
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        if (each := pending.pop()) is not None and id(each) not in seen:
+            seen.add(id(each))
+            pending += each.__cause__, each.__context__, *_members(each)
+            yield each
+
+
+def _members(error: BaseException) -> tuple[BaseException, ...]:
+    return error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+
+
+def _texts(error: BaseException) -> list[str]:
+    """Return what a traceback prints of this exception: its message, then its notes."""
+    source = [error.text] if isinstance(error, SyntaxError) and error.text else []
+    try:
+        return [str(each) for each in (error, *source, *vars(error).get("__notes__", ()))]
+    except BaseException:  # `__str__` belongs to the application, and may even call sys.exit()
+        return [""]
+
+
+def _copy(error: BaseException, copies: dict[int, BaseException], depth: int) -> BaseException:
+    if id(error) in copies:
+        return copies[id(error)]
+    message, *notes = map(redact, _texts(error))
+    members = [_copy(member, copies, depth - 1) for member in _members(error) if depth]
+    # Not an instance of the original class, whose constructor and attributes are unknown.
+    cls = type(error)
+    namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda self: message}
+    substitute = type(cls.__name__, (ExceptionGroup if members else Exception,), namespace)
+    copy = copies[id(error)] = substitute(message, members) if members else substitute(message)
+    for note in notes:
+        copy.add_note(note)
+    copy.__cause__, copy.__context__ = (
+        None if each is None or not depth else _copy(each, copies, depth - 1)
+        for each in (error.__cause__, error.__context__)
+    )
+    copy.__suppress_context__ = error.__suppress_context__
+    return copies[id(error)].with_traceback(error.__traceback__)

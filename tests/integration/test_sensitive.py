@@ -1,0 +1,271 @@
+"""The values of `sensitive` fields appear in no log, command output or page."""
+
+from __future__ import annotations
+
+import json
+import logging
+import traceback
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote, urlencode
+
+import pytest
+import sqlalchemy as sa
+
+from flask_jobs import Access, Job, StoreError, WithoutOverlapping, current_job, job_failed
+from flask_jobs.cli import jobs_cli
+from flask_jobs.store import Holder
+from tests.apps import Shop
+from tests.faults.workers import wait_for
+
+TOKEN = "tok_93fa61c0"
+
+
+@dataclass
+class Card:
+    number: str
+
+
+class Charge(Job):
+    sensitive = ("token",)
+    max_attempts = 1
+
+    def __init__(self, token: Card | Any = TOKEN, customer: str = "ada") -> None:
+        self.token = token
+        self.customer = customer
+
+    def handle(self) -> None:
+        raise OSError(f"declined {self.token} of {self.customer}")
+
+
+@pytest.fixture
+def shop(jobs_shop: Shop, caplog: pytest.LogCaptureFixture) -> Shop:
+    caplog.set_level(logging.DEBUG, "flask_jobs")
+    jobs_shop.app.register_blueprint(jobs_shop.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/o")
+    return jobs_shop
+
+
+def charge(shop: Shop, **members: Any) -> type[Charge]:
+    return shop.jobs.register("charge")(type("Custom", (Charge,), members))
+
+
+def cli(shop: Shop, *arguments: str) -> str:
+    return shop.app.test_cli_runner().invoke(jobs_cli, arguments, catch_exceptions=False).output
+
+
+def shown(shop: Shop, job_id: str) -> str:
+    pages = [shop.app.test_client().get(f"/o/{path}").text for path in (f"jobs/{job_id}", "failures")]
+    return "\n".join([cli(shop, "show", job_id, "--json"), cli(shop, "explain", job_id), *pages])
+
+
+def raise_with_cause(job: Charge) -> None:
+    raise RuntimeError("payment failed") from OSError(job.token)
+
+
+def raise_with_suppressed_context(job: Charge) -> None:
+    try:
+        int(job.token)
+    except ValueError:
+        raise RuntimeError("payment failed") from None
+
+
+def raise_group_with_note(job: Charge) -> None:
+    error = OSError("declined")
+    error.add_note(job.token)
+    raise ExceptionGroup("payments", [error])
+
+
+def raise_own_cause(job: Charge) -> None:
+    error = OSError(job.token)
+    raise error from error
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        {},
+        {"max_attempts": 2},
+        {"handle": raise_with_cause},
+        {"handle": raise_with_suppressed_context},
+        {"handle": raise_group_with_note},
+        {"handle": raise_own_cause},
+        {"handle": lambda job: current_job.release(60, reason=job.token), "max_attempts": 2},
+        {"handle": lambda job: current_job.discard(job.token)},
+        {"failed": lambda job, error: int(job.token)},
+        {"backoff": lambda job, attempt: int(job.token), "max_attempts": 2},
+        {"display_name": lambda job: f"for {job.token}", "tags": lambda job: [f"key:{job.token}"]},
+        {"unique": True, "unique_id": lambda job: job.token, "partition_key": lambda job: f"key:{job.token}"},
+    ],
+    ids="-".join,
+)
+def test_a_quoted_value_is_neither_logged_nor_shown(
+    shop: Shop, caplog: pytest.LogCaptureFixture, members: dict[str, Any]
+) -> None:
+    job_id = shop.jobs.dispatch(charge(shop, **members)()).id
+
+    shop.work()
+
+    output = caplog.text + shown(shop, job_id)
+    assert TOKEN not in output
+    assert "[hidden]" in output
+
+
+@pytest.mark.parametrize(
+    ("value", "message", "expected"),
+    [
+        ("p@ss word/ä", lambda value: urlencode({"key": value}), "key=[hidden]"),
+        ("p@ss word/ä", quote, "[hidden]"),
+        ('line\n"ä"', json.dumps, '"[hidden]"'),
+        ("line\nand\\", repr, "'[hidden]'"),
+        (b"\xff\x00secret", repr, "b'[hidden]'"),
+        ({"keys": (Card(TOKEN),)}, repr, "{'[hidden]': (Card(number='[hidden]'),)}"),
+        (uuid.UUID(int=7), str, "[hidden]"),
+        (123, "code {} of order 41234".format, "code [hidden] of order 41234"),
+        (["abcdefgh", "efghijkl"], lambda value: "abcdefghijkl", "[hidden]"),
+        ("", lambda value: "no token", "no token"),
+    ],
+)
+def test_a_value_is_hidden_however_it_is_escaped_or_nested(
+    shop: Shop, value: object, message: Callable[[Any], str], expected: str
+) -> None:
+    def handle(job: Charge) -> None:
+        raise OSError(message(job.token))
+
+    shop.jobs.dispatch(charge(shop, handle=handle)(value))
+    shop.work()
+
+    assert shop.driver().failed()[0].error.message == expected
+
+
+def test_a_long_value_that_sqlalchemy_truncates_is_hidden(shop: Shop) -> None:
+    def handle(job: Charge) -> None:
+        shop.session.execute(sa.text("SELECT :token FROM missing"), {"token": job.token})
+
+    shop.jobs.dispatch(charge(shop, handle=handle)("".join(f"zq{number}" for number in range(200))))
+    shop.work()
+
+    error = shop.driver().failed()[0].error
+    assert "sqlalchemy.exc.OperationalError" in error.traceback
+    assert "characters truncated" in error.message
+    assert "zq1" not in error.message + error.traceback
+
+
+def test_an_error_while_rebuilding_the_job_is_redacted(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    cls = charge(shop)
+    job_id = shop.jobs.dispatch(cls()).id
+    cls.version = 2
+    shop.jobs.upcast("charge", 1)(lambda fields: {"token": int(fields["token"])})
+
+    shop.work()
+
+    assert "base 10: '[hidden]'" in caplog.text
+    assert TOKEN not in caplog.text + shown(shop, job_id)
+
+
+def test_the_application_receives_the_original_error(shop: Shop) -> None:
+    errors: list[BaseException] = []
+    shop.jobs.dispatch(charge(shop, failed=lambda job, error: errors.append(error))())
+
+    with job_failed.connected_to(lambda app, error, **details: errors.append(error), shop.app):
+        shop.work()
+
+    assert [(type(error), str(error)) for error in errors] == [(OSError, f"declined {TOKEN} of ada")] * 2
+    assert shop.driver().failed()[0].error.message == "declined [hidden] of ada"
+
+
+def test_a_progress_message_is_redacted(shop: Shop) -> None:
+    reported = []
+
+    def handle(job: Charge) -> None:
+        current_job.progress(1, message=f"using {job.token}")
+        reported.append(wait_for(lambda: shop.driver().find(current_job.id).progress).message)
+
+    shop.jobs.dispatch(charge(shop, handle=handle)())
+    shop.work()
+
+    assert reported == ["using [hidden]"]
+
+
+def test_redacted_keys_still_tell_jobs_apart(shop: Shop) -> None:
+    cls = charge(shop, unique=True, unique_id=lambda job: job.token, partition_key=lambda job: job.token)
+
+    stored = [bool(shop.jobs.dispatch(cls(token))) for token in (TOKEN, TOKEN, "another")]
+
+    assert stored == [True, False, True]
+    assert shop.driver().size("default").ready == 2
+
+
+def test_a_lock_is_listed_and_freed_by_its_redacted_key(shop: Shop) -> None:
+    cls, store = charge(shop, middleware=lambda job: [WithoutOverlapping(job.token)]), shop.driver().store
+    ids = {token: shop.jobs.dispatch(cls(token)).id for token in (TOKEN, "another")}
+    for token, job_id in ids.items():
+        store.acquire(f"overlap/charge/{token}", Holder(job_id, "run"), seconds=60)
+    key = f"overlap/charge/[hidden]@{ids[TOKEN]}"
+
+    listed = cli(shop, "locks", "--json")
+    cli(shop, "locks", "free", key, "--force")
+
+    assert key in listed
+    assert TOKEN not in listed + cli(shop, "log")
+    assert [hold.job_id for hold in store.holds()] == [ids["another"]]
+
+
+@pytest.mark.parametrize(("own", "customer"), [(("customer",), "[hidden]"), ((), "ada")])
+def test_a_subclass_keeps_the_sensitive_fields_of_its_base(shop: Shop, own: tuple[str, ...], customer: str) -> None:
+    job_id = shop.jobs.dispatch(charge(shop, sensitive=own)()).id
+
+    shop.work()
+
+    assert shop.driver().failed()[0].error.message == f"declined [hidden] of {customer}"
+    assert TOKEN not in cli(shop, "show", job_id)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_the_error_of_a_refused_dispatch_does_not_quote_the_job(shop: Shop, in_transaction: bool) -> None:
+    shop.driver().prepare()
+    shop.session.execute(sa.text("CREATE TRIGGER no BEFORE INSERT ON flask_jobs BEGIN SELECT RAISE(ABORT, 'no'); END"))
+    shop.session.commit()
+
+    def dispatch() -> None:
+        if in_transaction:
+            shop.session.execute(sa.text("INSERT INTO drafts VALUES (1)"))
+        shop.jobs.dispatch(charge(shop)())
+        shop.session.commit()
+
+    with pytest.raises(StoreError) as raised:
+        dispatch()
+
+    assert TOKEN not in "".join(traceback.format_exception(raised.value))
+
+
+def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: Shop) -> None:
+    login = shop.jobs.task("login", sensitive=("pasword",))(lambda user, password: int(password))
+
+    with pytest.warns(RuntimeWarning, match="login lists 'pasword' in `sensitive`.*: user, password"):
+        job_id = shop.jobs.dispatch(login("ada", TOKEN)).id
+    shop.work()
+
+    assert json.loads(cli(shop, "show", job_id, "--json"))["fields"] == {"user": "[hidden]", "password": "[hidden]"}
+    assert TOKEN not in shown(shop, job_id)
+
+
+def test_an_omitted_optional_argument_hides_nothing_else(shop: Shop) -> None:
+    login = shop.jobs.task("login", sensitive=("password",))(lambda user, password=None: None)
+
+    job_id = shop.jobs.dispatch(login("ada")).id
+
+    assert json.loads(cli(shop, "show", job_id, "--json"))["fields"] == {"user": "'ada'"}
+
+
+def test_the_view_role_sees_no_partition_key(shop: Shop) -> None:
+    cls = charge(shop, partition_key=lambda job: job.customer)
+    _, waiting = (shop.jobs.dispatch(cls(customer="grace")).id for _ in range(2))
+    paths = ["", "jobs", f"jobs/{waiting}", "queues/default"]
+
+    pages = [shop.app.test_client().get(f"/o/{path}{suffix}") for path in paths for suffix in ("", "?json")]
+
+    assert {page.status_code for page in pages} == {200}
+    assert [page.request.url for page in pages if "grace" in page.text] == []
+    assert "grace" in cli(shop, "explain", waiting)
