@@ -341,6 +341,8 @@ ARGUMENTS: Mapping[str, str] = {
     "slice_number": "number of the slice",
     "stored_state": "0 ready, 1 delayed, 2 reserved, 3 waiting for its partition",
     "state": "0 ready, 1 delayed, 3 waiting for its partition",
+    "not_before": "the due time of a retried job that waited in its partition; otherwise 0",
+    "ties_now": "the ties of the job, with its due time if it has one",
     "stops_now": "whether a failure of that job stops the partition",
     "stripes": "JSON: numbers from 0 to 63 that stand for the unique keys, in order",
     "tally_key": "key of the count",

@@ -1065,9 +1065,12 @@ WHERE flask_jobs_partitions.number = :partition;
 
 -- The same: puts the first job into its queue.
 -- [Partitions._run]
---   :row_seq  number of the row
+--   :not_before  the due time of a retried job that waited in its partition; otherwise 0
+--   :row_seq     number of the row
 UPDATE flask_jobs
-SET state=1, at=CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+SET state=1,
+    at=CASE WHEN (:not_before > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)) THEN :not_before
+    ELSE CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) END
 WHERE flask_jobs.seq = :row_seq::BIGINT
     AND flask_jobs.state = 3;
 
@@ -1090,9 +1093,10 @@ WHERE flask_jobs_partitions.number = :partition
 -- retry, retry_many: lets the retried job wait at the end of its partition.
 -- [Partitions._wait]
 --   :partition  number of the partition
+--   :ties_now   the ties of the job, with its due time if it has one
 --   :job_id     id of the job
 UPDATE flask_jobs
-SET state=3, at=:partition
+SET state=3, at=:partition, ties=:ties_now::VARCHAR
 WHERE flask_jobs.id = :job_id::VARCHAR;
 
 -- find: tells which job is the first of the partition, and how many jobs are in between.

@@ -162,6 +162,12 @@ class Gated(Job):
                 time.sleep(0.01)
 
 
+@jobs.register("faults.gated-in-order")
+class GatedInOrder(Gated):
+    def partition_key(self) -> str:
+        return self.label
+
+
 @jobs.register("faults.nap")
 class Nap(Job):
     def __init__(self, seconds: float, *, tries: int = 3, limit: float = 60) -> None:

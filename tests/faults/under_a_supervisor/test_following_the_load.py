@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.faults.app import Brief, Gated, Nap
+from tests.faults.app import Brief, Gated, GatedInOrder, Nap
 from tests.faults.stores import common_store
 from tests.faults.workers import Site, wait_for
 
@@ -27,6 +27,16 @@ def test_workers_start_with_the_backlog_and_run_it_side_by_side(site: Site) -> N
     assert len({line["pid"] for line in site.ledger("begin")}) == 3
     worker.process.terminate()
     assert worker.ended() == 0
+
+
+@pytest.mark.slow
+def test_a_pool_grows_for_jobs_that_wait_in_partitions(site: Site) -> None:
+    site.dispatch(*(GatedInOrder(f"customer-{number % 3}") for number in range(60)))
+
+    site.supervise("--processes", "1-3", "--jobs-each", "10", "--preload", "--grace", "0")
+    wait_for(lambda: len(site.ledger("begin")) == 3)
+
+    assert len({line["pid"] for line in site.ledger("begin")}) == 3
 
 
 def test_a_pool_ends_when_nothing_is_due_if_it_is_told_to(site: Site) -> None:
