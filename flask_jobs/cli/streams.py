@@ -1,4 +1,4 @@
-"""Keeps standard output and error usable after their reader has gone, such as a closed terminal or pipe."""
+"""Keeps standard output and error usable when their terminal or pipe is closed, or their disk is full."""
 
 from __future__ import annotations
 
@@ -18,14 +18,18 @@ from ..portability import can_poll
 
 _GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET, errno.ENOTCONN)
 
+_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
 
 class _Output(io.FileIO):
-    """A file that drops its output once the reader has gone."""
+    """A file that drops its output once the reader has gone, and while the disk is full."""
 
     def write(self, data: Any) -> int:
         try:
             return super().write(data)
         except OSError as error:
+            if error.errno in _FULL:
+                return len(data)
             if error.errno not in _GONE:
                 raise
         _drop(self.fileno())

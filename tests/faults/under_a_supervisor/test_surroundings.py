@@ -158,3 +158,17 @@ def test_workers_keep_no_file_of_the_program_that_has_started_the_command(shop: 
 
 def open_files(pid: int) -> list[Path]:
     return [file.readlink() for file in Path(f"/proc/{pid}/fd").iterdir()]
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+@pytest.mark.parametrize("option", ["--json", "--in-process"])
+def test_a_full_log_disk_does_not_stop_work(shop: Path, option: str) -> None:
+    (shop / "shop.py").write_text(APP.replace("check=True", "check=False"))
+    (shop / "gate").touch()
+
+    with open("/dev/full", "w") as log:
+        words = command("work", "--stop-when-empty", option)
+        code = subprocess.call(words, cwd=shop, env=environment(), stdout=log, stderr=log, timeout=60)
+
+    assert code == 0
+    assert (shop / "ended").exists()
