@@ -24,6 +24,7 @@ from contextlib import suppress
 
 from .. import log
 from ..worker.process import SupervisorHandle
+from .fork_safety import reopen_files
 from .system import SYSTEMD_VARIABLES
 
 logger = logging.getLogger(__name__)
@@ -156,6 +157,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
         nowhere = os.open(os.devnull, os.O_RDONLY)
         os.dup2(nowhere, 0)
         os.close(nowhere)
+        reopen_files()
         connection.send(str(os.getpid()).encode())
         while True:
             request, descriptors = receive_request(connection)
@@ -166,6 +168,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
             except OSError as error:  # out of memory or processes, which may pass
                 pid = -(error.errno or errno.EAGAIN)
             if pid == 0:
+                reopen_files()
                 break
             for descriptor in descriptors:
                 os.close(descriptor)

@@ -1,0 +1,137 @@
+"""Keeps forked workers from sharing state: reopens the files that allow it, and names everything else."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import socket
+import stat
+import sys
+import threading
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+_SQLITE = b"SQLite format 3\0"
+
+
+def close_idle_connections() -> None:
+    """Close the connections that SQLAlchemy keeps after a use, such as `create_all()`. They open again when needed."""
+    if "sqlalchemy" not in sys.modules:
+        return
+    from sqlalchemy import Engine
+    from sqlalchemy.pool import QueuePool
+
+    for found in gc.get_objects():
+        # A pool of another class may hold a database in memory, which would end with its connection.
+        if issubclass(type(found), Engine) and isinstance(found.pool, QueuePool):
+            found.dispose()
+
+
+def reopen_files() -> None:
+    """Give this forked process its own position in each file that is open for reading or appending."""
+    for descriptor in _list_descriptors():
+        if _can_reopen(descriptor):
+            copy = os.open(f"/proc/self/fd/{descriptor}", _read_flags(descriptor) & (os.O_ACCMODE | os.O_APPEND))
+            with suppress(OSError):  # not every file can seek
+                os.lseek(copy, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+            os.dup2(copy, descriptor, inheritable=os.get_inheritable(descriptor))
+            os.close(copy)
+
+
+def find_obstacles(own: Collection[int] = ()) -> Iterator[str]:
+    """Name what forked processes would lose or share. `own` are the library's file descriptors."""
+    threads = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
+    for thread in threads:
+        yield f"the thread {thread.name!r}"
+    if not threads:
+        yield from (f"the thread {name!r} of a library" for name in _native_threads())
+    for descriptor in _list_descriptors():
+        # Python closes on exec what it opens. The others are older than this program, such as a log of systemd.
+        if descriptor not in own and not os.get_inheritable(descriptor):
+            yield from _describe_if_shared(descriptor)
+    mappings = [line.split() for line in Path("/proc/self/maps").read_bytes().splitlines()]
+    if any(fields[1] == b"rw-s" and fields[-1] == b"(deleted)" for fields in mappings):
+        yield "shared memory, as in a lock or value of multiprocessing"
+
+
+def _list_descriptors() -> list[int]:
+    """Return the open file descriptors, except for the standard streams."""
+    numbers = sorted(map(int, os.listdir("/proc/self/fd")))
+    return [number for number in numbers if number > 2 and os.path.lexists(f"/proc/self/fd/{number}")]
+
+
+def _read_flags(descriptor: int) -> int:
+    return int(Path(f"/proc/self/fdinfo/{descriptor}").read_text().partition("flags:")[2].split()[0], 8)
+
+
+def _can_reopen(descriptor: int) -> bool:
+    link, flags = f"/proc/self/fd/{descriptor}", _read_flags(descriptor)
+    if not (os.readlink(link).startswith("/") and (os.path.isfile(link) or os.path.isdir(link))):
+        return False
+    if flags & os.O_ACCMODE == os.O_RDONLY:
+        return os.access(link, os.R_OK)
+    return bool(flags & os.O_APPEND) and os.fstat(descriptor).st_nlink > 0 and os.access(link, os.R_OK | os.W_OK)
+
+
+def _is_log(descriptor: int) -> bool:
+    """Whether this is standard output, standard error or the file of a log handler, which workers may share."""
+    handlers = [found for found in gc.get_objects() if issubclass(type(found), logging.StreamHandler)]
+    for stream in (sys.stdout, sys.stderr, *(getattr(handler, "stream", None) for handler in handlers)):
+        with suppress(OSError, ValueError, AttributeError):
+            if stream is not None and os.path.sameopenfile(descriptor, stream.fileno()):
+                return True
+    return False
+
+
+def _native_threads() -> Iterator[str]:
+    """Return the names of the threads that libraries have started, and do not end for the time of a fork."""
+    if len(os.listdir("/proc/self/task")) == 1:
+        return
+    # Before a fork OpenBLAS, for one, ends its threads, and starts them when they are needed again.
+    pid = os.fork()
+    if pid == 0:
+        os._exit(0)
+    os.waitpid(pid, 0)
+    for task in Path("/proc/self/task").iterdir():
+        if int(task.name) != os.getpid():
+            yield (task / "comm").read_text().strip()
+
+
+def _describe_if_shared(descriptor: int) -> Iterator[str]:
+    path = os.readlink(f"/proc/self/fd/{descriptor}")
+    if path.startswith("socket:"):
+        with socket.socket(fileno=os.dup(descriptor)) as connection:
+            # Datagrams, such as those of syslog and statsd, do not mix.
+            if connection.type is not socket.SOCK_DGRAM:
+                yield _describe(connection)
+    elif _is_sqlite(descriptor):
+        yield f"the SQLite file {path}"
+    elif not (_can_reopen(descriptor) or stat.S_ISCHR(os.fstat(descriptor).st_mode) or _is_log(descriptor)):
+        yield "a pipe, as to a subprocess" if path.startswith("pipe:") else f"the file {path}"
+
+
+def _is_sqlite(descriptor: int) -> bool:
+    with suppress(OSError):  # not open for reading
+        return os.path.isfile(descriptor) and os.pread(descriptor, len(_SQLITE), 0) == _SQLITE
+    return False
+
+
+def _describe(connection: socket.socket) -> str:
+    with suppress(OSError):
+        if name := _text(connection.getpeername()):
+            return f"the connection to {name}"
+    if name := _text(connection.getsockname()):
+        return f"the port {name}"
+    return "a pair of sockets, as event loops have"
+
+
+def _text(address: object) -> str:
+    match address:
+        case (str() as host, int() as port, *_):
+            return f"{host}:{port}"
+        case str() | bytes():
+            return os.fsdecode(address)
+        case _:
+            return ""
