@@ -54,6 +54,7 @@ settlement_lost = _signals.signal("settlement-lost", "A settlement came too late
 lease_expired = _signals.signal(
     "lease-expired", "A job returned to its queue because its worker stopped renewing the lease."
 )
+worker_process_started = _signals.signal("worker-process-started", "A worker process is about to start its threads.")
 worker_started = _signals.signal("worker-started", "A worker starts to fetch jobs.")
 worker_interrupted = _signals.signal("worker-interrupted", "A signal has told the workers of a command to stop.")
 worker_paused = _signals.signal("worker-paused", "Workers pause: they fetch no jobs for now.")
@@ -271,6 +272,10 @@ class ConnectionEvents:
     def __init__(self, app: object, connection: str = "") -> None:
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
         self.connection = connection
+
+    def process_started(self, queues: Sequence[str]) -> None:
+        """Report that a worker process is about to start its threads. Sends a signal and logs nothing."""
+        self._report(worker_process_started, {"queues": tuple(queues)}, None)
 
     def started(self, queues: Sequence[str]) -> None:
         """Report that a worker starts to fetch jobs from these queues."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from .. import clock, log
@@ -19,6 +19,7 @@ from ..worker.memory import over_fair_share, over_memory_limit
 from ..worker.process import SupervisedProcess, SupervisorHandle
 from ..worker.settings import WorkSettings
 from ..worker.signals import PauseSignals
+from ..worker.statements import StatementCanceller
 from ..worker.stopping import StopReason, code_changed
 from ..worker.threads import WorkerThreads
 from ..worker.worker import build_worker
@@ -49,9 +50,10 @@ def run_supervised_worker(target: CommandTarget, settings: WorkSettings, handle:
     )
     worker = settings.worker
     # Shared by the threads, so that one round trip to the store serves them all.
-    threads = create_threads(target, settings, contexts, fetcher=Fetcher(target.driver, worker.queues, worker.shares))
+    fetcher = Fetcher(target.driver, worker.queues, worker.shares)
     # The supervisor never reloads its code, so with --reload the workers fire the schedules.
-    with PauseSignals(), create_scheduler(target) if settings.reload else contextlib.nullcontext():
+    scheduler = create_scheduler(target) if settings.reload else contextlib.nullcontext()
+    with PauseSignals(), create_threads(target, settings, contexts, fetcher) as threads, scheduler:
         stop = process.run(threads, settings.name or WORKER_NAME)
     process.end()
     return stop.exit_code
@@ -66,9 +68,18 @@ def create_scheduler(target: CommandTarget) -> contextlib.AbstractContextManager
     return Scheduler(lambda report: make(report=report), state.events(target.name))
 
 
+def create_statement_canceller(target: CommandTarget) -> StatementCanceller:
+    """Return a canceller for the app's engines."""
+    with target.state.job_context():
+        return StatementCanceller(target.state.sessions.engines(), target.state.job_context)
+
+
+@contextlib.contextmanager
 def create_threads(
     target: CommandTarget, settings: WorkSettings, contexts: Sequence[WorkerContext], fetcher: Fetcher | None = None
-) -> WorkerThreads:
+) -> Iterator[WorkerThreads]:
+    """Set up this process for jobs, and yield its workers."""
+    statements = create_statement_canceller(target)
     events, executor = target.state.events(target.name), target.state.executor(target.name)
     make = partial(
         build_worker,
@@ -78,8 +89,11 @@ def create_threads(
         settings=settings.worker,
         budget=JobBudget.of(settings.worker),
         fetcher=fetcher,
+        statements=statements,
     )
-    return WorkerThreads(make, contexts)
+    events.of_connection.process_started(settings.worker.queues)
+    with statements.listening():
+        yield WorkerThreads(make, contexts)
 
 
 def refuse_green_threads() -> None:

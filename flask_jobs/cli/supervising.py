@@ -46,7 +46,15 @@ from ..worker.signals import BusyFlag, PauseSignals, SignalReporter
 from ..worker.stopping import StopReason
 from .parameters import is_given
 from .probes import answering
-from .processes import WORKER_NAME, create_scheduler, create_threads, maintenance_check, memory_limit, set_process_title
+from .processes import (
+    WORKER_NAME,
+    create_scheduler,
+    create_statement_canceller,
+    create_threads,
+    maintenance_check,
+    memory_limit,
+    set_process_title,
+)
 from .target import CommandTarget
 
 logger = logging.getLogger(__name__)
@@ -193,6 +201,7 @@ def _run_supervisor(
         probes=probes,
         record=_dropped if recorder is None else recorder.add,
         template=template,
+        cancel_statements=create_statement_canceller(target).cancel_backends,
     )
     status = LatestStatus()
     probes.metrics = lambda: metrics(
@@ -202,7 +211,7 @@ def _run_supervisor(
     )
     report = partial(supervisor.report, host=socket.gethostname(), version=target.state.config.version)
     with (
-        _presence(target, settings),
+        _presence(target, settings, lambda: not report().is_draining),
         _roster_entry(target, report),
         nullcontext() if settings.reload else create_scheduler(target),  # see `run_supervised_worker`
         _duty(target, on_status=status.note),
@@ -218,18 +227,14 @@ def _run_standalone_worker(target: CommandTarget, settings: WorkSettings) -> int
     reporter = SignalReporter(events, settings.worker.queues, running=lambda: sum(flag.is_busy for flag in flags))
     recorder = _recorder(target)
     attempt_log = None if recorder is None else AttemptLog(recorder.add, keep_fields=target.settings.keep_fields)
+    memory, restart, maintenance = memory_limit(settings), _restart_request(target), maintenance_check(target, settings)
     with (
         PauseSignals(reporter.report_pause) as pauses,
-        _presence(target, settings),
+        _presence(target, settings, lambda: restart() is None),
         create_scheduler(target),
         _duty(target),
         recorder or nullcontext(),
     ):
-        memory, restart, maintenance = (
-            memory_limit(settings),
-            _restart_request(target),
-            maintenance_check(target, settings),
-        )
         contexts = [
             WorkerContext(
                 flag,
@@ -240,15 +245,20 @@ def _run_standalone_worker(target: CommandTarget, settings: WorkSettings) -> int
             )
             for flag in flags
         ]
-        stop = create_threads(target, settings, contexts).run(settings.name or WORKER_NAME)
+        with create_threads(target, settings, contexts) as threads:
+            stop = threads.run(settings.name or WORKER_NAME)
     reporter.finish()
     return stop.exit_code
 
 
-def _presence(target: CommandTarget, settings: WorkSettings) -> AbstractContextManager[object]:
+def _presence(
+    target: CommandTarget, settings: WorkSettings, is_serving: Callable[[], bool]
+) -> AbstractContextManager[object]:
     """Let `status` and `explain` know which queues are served, if the driver can store that."""
     driver = target.driver
-    return Presence(driver.store, settings.worker.queues) if isinstance(driver, KeepsLocks) else nullcontext()
+    return (
+        Presence(driver.store, settings.worker.queues, is_serving) if isinstance(driver, KeepsLocks) else nullcontext()
+    )
 
 
 def _roster_entry(target: CommandTarget, report: Callable[[], SupervisorReport]) -> AbstractContextManager[object]:

@@ -193,7 +193,7 @@ def _late(visit: Visit, queues: Sequence[QueueStatus]) -> set[str]:
 def _workers(supervisors: Sequence[SupervisorReport]) -> Counter[str]:
     """How many worker processes serve each queue, as far as they report."""
     live = [supervisor for supervisor in supervisors if not supervisor.is_silent]
-    return Counter(queue for supervisor in live for queue in supervisor.queues for _ in supervisor.workers)
+    return Counter(queue for one in live for queue in one.queues for worker in one.workers if not worker.is_stopping)
 
 
 def _has_jobs(queue: QueueStatus) -> bool:

@@ -66,10 +66,12 @@ class JobTimer(ABC):
     """A `Timer` that interrupts a job at its limit, or when `interrupt` is called. Use it as a context manager.
 
     `stopped_by` returns who has asked to stop the running job, or None. It is asked at the start of a body, and then
-    by `SignalTimer` at each SIGALRM, and by `ThreadTimer` at each tick.
+    by `SignalTimer` at each SIGALRM, and by `ThreadTimer` at each tick. `on_interrupt` is called just before an error
+    is raised in the body.
     """
 
     stopped_by: Callable[[], str | None] = staticmethod(_by_none)
+    on_interrupt: Callable[[], None] = staticmethod(lambda: None)
 
     @abstractmethod
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
@@ -226,6 +228,7 @@ class SignalTimer(JobTimer):
             self._call_earlier_handler(number, frame)
         elif _is_in_body(frame):
             self._raised = error
+            self.on_interrupt()
             raise error
         else:
             self._set_alarm(_TRY_AGAIN_AFTER)
@@ -336,6 +339,7 @@ class ThreadTimer(JobTimer):
             self._raised = JobInterrupted if self._is_interrupted else JobStopped if self._by else JobTimeout
             # Repeated, because the body may catch the error, and a finalizer cannot raise it.
             self._due_at = clock.monotonic() + REPEAT_AFTER
+            self.on_interrupt()
             _raise_in_thread(self._thread, self._raised)
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:

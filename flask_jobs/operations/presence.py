@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
+from .. import clock
 from ..background import PeriodicThread, RunsPeriodically
 from ..errors import ConnectionLost, StoreRefused
 from ..store import Store, Tally
@@ -39,7 +40,8 @@ class Marks:
 
     def remove(self) -> None:
         """Take the marks back, because the workers have stopped."""
-        for key, (ends, added) in self._added.items():
+        while self._added:
+            key, (ends, added) = self._added.popitem()
             if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _SAME_END:
                 continue  # the count has expired, and the present one is that of others
             if self._store.tally(key, -added, seconds=MARK_SECONDS).count < 0:
@@ -64,19 +66,32 @@ def served(store: Store, queues: Collection[str]) -> set[str]:
 
 
 class Presence(RunsPeriodically):
-    """Within the block, marks the queues as served, in a thread of its own because the store may answer slowly."""
+    """Within the block, marks the queues as served, in a thread of its own because the store may answer slowly.
 
-    def __init__(self, store: Store, queues: Sequence[str]) -> None:
+    The marks are removed as soon as `is_serving` returns false.
+    """
+
+    def __init__(self, store: Store, queues: Sequence[str], is_serving: Callable[[], bool] = lambda: True) -> None:
+        self._is_serving = is_serving
         self._marks = Marks(store)
         self._queues = queues
+        self._mark_at = float("-inf")
         self._thread = PeriodicThread(
-            self._mark,
-            every=_MARK_EVERY,
+            self._update,
+            every=1.0,
             name="presence",
             problem="Could not mark queues as served",
             at_once=True,
             at_end=self._unmark,
         )
+
+    def _update(self) -> None:
+        if not self._is_serving():
+            self._mark_at = float("-inf")
+            self._unmark()
+        elif clock.monotonic() >= self._mark_at:
+            self._mark_at = clock.monotonic() + _MARK_EVERY
+            self._mark()
 
     def _mark(self) -> None:
         with suppress(ConnectionLost, StoreRefused):  # the workers log that the store is away

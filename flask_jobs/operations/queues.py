@@ -21,6 +21,9 @@ from .roster import SupervisorReport, read_roster
 UNSERVED_AFTER = 60.0
 """Seconds for which a job may be due while no worker serves its queue. A worker may start or restart meanwhile."""
 
+DRAINING_AFTER = 3.0
+"""Seconds for which a job may be due while all workers of its queue are finishing their last jobs."""
+
 PAUSED_AFTER = 3_600.0
 """Seconds for which a job may be due in a paused queue."""
 
@@ -39,6 +42,7 @@ class QueueStatus:
     living worker serves the queue; None if the driver cannot tell. `paused_until` is None if the pause has no end.
     `paused_by` says who has paused the queue and why, if that is known. `has_paused_workers`: all workers that serve
     the queue are paused. `similar` is a queue with living workers and a similar name, if this one has no worker.
+    `has_draining_workers`: some workers of the queue are finishing their last jobs.
     """
 
     name: str
@@ -50,6 +54,7 @@ class QueueStatus:
     has_paused_workers: bool = False
     paused_by: str = ""
     similar: str | None = None
+    has_draining_workers: bool = False
 
 
 def read_queues(
@@ -78,6 +83,7 @@ def _read(
     levels: Mapping[float, Mapping[str, Sizes]] | None = None,
 ) -> list[QueueStatus]:
     paused = read_pauses(driver)
+    draining = {queue for one in supervisors if one.is_draining and not one.is_silent for queue in one.queues}
     measured, are_served = bounded_levels(driver, queues, levels), _are_served(driver, queues, supervisors)
     return [
         QueueStatus(
@@ -88,6 +94,7 @@ def _read(
             is_paused=queue in paused,
             paused_until=paused[queue].until if queue in paused else None,
             has_paused_workers=_are_paused(supervisors, queue),
+            has_draining_workers=queue in draining,
             paused_by=paused[queue].by if queue in paused else "",
             similar=similar_queue(queue, served_queues(supervisors)) if are_served[queue] is False else None,
         )
@@ -138,6 +145,10 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
     if queue.has_paused_workers and queue.waiting >= UNSERVED_AFTER:
         advice = "Let them go on with `flask jobs workers resume HOST`."
         return Finding("unserved-queue", f"All workers of queue {name} are paused: {wait}.", advice, name)
+    if queue.is_served is False and queue.has_draining_workers and queue.waiting >= DRAINING_AFTER:
+        problem = f"All workers of queue {name} are shutting down and take no new jobs: {wait}."
+        advice = "`flask jobs workers` shows the jobs they are waiting for. Start another worker, or stop those jobs."
+        return Finding("unserved-queue", problem, advice, name)
     if queue.is_served is False and queue.waiting >= UNSERVED_AFTER:
         worker = f"a worker with `flask jobs work --queue {name}`."
         advice = f"Start {worker}"
@@ -160,8 +171,8 @@ def _outlook(queue: QueueStatus, rates: QueueRates | None) -> str:
 
 
 def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:
-    """Return the queues that these supervisors serve, without those that are silent."""
-    return {queue for report in supervisors if not report.is_silent for queue in report.queues}
+    """Return the queues that these supervisors serve, without those that are silent or draining."""
+    return {queue for report in supervisors if not (report.is_silent or report.is_draining) for queue in report.queues}
 
 
 def similar_served_queue(driver: Driver, queue: str) -> str | None:

@@ -62,7 +62,7 @@ class WorkerReport:
     """A worker process. `is_ready` is false while it starts. `is_paused`: it takes no jobs.
 
     `memory` is the resident memory in bytes, and `done` how many jobs the process has done. They are None if the system
-    or an earlier release does not tell them.
+    or an earlier release does not tell them. `is_stopping`: it finishes its jobs and takes no new ones.
     """
 
     number: int
@@ -72,6 +72,7 @@ class WorkerReport:
     is_paused: bool = False
     memory: int | None = None
     done: int | None = None
+    is_stopping: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,11 @@ class SupervisorReport:
         return self.seconds_ago > SILENT_AFTER
 
     @property
+    def is_draining(self) -> bool:
+        """Whether all workers are shutting down, and some still have a job to finish."""
+        return all(worker.is_stopping for worker in self.workers) and any(worker.jobs for worker in self.workers)
+
+    @property
     def started_ago(self) -> float:
         """For how many seconds the supervisor exists."""
         return self.up_seconds + self.seconds_ago
@@ -141,7 +147,7 @@ class RosterEntry(RunsPeriodically):
 
     def _write_if_due(self) -> None:
         report, now = self._report(), clock.monotonic()
-        states = [(worker.pid, worker.is_ready, worker.is_paused) for worker in report.workers]
+        states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
         # That a long job has ended is news, because `status` names it.
         long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
         changing = (report.is_paused, len(report.deaths), states, long)
@@ -271,4 +277,5 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
     )
     is_ready, is_paused = bool(values.get("is_ready", True)), bool(values.get("is_paused"))
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
-    return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done)
+    is_stopping = bool(values.get("is_stopping"))
+    return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, is_stopping)

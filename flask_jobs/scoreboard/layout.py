@@ -4,10 +4,12 @@ An old supervisor may start workers of a newer release, so offsets, structs and 
 
 A scoreboard is a header and one section for each worker thread:
 
-- header: magic, process status, stop reason, control flags, number of `failed()` calls;
+- header: magic, process status, stop reason, control flags, drain reason, number of `failed()` calls, number of
+  threads that are held back;
 - section: small fields (the token of the pending pop, the running job, renewals), then two records. A record holds the
   jobs of one pop. The thread writes the unused record and then switches `CURRENT`, so one record is always whole;
-- after the sections: the messages of the worker (see `ring`), if both processes know them.
+- after the sections: the messages of the worker (see `ring`), then each thread's database backends, as far as both
+  processes know them.
 
 A checksum precedes each field that is longer than a byte, so that the reader notices a half-written one.
 """
@@ -35,7 +37,7 @@ MAGIC = b"slate-1\0"
 
 HEADER_SIZE = 64
 
-STATUS, STOP_REASON, FLAGS, HOOK_CALLS = 8, 9, 10, 12
+STATUS, STOP_REASON, FLAGS, DRAIN_REASON, HOOK_CALLS, HELD_BACK = 8, 9, 10, 11, 12, 16
 
 COUNT = struct.Struct("<I")
 
@@ -56,6 +58,9 @@ TOKEN = struct.Struct("<dB")
 RUN = struct.Struct("<BHddH")
 
 CHECKSUM = struct.Struct("<I")
+
+BACKENDS_SIZE = 1_024
+"""The space for the database backends of one thread: a checksum, and text that ends with a null byte."""
 
 # A record, by offsets from its start.
 
@@ -187,6 +192,11 @@ class ThreadView:
         if self.running is None or self.running.position >= len(self.held):
             return None
         return self.held[self.running.position]
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the thread runs the application's code or holds a job."""
+        return self.is_busy or bool(self.unsettled)
 
     @property
     def unsettled(self) -> tuple[HeldEntry, ...]:

@@ -9,12 +9,15 @@ import zlib
 
 from ..portability import open_shared_memory
 from .layout import (
+    BACKENDS_SIZE,
     BUSY,
     CHECKSUM,
     COUNT,
     CURRENT,
+    DRAIN_REASON,
     FLAGS,
     HEADER_SIZE,
+    HELD_BACK,
     HOOK_CALLS,
     INSTANTS,
     MAGIC,
@@ -73,7 +76,7 @@ class Scoreboard:
     @classmethod
     def create(cls, threads: int) -> tuple[Scoreboard, int]:
         """Create an empty scoreboard. Returns it with the file descriptor of its memory, which the caller closes."""
-        size = _size(threads) + RING_SIZE
+        size = _size(threads) + RING_SIZE + threads * BACKENDS_SIZE
         descriptor = open_shared_memory(size)
         memory = mmap.mmap(descriptor, size)
         memory[: len(MAGIC)] = MAGIC
@@ -82,9 +85,8 @@ class Scoreboard:
     @classmethod
     def open(cls, descriptor: int, threads: int) -> Scoreboard:
         """Open, in a worker process, the scoreboard that the supervisor has created."""
-        # A supervisor of an earlier release has made no room for messages.
-        whole = _size(threads) + RING_SIZE
-        memory = mmap.mmap(descriptor, whole if os.fstat(descriptor).st_size >= whole else _size(threads))
+        # A supervisor of an earlier release has made no room for messages or backends.
+        memory = mmap.mmap(descriptor, os.fstat(descriptor).st_size)
         if memory[: len(MAGIC)] != MAGIC:
             raise ValueError("The shared memory is no scoreboard of this version. Restart the supervisor.")
         return cls(memory, threads)
@@ -96,7 +98,7 @@ class Scoreboard:
 
     def writer(self, number: int) -> ScoreboardWriter:
         """Return the writer for one worker thread, counted from 0."""
-        return ScoreboardWriter(self._memory, number)
+        return ScoreboardWriter(self._memory, number, self._backends_at(number))
 
     # Written by the worker process
 
@@ -108,6 +110,14 @@ class Scoreboard:
         """The worker process ends. `reason` is the position of its `StopReason`."""
         self._memory[STOP_REASON] = reason
         self._memory[STATUS] = ProcessStatus.LEAVING
+
+    def draining(self, reason: int) -> None:
+        """A thread has stopped, and the others finish their jobs. `reason` is the position of the `StopReason`."""
+        self._memory[DRAIN_REASON] = reason + 1
+
+    def is_held_back(self, number: int) -> bool:
+        """Whether this thread must not fetch jobs yet."""
+        return bool(number and number + COUNT.unpack_from(self._memory, HELD_BACK)[0] >= self._threads)
 
     def count_hook_call(self) -> None:
         """Count one requested call of `failed()`."""
@@ -127,6 +137,10 @@ class Scoreboard:
         """Set a control flag, or remove it."""
         flags = self._memory[FLAGS]
         self._memory[FLAGS] = flags | flag if wanted else flags & ~flag
+
+    def hold_back(self, threads: int) -> None:
+        """Keep this many threads from fetching jobs, counted from the last. The first thread always runs."""
+        self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
 
     def note_renewal(self, view: ThreadView, sent: float) -> None:
         """Tell the worker that the store has confirmed a renewal of the jobs in this view, sent at this time."""
@@ -149,6 +163,20 @@ class Scoreboard:
     def hook_calls(self) -> int:
         """How many requested `failed()` methods the worker process has called."""
         return int(COUNT.unpack_from(self._memory, HOOK_CALLS)[0])
+
+    @property
+    def drain_reason(self) -> int | None:
+        """The position of the `StopReason` for which the process is draining, or None."""
+        return self._memory[DRAIN_REASON] - 1 if self._memory[DRAIN_REASON] else None
+
+    def backends(self) -> list[str]:
+        """Read the database backends that the threads of a dead process were using."""
+        backends = []
+        for at in filter(None, map(self._backends_at, range(self._threads))):
+            text = self._memory[at + CHECKSUM.size : at + BACKENDS_SIZE].partition(b"\0")[0]
+            if self._is_whole(at, text):
+                backends += text.decode().split()
+        return backends
 
     def views(self) -> list[ThreadView]:
         """Read the notes of all threads."""
@@ -200,6 +228,10 @@ class Scoreboard:
         token, sent, jobs = json.loads(text)
         self._pops[number] = serial, (token, sent, jobs)
         return token, sent, jobs
+
+    def _backends_at(self, number: int) -> int | None:
+        at = _size(self._threads) + RING_SIZE + number * BACKENDS_SIZE
+        return at if at < len(self._memory) else None
 
     def _instant(self, at: int) -> float:
         first, second = INSTANTS.unpack_from(self._memory, at)

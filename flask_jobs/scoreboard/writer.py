@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from .. import clock
 from ..envelope import Reservation
 from .layout import (
+    BACKENDS_SIZE,
     BUSY,
     CHECKSUM,
     CURRENT,
@@ -89,6 +90,9 @@ class NullWriter:
     def not_fetching(self) -> None:
         """The worker fetches no jobs for now, because it pauses or may run no more."""
 
+    def backends_changed(self, backends: str) -> None:
+        """The worker now uses these database backends, separated by spaces."""
+
     @property
     def supervisor_renewed_at(self) -> float:
         """When the supervisor sent its last confirmed renewal of all jobs held here; minus infinity if it sent none."""
@@ -100,8 +104,9 @@ class ScoreboardWriter(NullWriter):
 
     is_supervised = True
 
-    def __init__(self, memory: Memory, number: int) -> None:
+    def __init__(self, memory: Memory, number: int, backends_at: int | None = None) -> None:
         self._memory = memory
+        self._backends_at = backends_at
         self._start = HEADER_SIZE + number * SECTION_SIZE
         self._stages = 0
         self._position = 0
@@ -201,6 +206,12 @@ class ScoreboardWriter(NullWriter):
     def not_fetching(self) -> None:
         """The worker fetches no jobs for now, because it pauses or may run no more."""
         self._write_instant(NOT_FETCHING, clock.monotonic())
+
+    def backends_changed(self, backends: str) -> None:
+        """The worker now uses these database backends, separated by spaces."""
+        at, body = self._backends_at, with_checksum(backends.encode()) + b"\0"
+        if at is not None and len(body) <= BACKENDS_SIZE:
+            self._memory[at : at + len(body)] = body
 
     @property
     def supervisor_renewed_at(self) -> float:

@@ -84,9 +84,8 @@ class Pool:
     def adjust(self) -> None:
         """Open slots if there is more to do than the workers can, and let workers leave if there are too many."""
         now, open_slots = clock.monotonic(), self._open_slots()
-        processes = [slot.process for slot in open_slots if slot.process is not None]
-        views = [view for process in processes if process.is_ready for view in process.views()]
-        busy = [view for view in views if _is_busy(view)]
+        views = [view for slot in open_slots if slot.process and slot.process.is_ready for view in slot.views()]
+        busy = [view for view in views if view.has_work]
         self._note_need(math.ceil(len(busy) / self._settings.threads), now)
         # Between two short jobs a busy thread looks idle for a moment.
         is_idle = len(busy) < len(views)
@@ -207,7 +206,7 @@ class Pool:
         if surplus <= 0 and excess <= 0:
             return
         processes = [(slot, slot.process) for slot in self._open_slots() if slot.process is not None]
-        idle = [pair for pair in processes if pair[1].is_ready and not any(map(_is_busy, pair[1].views()))]
+        idle = [pair for pair in processes if pair[1].is_ready and not any(view.has_work for view in pair[0].views())]
         others = [pair for pair in processes if pair not in idle]
         for group in (idle, others):
             group.sort(key=lambda pair: (pair[1].started_at, pair[0].number), reverse=True)
@@ -218,7 +217,3 @@ class Pool:
             # A job that the worker has fetched in this moment still runs to its end.
             process.set_flag(ControlFlag.STOP)
             process.terminate()
-
-
-def _is_busy(view: ThreadView) -> bool:
-    return view.is_busy or bool(view.unsettled)

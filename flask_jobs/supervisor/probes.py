@@ -124,8 +124,8 @@ class Probes:
                     active_at.update(threads or {(slot.number, 0): now})
                 continue
             self._has_started |= slot.process.has_been_ready
-            for view in slot.process.views():
-                thread = slot.number, view.number
+            for number, view in enumerate(slot.views()):
+                thread = slot.number, number
                 seen = -math.inf if slot.process.is_suspended else _active_at(view, rules)
                 active_at[thread] = max(seen, before.get(thread, now))
                 self._fetched_at = max(self._fetched_at, view.fetched_at)

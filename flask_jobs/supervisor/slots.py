@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from .. import clock, log
-from ..scoreboard.layout import ControlFlag
+from ..scoreboard.layout import ControlFlag, ThreadView
 from ..worker.settings import WorkSettings
 from ..worker.stopping import ImportedFiles, StopReason
 from .rescuer import HookQueue
@@ -47,7 +47,7 @@ class ProcessSlot:
     """The place of one worker process and of those that replace it.
 
     `not_before`: when the next process may start, on the monotonic clock. `is_closed`: no process is to follow.
-    `is_resting`: none is needed for now.
+    `is_resting`: none is needed for now. `draining`: replaced processes that still finish their jobs.
     """
 
     number: int
@@ -56,6 +56,21 @@ class ProcessSlot:
     is_closed: bool = False
     is_resting: bool = False
     delayed_restarts: int = 0
+    draining: list[WorkerProcess] = field(default_factory=list)
+
+    @property
+    def processes(self) -> list[WorkerProcess]:
+        """The draining processes and the current one."""
+        return [process for process in (*self.draining, self.process) if process is not None]
+
+    def draining_threads(self) -> list[ThreadView]:
+        """Read the threads of replaced processes that still have a job. Each holds back one thread of `process`."""
+        return [view for process in self.draining for view in process.views() if view.has_work]
+
+    def views(self) -> list[ThreadView]:
+        """Read the threads that run or fetch jobs in this slot."""
+        current, draining = [] if self.process is None else self.process.views(), self.draining_threads()
+        return current[: max(1, len(current) - len(draining))] + draining
 
     def schedule(self, restart: Restart, now: float) -> None:
         """Set when the next process may start."""
@@ -183,7 +198,11 @@ class WorkerStarter:
     def _start(self, slot: ProcessSlot) -> None:
         try:
             slot.process = WorkerProcess.start(
-                slot.number, self._command, threads=self._settings.threads, template=self._template
+                slot.number,
+                self._command,
+                threads=self._settings.threads,
+                template=self._template,
+                held_back=len(slot.draining_threads()),
             )
         except Exception as error:  # whatever the cause, it must not be retried and logged in every round
             self._handle_spawn_error(slot, error)

@@ -44,6 +44,9 @@ _WITHOUT_GRACE = (None, StopReason.RESTART, StopReason.MAX_TIME, StopReason.LEAV
 # Reasons for an end that says nothing about the worker; None if the supervisor has not killed it.
 _WANTED_ENDS = (None, KillReason.STOP, KillReason.STOPPED_JOB)
 
+# Not MEMORY: a second process would need even more of it.
+_REPLACED_WHILE_DRAINING = (StopReason.TIMED_OUT, StopReason.RECYCLED, StopReason.CODE_CHANGED, StopReason.SIGNAL)
+
 # Exit codes of a process that was asked to stop before it had installed its signal handlers.
 _STOPPED_BY_SIGNAL = tuple(-number for number in STOP_SIGNALS)
 
@@ -65,7 +68,8 @@ class Supervisor:
 
     `command` starts a worker process, unless there is a `template` to fork it from. `stop_reason` is called every two
     seconds in a thread; it may ask the store. `probes` are told in each round how the workers are. `record` takes the
-    messages that say how attempts have ended (see `AttemptLog`).
+    messages that say how attempts have ended (see `AttemptLog`). `cancel_statements` takes the database backends that
+    a dead worker was using.
     """
 
     def __init__(
@@ -79,6 +83,7 @@ class Supervisor:
         probes: Probes | None = None,
         record: Callable[[bytes], bool] = lambda message: True,
         template: Template | None = None,
+        cancel_statements: Callable[[Sequence[str]], None] = lambda backends: None,
     ) -> None:
         worker = settings.worker
         retry_after = driver.retry_after if isinstance(driver, Renewable) else worker.retry_after
@@ -102,6 +107,8 @@ class Supervisor:
         self._reports = CallThread("reports")
         self._connection_events = events.of_connection
         self._record = record
+        self._cancel_statements = cancel_statements
+        self._cancellations = CallThread("cancellations")
         self._rescuer = Rescuer(
             driver,
             events,
@@ -146,6 +153,7 @@ class Supervisor:
             if self._lease_renewer is not None:
                 stack.enter_context(self._lease_renewer)
             self._reports.start()
+            self._cancellations.start()
             self._rescuer.start()
             if self._template is not None:
                 stack.callback(self._template.discard)
@@ -187,7 +195,7 @@ class Supervisor:
             self._starter.retry_after_change,
             self._adjust_pool,
             *(partial(self._check_slot, slot) for slot in self._slots),
-            lambda: self._hook_queue.send_to_one_of(self._processes()),
+            lambda: self._hook_queue.send_to_one_of(slot.process for slot in self._slots if slot.process),
             lambda: self._systemd.send_heartbeat(is_starting=not self._starter.has_been_ready),
             lambda: self._adopted_processes.reap([process.pid for process in self._processes()]),
             lambda: self._probes.note_round(self._slots, self._rules, is_stopping=self._shutdown.reason is not None),
@@ -205,14 +213,30 @@ class Supervisor:
                 self._note_ready()
 
     def _processes(self) -> list[WorkerProcess]:
-        return [slot.process for slot in self._slots if slot.process is not None]
+        return [process for slot in self._slots for process in slot.processes]
 
     def _check_slot(self, slot: ProcessSlot) -> None:
+        for process in slot.processes:
+            self._check_process(slot, process)
         if slot.process is not None:
-            self._check_process(slot, slot.process)
+            slot.process.scoreboard.hold_back(len(slot.draining_threads()))
+            self._replace_if_draining(slot, slot.process)
         # In the same round: the job of a dead worker may wait for this new process.
         if slot.process is None:
             self._starter.start_if_due(slot)
+
+    def _replace_if_draining(self, slot: ProcessSlot, process: WorkerProcess) -> None:
+        """Free the slot of a process that is finishing its last jobs, so that its idle threads are replaced now."""
+        reason = process.drain_reason
+        if reason not in _REPLACED_WHILE_DRAINING or self._shutdown.reason is not None or slot.is_resting:
+            return
+        if sum(view.has_work for view in slot.views()) >= self._settings.threads:
+            return
+        slot.draining.append(process)
+        slot.process = None
+        slot.schedule(Restart.AT_ONCE, clock.monotonic())
+        if self._template is not None and reason is StopReason.CODE_CHANGED:
+            self._template.discard()
 
     def _check_process(self, slot: ProcessSlot, process: WorkerProcess) -> None:
         """Handle the exit of the process if it has ended, or kill the process if one of its threads is unhealthy."""
@@ -225,7 +249,6 @@ class Supervisor:
         if process.has_been_ready:
             self._note_ready()
         if exited is not None:
-            slot.process = None
             self._handle_exit(slot, process, exited)
             return
         if not process.has_been_ready and clock.monotonic() - process.started_at >= self._rules.start_timeout:
@@ -239,8 +262,14 @@ class Supervisor:
 
     def _handle_exit(self, slot: ProcessSlot, process: WorkerProcess, exited: ProcessExit) -> None:
         """Have the jobs of the dead process rescued, log why it died, and decide when the next process starts."""
+        if was_replaced := process in slot.draining:
+            slot.draining.remove(process)
+        else:
+            slot.process = None
         dead_worker = self._dead_worker(process, exited)
         self._rescuer.rescue(dead_worker)
+        if backends := process.scoreboard.backends():
+            self._cancellations.call(partial(self._cancel_statements, backends))
         self._hook_queue.add(*process.pending_hooks)
         has_died = process.stop_reason is None and process.kill_reason is None
         # A stop may reach a process that has no signal handlers yet, or none any more.
@@ -251,6 +280,12 @@ class Supervisor:
             _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, dead_worker.cause, process.running_jobs_text)
         if not process.has_been_ready and exited.code not in _STOPPED_BY_SIGNAL:
             self._starter.count_failed_start(process, has_exited=exited.code is not None and exited.code >= 0)
+        if not was_replaced:
+            self._schedule_restart(slot, process, dead_worker)
+        self._shutdown.note_exit(process)
+        process.close()
+
+    def _schedule_restart(self, slot: ProcessSlot, process: WorkerProcess, dead_worker: DeadWorker) -> None:
         restart = next_restart(
             stop_reason=process.stop_reason,
             was_ready=process.has_been_ready,
@@ -263,8 +298,6 @@ class Supervisor:
         slot.schedule(restart, dead_worker.died_at)
         if self._template is not None and process.stop_reason is StopReason.CODE_CHANGED:
             self._template.discard()
-        self._shutdown.note_exit(process)
-        process.close()
 
     def _dead_worker(self, process: WorkerProcess, exited: ProcessExit) -> DeadWorker:
         """Read from the scoreboard what the dead process held."""
@@ -375,6 +408,7 @@ class Supervisor:
             self._shutdown.exit_code = self._shutdown.exit_code or 1
             self._rescuer.give_up()
         self._reports.wait(REPORT_SECONDS)
+        self._cancellations.wait(REPORT_SECONDS)
         if self._hook_queue:
             _warn("Failed jobs whose failed() was not called, as no worker was left: %d.", len(self._hook_queue))
 

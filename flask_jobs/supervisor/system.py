@@ -9,7 +9,6 @@ import select
 import signal
 import socket
 from collections.abc import Collection, Mapping
-from pathlib import Path
 from types import FrameType
 from typing import Any
 
@@ -17,6 +16,7 @@ from .. import clock
 from ..background import install_handler, restore_handler
 from ..worker.memory import read_control_group
 from ..worker.signals import STOP_SIGNALS, handled_stop_signals, is_hangup
+from ..worker.subprocesses import THIS_THREAD_ONLY, list_processes
 
 
 class SupervisorSignals:
@@ -147,10 +147,6 @@ def usable_cores() -> int:
     return min(cores, math.ceil(int(quota) / int(period))) if quota.isdigit() else cores
 
 
-# `__WNOTHREAD` of Linux: ignore child processes that other threads of this process have started.
-_OF_THIS_THREAD = 0x2000_0000
-
-
 class AdoptedProcesses:
     """Reaps processes whose parent has ended, if this process has adopted them.
 
@@ -176,17 +172,10 @@ class AdoptedProcesses:
 
 def _has_ended(kind: int, pid: int, options: int = 0) -> bool:
     with contextlib.suppress(OSError):  # there is no such child, or the kernel is too old for `__WNOTHREAD`
-        return os.waitid(kind, pid, os.WEXITED | os.WNOHANG | _OF_THIS_THREAD | options) is not None
+        return os.waitid(kind, pid, os.WEXITED | os.WNOHANG | THIS_THREAD_ONLY | options) is not None
     return False
 
 
 def _child_pids() -> set[int]:
     """Return the child processes of all threads of this process."""
-    return {int(folder.name) for folder in Path("/proc").glob("[0-9]*") if _parent_pid(folder) == os.getpid()}
-
-
-def _parent_pid(folder: Path) -> int | None:
-    with contextlib.suppress(OSError):  # the process has just ended
-        # The name of the program comes first, in parentheses, and may contain any character.
-        return int((folder / "stat").read_text(errors="replace").rpartition(")")[2].split()[1])
-    return None
+    return {process.pid for process in list_processes() if process.parent == os.getpid()}

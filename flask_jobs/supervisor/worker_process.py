@@ -21,6 +21,7 @@ from ..scoreboard.scoreboard import Scoreboard
 from ..worker.memory import memory_of
 from ..worker.process import VARIABLE, SupervisorHandle, stop_request
 from ..worker.stopping import StopReason
+from ..worker.subprocesses import find_process_trees, kill_processes
 from .early_worker import take_early_worker
 from .health import KillReason
 from .launch import initial_directory, initial_environment
@@ -67,10 +68,11 @@ class WorkerProcess:
 
     @classmethod
     def start(
-        cls, slot: int, command: Sequence[str], *, threads: int, template: Template | None = None
+        cls, slot: int, command: Sequence[str], *, threads: int, template: Template | None = None, held_back: int = 0
     ) -> WorkerProcess:
         """Fork a worker process from the template if it is ready, or start the command as one."""
         scoreboard, memory = Scoreboard.create(threads)
+        scoreboard.hold_back(held_back)
         reading, writing = os.pipe()
         handle = SupervisorHandle(slot, memory, reading, threads)
         try:
@@ -114,6 +116,12 @@ class WorkerProcess:
             return None
         return list(StopReason)[self.scoreboard.stop_reason]
 
+    @property
+    def drain_reason(self) -> StopReason | None:
+        """Why the worker's threads are finishing their last jobs; None while they fetch jobs."""
+        position = self.scoreboard.drain_reason
+        return None if position is None else dict(enumerate(StopReason)).get(position)
+
     def poll(self) -> ProcessExit | None:
         """Return how the process ended, or None while it runs."""
         if hasattr(os, "waitid"):
@@ -147,9 +155,13 @@ class WorkerProcess:
             message = "Worker %d (pid %d) is ended: %s%s."
             log.write(logger, logging.WARNING, message, self.slot, self.pid, reason.value, self.running_jobs_text)
             self.kill_reason = reason
+        # The running jobs may have started subprocesses in sessions of their own.
+        starts = [view.running.began for view in self.views() if view.is_busy and view.running is not None]
+        trees = find_process_trees(self.pid, since=min(starts)) if starts else {}
         self._kill_group()
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(self.pid, signal.SIGKILL)
+        kill_processes(process for tree in trees.values() for process in tree)
 
     def close(self) -> None:
         """Close the pipe of an ended process. The rescuer may still read the scoreboard."""
@@ -189,8 +201,11 @@ class WorkerProcess:
         now, views = clock.monotonic(), self.views()
         jobs = [_running_job(job, view, now) for view in views if (job := view.current_job) is not None]
         is_paused = self.scoreboard.has_flag(ControlFlag.PAUSE)
+        is_stopping = self.scoreboard.has_flag(ControlFlag.STOP) or self.drain_reason is not None
         memory = memory_of(self.pid)
-        return WorkerReport(self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, memory, self._done)
+        return WorkerReport(
+            self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, memory, self._done, is_stopping
+        )
 
     def request_hook(self, job_id: str) -> bool:
         """Ask the worker to call the `failed()` of this job. False: the pipe is full, or the worker is gone."""

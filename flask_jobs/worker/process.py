@@ -165,6 +165,7 @@ class SupervisedContext(WorkerContext):
     ) -> None:
         super().__init__(board.writer(number), stop_reason=stop_reason, is_paused=is_paused, attempt_log=attempt_log)
         self._board = board
+        self._number = number
         self._pipe = pipe
         if number == 0:  # one thread calls the hooks, so that none is called twice
             self.hook_requests = pipe.hook_requests
@@ -172,7 +173,8 @@ class SupervisedContext(WorkerContext):
 
     def is_paused(self) -> bool:
         """Whether the worker must not fetch jobs for now."""
-        return self._board.has_flag(ControlFlag.PAUSE) or super().is_paused()
+        board = self._board
+        return board.has_flag(ControlFlag.PAUSE) or board.is_held_back(self._number) or super().is_paused()
 
     def stop_reason(self) -> StopReason | None:
         """Why the worker must stop after its current job; None if it may go on."""
@@ -239,6 +241,7 @@ class SupervisedProcess:
     def run(self, workers: WorkerThreads, name: str) -> StopReason:
         """Run the workers, and note on the scoreboard when they are ready and why they stopped."""
         self._pipe.on_stop_request = workers.look_for_stop_requests
+        workers.on_draining = lambda reason: self._scoreboard.draining(list(StopReason).index(reason))
         self._pipe.watch(lambda: self._outlive_supervisor(workers))
         self._scoreboard.ready()
         reason = workers.run(name)

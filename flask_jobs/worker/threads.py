@@ -26,10 +26,11 @@ class WorkerThreads:
     `make(context=…, timer=…)` creates a worker.
 
     If one worker stops for a reason that concerns the whole process (memory, a job that timed out, a restart), the
-    other workers stop after their current jobs.
+    other workers stop after their current jobs. `on_draining` is told the reason, repeatedly, while they do.
     """
 
     def __init__(self, make: Callable[..., Worker], contexts: Sequence[WorkerContext]) -> None:
+        self.on_draining: Callable[[StopReason], None] = lambda reason: None
         self._context = contexts[0]
         self._threads: list[_WorkerThread] = []
         self._single: Worker | None = None
@@ -89,6 +90,9 @@ class WorkerThreads:
         if (reason := next((reason for reason in reasons if reason.ends_whole_process), None)) is not None:
             for thread in self._threads:
                 thread.worker.leave(reason)
+            self.on_draining(reason)
+        elif StopReason.SIGNAL in reasons:
+            self.on_draining(StopReason.SIGNAL)
 
     def _result(self) -> StopReason:
         for thread in self._threads:

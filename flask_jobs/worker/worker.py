@@ -22,6 +22,7 @@ from ..execution.outcome import Interrupted, Outcome, TimedOut, Unretryable
 from ..execution.reporter import OutcomeReporter
 from ..execution.runner import HeldJob, JobRunner
 from ..execution.timeouts import JobTimer, SignalTimer, exiting_forks
+from .abort import AbortingTimer
 from .context import JobBudget, WorkerContext
 from .fetcher import MAX_PREFETCH, Fetcher, FetchRequest, FetchResult
 from .leases import LeaseRenewer
@@ -30,6 +31,7 @@ from .prefetched import PrefetchBuffer
 from .settings import WorkerSettings
 from .settler import Settler
 from .signals import StopSignals
+from .statements import StatementCanceller
 from .stopping import StopReason, WorkerState, reason_to_stop
 
 logger = logging.getLogger(__name__)
@@ -67,6 +69,7 @@ class Worker:
         budget: JobBudget,
         settings: WorkerSettings,
         max_prefetch: int,
+        on_start: Callable[[], None],
     ) -> None:
         self.is_stopping = False
         self._runner = runner
@@ -84,6 +87,7 @@ class Worker:
         self._scoreboard = context.scoreboard
         self._settings = settings
         self._max_prefetch = max_prefetch
+        self._on_start = on_start
         self._signals = StopSignals(self._on_stop_signal, timer.interrupt, context.must_interrupt)
         self._request: StopReason | None = None
         self._started_at = 0.0
@@ -117,6 +121,7 @@ class Worker:
     def run(self) -> StopReason:
         """Fetch and run jobs until there is a reason to stop, and return the reason. A worker runs only once."""
         self._started_at = clock.monotonic()
+        self._on_start()
         with self._timer, self._leases, self._signals, shared_event_loop():
             self._connection_events.started(self._settings.queues)
             while (reason := self._reason_to_stop()) is None:
@@ -221,6 +226,7 @@ class Worker:
         """Run one job. A success is settled with the next fetch, any other outcome at once."""
         self._scoreboard.job_entered(held_job.position)
         self._running_receipt = held_job.reservation.receipt
+        self._budget.count_run()  # at the start, so that other threads do not wait for a long job to reach --recycle
         try:
             finished = self._runner.run(held_job)
         finally:
@@ -230,7 +236,6 @@ class Worker:
             self._scoreboard.idle()
             self._buffer.note_job_ended()
         attempt = finished.attempt
-        self._budget.count_run()
         if attempt.job is not None and attempt.options.prefetch != 1:
             # Signal receivers run between two jobs, so prefetched jobs wait for them as well.
             seconds = attempt.seconds + self._settler.report_seconds
@@ -333,6 +338,7 @@ def build_worker(
     budget: JobBudget | None = None,
     timer: JobTimer | None = None,
     fetcher: Fetcher | None = None,
+    statements: StatementCanceller | None = None,
     jitter: Callable[[], float] = random.random,
 ) -> Worker:
     """Create a worker with all its parts. The workers of a process share `budget`, and may share `fetcher`."""
@@ -348,7 +354,8 @@ def build_worker(
         supervisor_renewed_at=lambda: scoreboard.supervisor_renewed_at,
         on_renewed=scoreboard.leases_renewed,
     )
-    job_timer = exiting_forks(timer)
+    aborting_timer = AbortingTimer(timer, statements or StatementCanceller(), scoreboard)
+    job_timer = exiting_forks(aborting_timer)
     runner = JobRunner(
         driver,
         executor,
@@ -396,5 +403,6 @@ def build_worker(
         budget=budget,
         settings=settings,
         max_prefetch=max_prefetch,
+        on_start=aborting_timer.watch_this_thread,
     )
     return worker

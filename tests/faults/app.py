@@ -55,7 +55,7 @@ jobs = Jobs()
 
 class Row(db.Model):  # type: ignore[name-defined,misc]
     id: Mapped[int] = mapped_column(primary_key=True)
-    text: Mapped[str] = mapped_column(unique=True)
+    text: Mapped[str] = mapped_column(sa.String(200), unique=True)
     number: Mapped[int] = mapped_column(default=0)
 
 

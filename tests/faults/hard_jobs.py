@@ -356,3 +356,32 @@ class EndsItsProgram(Job):
             note("program", code=program.wait(5))
         finally:
             program.kill()
+
+
+@jobs.register("faults.runs-statement")
+@dataclass
+class RunsStatement(Job):
+    statement: str
+    max_attempts = 1
+
+    def handle(self) -> None:
+        with noted():
+            db.session.execute(sa.text(self.statement))
+
+
+@jobs.register("faults.runs-program")
+@dataclass
+class RunsProgram(Job):
+    """Starts a shell, whose child writes its pid to a file named after the label."""
+
+    label: str
+    wait: str
+    max_attempts = 1
+
+    def handle(self) -> None:
+        command = ["sh", "-c", f"sleep 100 & echo $! > {self.label}.pid; wait"]
+        if self.wait in ("blocks", "polls"):
+            subprocess.run(command, timeout=100 if self.wait == "polls" else None)
+            return
+        g.program = subprocess.Popen(command, start_new_session=True)
+        swallow(JobTimeout if self.wait == "ignores" else ValueError, 100)

@@ -76,6 +76,10 @@ def look():
         },
     })
 
+@jobs.task("shop.read")
+def read():
+    note("reads", table.read(2).decode())
+
 @jobs.task("shop.wait", max_attempts=100, backoff=0)
 def wait():
     note("waits", [os.getpid(), TEXT])
@@ -269,13 +273,42 @@ client = socket.create_connection(server.getsockname())
 print("port", server.getsockname()[1], flush=True)
 held = sqlite3.connect("shop.db")
 held.execute("CREATE TABLE IF NOT EXISTS held (id)")
+import multiprocessing
+cache, pipe, lock = open("cache.bin", "w+b"), os.pipe(), multiprocessing.Lock()
 """
     worker = shop.work("--preload", SHOP_LEAVES=leaves)
 
     assert worker.ended() == 2
     port = worker.output.split()[1]
-    assert "the thread 'metrics'" in worker.log
+    for named in ("the thread 'metrics'", "cache.bin", "a pipe", "shared memory"):
+        assert named in worker.log
     assert f"the connection to 127.0.0.1:{port}" in worker.log
     assert f"the port 127.0.0.1:{port}" in worker.log
     assert f"the SQLite file {shop.folder / 'shop.db'}" in " ".join(worker.log.split())
     assert len(shop.noted("loads")) == 1
+
+
+def test_each_worker_has_its_own_position_in_a_file_that_was_opened_at_import(shop: Shop) -> None:
+    (shop.folder / "table.bin").write_text("aabbccdd")
+    leaves = """
+import logging
+table = open("table.bin", "rb", buffering=0)
+table.read(2)
+journal, handler = open("journal", "a"), logging.FileHandler("app.log", "w")
+"""
+    shop.dispatch("read", 3)
+
+    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", SHOP_LEAVES=leaves).ended() == 0
+    assert shop.noted("reads") == ["bb"] * 3
+
+
+@pytest.mark.parametrize("option", ["--preload", "--in-process"])
+def test_worker_process_started_is_sent_once_in_the_process_that_runs_jobs(shop: Shop, option: str) -> None:
+    leaves = """
+from flask_jobs import worker_process_started
+worker_process_started.connect(lambda app, **_: note("starts", os.getpid()), weak=False)
+"""
+    shop.dispatch("look")
+
+    assert shop.work(option, "--threads", "3", "--stop-when-empty", SHOP_LEAVES=leaves).ended() == 0
+    assert shop.noted("starts") == [look["pid"] for look in shop.noted("looks")]

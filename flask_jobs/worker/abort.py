@@ -1,0 +1,78 @@
+"""Ends the SQL statements and subprocesses of a job that timed out, was stopped or was interrupted."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable
+from types import FrameType
+
+from .. import clock
+from ..control import JobInterrupted, JobTimeout
+from ..execution.timeouts import JobTimer
+from ..scoreboard.writer import NullWriter
+from .statements import HeldConnections, StatementCanceller
+from .subprocesses import Process, find_pids_on_stack, find_process_trees, is_child_of_this_thread, kill_processes
+
+# Seconds after which an interrupted thread that has not advanced counts as blocked in native code.
+_BLOCKED_AFTER = 0.25
+
+
+class AbortingTimer:
+    """Wraps the timer of a worker thread, and cleans up after each body that the timer interrupts.
+
+    The job's own `finally` blocks run first, unless the thread is blocked by the statement or subprocess itself.
+    """
+
+    def __init__(self, timer: JobTimer, statements: StatementCanceller, scoreboard: NullWriter) -> None:
+        self._timer = timer
+        self._statements = statements
+        self._connections = HeldConnections(scoreboard.backends_changed)
+        self._thread = 0
+        self._began = 0.0
+        self._subprocesses: list[Process] = []
+        timer.on_interrupt = self._on_interrupt
+
+    def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
+        """Call `body` under the timer."""
+        self._began = clock.monotonic()
+        try:
+            self._timer(limit, body, grace=grace)
+        except (JobTimeout, JobInterrupted):
+            self._collect_subprocesses(is_child_of_this_thread)
+            self._abort()
+            raise
+
+    def watch_this_thread(self) -> None:
+        """Note that the calling thread runs the jobs."""
+        self._thread = threading.get_ident()
+        self._statements.track_this_thread(self._connections)
+
+    def _on_interrupt(self) -> None:
+        # Now, because `subprocess.run` kills only its direct child on an error, which orphans the rest of the tree.
+        self._subprocesses = []
+        self._collect_subprocesses(set(find_pids_on_stack(self._position()[0])).__contains__)
+        if threading.get_ident() != self._thread:
+            check = threading.Timer(_BLOCKED_AFTER, self._abort_if_blocked, [self._position()])
+            check.daemon = True
+            check.start()
+
+    def _abort_if_blocked(self, position: tuple[FrameType | None, int]) -> None:
+        with self._connections.lock:
+            if self._position() == position:
+                self._abort()
+
+    def _position(self) -> tuple[FrameType | None, int]:
+        frame = sys._current_frames().get(self._thread)
+        return frame, 0 if frame is None else frame.f_lasti
+
+    def _collect_subprocesses(self, belongs_to_job: Callable[[int], bool]) -> None:
+        for pid, tree in find_process_trees(os.getpid(), since=self._began).items():
+            if belongs_to_job(pid):
+                self._subprocesses += tree
+
+    def _abort(self) -> None:
+        # Statements first: once its subprocess has ended, the job may send new ones.
+        self._statements.cancel_held(self._connections)
+        kill_processes(self._subprocesses)

@@ -1,0 +1,80 @@
+"""Finds and kills the subprocesses of one job. Without Linux's `/proc` it finds none."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from types import FrameType
+
+from .. import clock
+
+THIS_THREAD_ONLY = 0x2000_0000
+"""Linux's `__WNOTHREAD` for `waitid`: ignore the children of other threads."""
+
+
+@dataclass(frozen=True, slots=True)
+class Process:
+    """An entry of the process table. `started` is in clock ticks since boot, and tells reused pids apart."""
+
+    pid: int
+    parent: int
+    started: int
+
+
+def list_processes() -> list[Process]:
+    """Read the process table."""
+    return [process for folder in Path("/proc").glob("[0-9]*") if (process := _read(int(folder.name)))]
+
+
+def find_process_trees(parent: int, *, since: float) -> dict[int, list[Process]]:
+    """Return, by pid, each child that `parent` started after the monotonic time `since`, with its descendants."""
+    processes = list_processes()
+    if not processes:
+        return {}
+    uptime = time.clock_gettime(time.CLOCK_BOOTTIME) - (clock.monotonic() - since)
+    first_tick = int(uptime * os.sysconf("SC_CLK_TCK"))
+    trees = {child.pid: [child] for child in processes if child.parent == parent and child.started >= first_tick}
+    for tree in trees.values():
+        for member in tree:
+            tree.extend(process for process in processes if process.parent == member.pid)
+    return trees
+
+
+def kill_processes(processes: Iterable[Process]) -> None:
+    """Kill those of the processes that still exist."""
+    for process in processes:
+        if (current := _read(process.pid)) and current.started == process.started:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(process.pid, signal.SIGKILL)
+
+
+def is_child_of_this_thread(pid: int) -> bool:
+    """Whether the calling thread started the process and has not reaped it."""
+    try:
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | THIS_THREAD_ONLY)
+    except OSError:
+        return False
+    return True
+
+
+def find_pids_on_stack(frame: FrameType | None) -> Iterator[int]:
+    """Yield the pids of the subprocesses in the local variables of a stack, such as that of `subprocess.run`."""
+    while frame is not None:
+        for value in list(frame.f_locals.values()):
+            if issubclass(type(value), subprocess.Popen):  # `isinstance` would resolve proxies
+                yield getattr(value, "pid", 0)
+        frame = frame.f_back
+
+
+def _read(pid: int) -> Process | None:
+    with suppress(OSError, IndexError):  # the process has just ended
+        # The name of the program comes first, in parentheses, and may contain any character.
+        fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+        return Process(pid, int(fields[1]), int(fields[19]))
+    return None
