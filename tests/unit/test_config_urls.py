@@ -48,7 +48,7 @@ def test_postgres_means_postgresql(scheme: str) -> None:
     assert (url.drivername, url.password, url.database) == ("postgresql+psycopg", "a/b", "shop")
 
 
-@pytest.mark.parametrize("scheme", ["redis", "rediss+cluster", "redis+sentinel"])
+@pytest.mark.parametrize("scheme", ["redis", "rediss+cluster", "redis+sentinel", "amqp"])
 def test_an_unescaped_password_is_refused_without_being_shown(scheme: str) -> None:
     passwords = ["hunter/sesame", "4711/sesame", "4711#sesame", "4711?sesame", "hunter?sesame=", "hunter@sesame/4711"]
     for password in [*passwords, "hunter℀sesame", "hunter[sesame"]:

@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from amqp.exceptions import AccessRefused, AMQPError, MessageNacked, NotFound, PreconditionFailed
 
 from ... import clock
+from ...config.urls import ENCODE_PASSWORD, has_unescaped_password
 from ...errors import ConfigurationError
 from .amqp_frames import BufferedConnection, Delivery, delivering
 
@@ -53,6 +54,8 @@ class Address:
     @classmethod
     def of(cls, url: object, where: str) -> Address:
         """Read a URL like ``amqp://user:password@host:5672/virtual-host``. `where` names the setting in errors."""
+        if isinstance(url, str) and has_unescaped_password(url):
+            raise ConfigurationError(f"{where} is not a valid URL: {ENCODE_PASSWORD}.")
         try:
             parts = urlsplit(url) if isinstance(url, str) else None
             if parts is None or parts.scheme not in ("amqp", "amqps") or not parts.hostname:

@@ -159,7 +159,10 @@ def _cluster_topology(url: str, key: str) -> ClusterTopology:
 
     def connect() -> RedisCluster:
         # redis-py appends the node of the URL to this list, and keeps connections in the nodes.
-        nodes = [ClusterNode(str(address.hostname), address.port or 6379) for address in others]
+        nodes = [
+            ClusterNode(address.hostname, address.port or 6379)  # type: ignore[no-untyped-call]  # by redis-py
+            for address in others
+        ]
         return RedisCluster.from_url(f"{scheme}{credentials}{at}{last.netloc}{rest}", startup_nodes=nodes, **_limits())
 
     return ClusterTopology(connect, key, is_owned=True)

@@ -38,7 +38,7 @@ def open_connection(name, **connections):
         ({"store": "database", "url": "amqp://host?cacertfile=ca.pem"}, "without TLS"),
         ({"store": "database", "url": "amqps://host?heartbeat=30"}, "unsupported options: heartbeat"),
         ({"store": "database", "queue_type": "stream"}, "stream"),
-        ({"store": "database", "prefix": 7}, "'prefix'"),
+        ({"store": "database", "prefix": ["shop"]}, "'prefix'"),
         ({"store": "database", "queues": ["a"]}, "'queues'"),
     ],
 )
