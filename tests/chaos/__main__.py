@@ -47,6 +47,7 @@ def main() -> int:
                 threads=given.threads,
                 lease=given.lease,
                 preload=given.preload,
+                operator=not (given.kills_only or given.workers_only),
                 faults={"kill worker": 1} if given.kills_only else WORKERS_ONLY if given.workers_only else ALL,
             )
             report = run(plan, folder / store)

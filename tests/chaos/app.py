@@ -18,6 +18,7 @@ from flask_jobs import (
     Job,
     Jobs,
     Limit,
+    MalformedEnvelope,
     RateLimited,
     WithoutOverlapping,
     current_job,
@@ -59,6 +60,9 @@ class Labelled(Job):
         """What the job is for; may tell something for its last line."""
         time.sleep(self.seconds)
         return None
+
+    def display_name(self) -> str:
+        return self.label
 
     def failed(self, error: BaseException) -> None:
         ledger().note("hook", label=self.label, error=type(error).__name__)
@@ -118,6 +122,18 @@ class Ordered(Labelled):
         return self.key
 
 
+@jobs.register("chaos.rejected")
+class Rejected(Ordered):
+    """Fails and stops its partition until an operator retries it."""
+
+    partition_stops = True
+
+    def handle(self) -> None:
+        if current_job.run.reservation.envelope.retried_from is None:
+            current_job.fail(RuntimeError("rejected"))
+        super().handle()
+
+
 @jobs.register("chaos.poison")
 class Poison(Labelled):
     """Kills the process that runs it."""
@@ -157,6 +173,8 @@ def note_reclaimed(app: Flask, *, job_id: str, charged: bool, **_: Any) -> None:
 def note_broken(app: Flask, *, job_id: str, attempt: int, error: BaseException | None, **_: Any) -> None:
     if isinstance(error, ConnectionLost):
         app.extensions["chaos"].note("broken", id=job_id, attempt=attempt)
+    elif isinstance(error, MalformedEnvelope):
+        app.extensions["chaos"].note("unverified", id=job_id)
 
 
 def note_lost(app: Flask, *, job_id: str, reason: str, **_: Any) -> None:
@@ -181,6 +199,8 @@ def create_app(folder: str | None = None, connection: dict[str, Any] | None = No
         JOBS_DEFAULT="chaos",
         JOBS_CONNECTIONS={"chaos": connection or json.loads(os.environ["CHAOS_CONNECTION"])},
     )
+    if (place / "rotated").exists():
+        app.config.update(SECRET_KEY="a new one", SECRET_KEY_FALLBACKS=[app.secret_key])
     app.extensions["chaos"] = Ledger(place / "ledger")
     jobs.init_app(app)
     for told, receiver in RECEIVERS:

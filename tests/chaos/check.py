@@ -38,6 +38,7 @@ class Check:
         self.found.counts["jobs"] = len(self._story.jobs)
         self.found.counts["leases run out"] = sum(self._story.reclaimed.values())
         self.found.counts["settlements lost"] = sum(self._story.lost.values())
+        self.found.counts["releases by workers without the new key"] = self._story.unverified
         for told in self._story.jobs.values():
             if "kind" not in told.made:
                 self._say(told, "ran and was never made")
@@ -50,6 +51,7 @@ class Check:
         self._look_at_the_chains()
         self._look_at_the_batches()
         self._look_at_the_keys()
+        self._look_at_the_partitions()
         return self.found
 
     def _say(self, told: Told | None, what: str) -> None:
@@ -57,12 +59,20 @@ class Check:
 
     def _look_at_the_end(self, told: Told) -> None:
         record = self._failed.get(told.label)
-        if told.made["kind"] == "poison":
+        if told.cancels:
+            self.found.counts["cancelled"] += 1
+            if told.begins and told.begins[-1]["at"] > told.cancels[0]["at"] and not self._was_frozen(told):
+                self._say(told, "began after it was cancelled")
+        elif told.made["kind"] == "poison":
             self._look_at_the_poison(told, record)
         elif record is not None:
             self._say(told, f"failed: {record.error.type}: {record.error.message}")
         elif not told.ends:
             self._say(told, f"lost; it was taken {len(told.taken)} times and begun {len(told.begins)} times")
+
+    def _was_frozen(self, told: Told) -> bool:
+        """Whether a worker was frozen just before the job began, so that it could outlive its lease unnoticed."""
+        return self._may_expire and any(map(self._story.was_struck_amid, told.taken))
 
     def _look_at_the_poison(self, told: Told, record: FailedJob | None) -> None:
         self.found.counts["poison"] += 1
@@ -179,6 +189,13 @@ class Check:
             done = found["done"]
             return {"total": total, "pending": total - failed - done, "done": done, "failed": failed, "skipped": 0}
         return {"total": total, "pending": 0, "done": total - failed, "failed": failed, "skipped": 0}
+
+    def _look_at_the_partitions(self) -> None:
+        for key, jobs in self._by("key"):
+            ordered = [told for told in jobs if told.made["kind"] == "ordered" and told.ends and not told.cancels]
+            for before, after in pairwise(ordered):
+                if after.begins[0]["at"] < before.ends[0]["at"]:
+                    self._say(after, f"overtook {before.label} in the partition {key}")
 
     def _look_at_the_keys(self) -> None:
         """One of a key at a time. Who was cut off has lost its place when the next one begins."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from tests.chaos.app import Callback, Exclusive, Labelled, Limited, Ordered, Plain, Poison, Unique, jobs
+from tests.chaos.app import Callback, Exclusive, Labelled, Limited, Ordered, Plain, Poison, Rejected, Unique, jobs
 from tests.chaos.ledger import Ledger
 
 _LONG, _SHARE_OF_LONG = 0.2, 0.02
@@ -16,23 +16,28 @@ _KEYS = 20
 class Load:
     """Pushes jobs burst by burst, within an app context."""
 
-    def __init__(self, ledger: Ledger, dice: random.Random, *, with_poison: bool = True) -> None:
+    def __init__(
+        self, ledger: Ledger, dice: random.Random, *, with_poison: bool = True, with_rejected: bool = False
+    ) -> None:
         self._ledger = ledger
         self._dice = dice
         self._with_poison = with_poison
+        self._with_rejected = with_rejected
         self._bursts = 0
         self.made = 0
 
     def push(self) -> None:
         """Push some forty jobs."""
-        plain = [self._plain() for _ in range(20)]
+        plain = [self.plain() for _ in range(20)]
         jobs.dispatch_many(plain)
         for _ in range(3):
-            jobs.dispatch(self._plain(), delay=self._dice.uniform(0.1, 1.5))
+            jobs.dispatch(self.plain(), delay=self._dice.uniform(0.1, 1.5))
             jobs.dispatch(Limited(self._made("limited"), self._seconds()))
             jobs.dispatch(Exclusive(self._made("exclusive", key=(key := self._key())), key))
             jobs.dispatch(Ordered(self._made("ordered", key=(key := self._key())), key))
             self._unique()
+        if self._with_rejected:
+            jobs.dispatch(Rejected(self._made("ordered", key=(key := self._key())), key))
         self._chain()
         self._batch(poisoned=False)
         if self._with_poison and self._bursts % 10 == 0:
@@ -54,7 +59,8 @@ class Load:
     def _key(self) -> str:
         return f"key-{self._dice.randrange(_KEYS)}"
 
-    def _plain(self, **facts: object) -> Labelled:
+    def plain(self, **facts: object) -> Labelled:
+        """Make a plain job and note it in the ledger."""
         return Plain(self._made("plain", **facts), self._seconds())
 
     def _poison(self, **facts: object) -> Poison:
@@ -68,11 +74,11 @@ class Load:
 
     def _chain(self) -> None:
         name = f"chain-{self.made}"
-        jobs.chain([self._plain(chain=name, link=number) for number in range(3)])
+        jobs.chain([self.plain(chain=name, link=number) for number in range(3)])
 
     def _batch(self, *, poisoned: bool) -> None:
         name = f"batch-{self.made}"
-        members: Sequence[Labelled] = [self._plain(batch=name) for _ in range(4)]
+        members: Sequence[Labelled] = [self.plain(batch=name) for _ in range(4)]
         if poisoned:
             members = [*members, self._poison(batch=name)]
         roles = ("catch", "finally_") if poisoned else ("then", "finally_")

@@ -18,6 +18,7 @@ from tests.chaos.command import Command
 from tests.chaos.faults import ALL, Faults
 from tests.chaos.ledger import Ledger, Line, Reader
 from tests.chaos.load import Load
+from tests.chaos.operator import Operator
 from tests.chaos.stores import Connection, held_locks, left_behind, opened, proxied
 from tests.chaos.story import Story
 from tests.processes import ServerProcess
@@ -29,6 +30,9 @@ _FEW = 150
 # Seconds between two looks, and what a fault is put off by beyond that.
 _LOOK, _JITTER = 0.01, 0.03
 
+# Seconds between the producer's switch to the new key and the restart of the workers.
+_ROLLOUT = 3.0
+
 
 @dataclass(frozen=True)
 class Plan:
@@ -36,7 +40,8 @@ class Plan:
     any case after `limit` seconds.
 
     `every` is the mean of the seconds between two faults, unless both `jobs` and `strikes` are given, which then go
-    side by side. `patience` is what the end may take.
+    side by side. `patience` is what the end may take. With `operator`, commands run throughout, and SECRET_KEY is
+    rotated after a third of `seconds`.
     """
 
     store: str
@@ -51,6 +56,7 @@ class Plan:
     threads: int = 1
     lease: float = 90.0
     preload: bool = False
+    operator: bool = False
     patience: float = 60.0
     faults: Mapping[str, int] = field(default_factory=lambda: ALL)
 
@@ -109,6 +115,8 @@ class Run:
         self._app = create_app(str(folder), self._connection)
         self._ledger: Ledger = self._app.extensions["chaos"]
         self._reader = Reader(folder / "ledger")
+        self._operator = Operator(self._ledger, random.Random(plan.seed + 2))
+        self._stack = stack
         stack.callback(self._close)
         stack.enter_context(self._app.app_context())
 
@@ -123,11 +131,11 @@ class Run:
             proxy.heal()
         self._calm()
         findings = self._look()
-        findings.wrong[:0] = self._wrong
+        findings.wrong[:0] = self._wrong + self._operator.wrong
         return Report(self._plan, time.monotonic() - began, self._story.faults, findings)
 
     def _storm(self, faults: Faults) -> None:
-        plan, load = self._plan, Load(self._ledger, self._dice)
+        plan, load = self._plan, Load(self._ledger, self._dice, with_rejected=self._plan.operator)
         kinds, weights = list(plan.faults), list(plan.faults.values())
         began, strikes, pace = time.monotonic(), 0, self._pace()
         while (age := time.monotonic() - began) < plan.limit and (
@@ -138,11 +146,26 @@ class Run:
                 load.push()
             self._replace()
             faults.due()
+            if plan.operator:
+                self._operator.act()
+            if plan.operator and age > plan.seconds / 3 and not (self._folder / "rotated").exists():
+                self._rotate_key()
+                jobs.dispatch(load.plain(), front=True)  # so that an old worker meets one despite the backlog
+                faults.after(_ROLLOUT, self._operator.restart)
             if self._busy and next(pace):
                 time.sleep(self._dice.uniform(0, _JITTER))
                 strikes += faults.strike(self._dice.choices(kinds, weights)[0], self._commands, self._busy)
             time.sleep(_LOOK)
         faults.due(all_of_them=True)
+
+    def _rotate_key(self) -> None:
+        """Sign with a new key that running workers lack: the careless rotation, in one step."""
+        (self._folder / "rotated").touch()
+        app = create_app(str(self._folder), self._connection)
+        self._stack.callback(app.extensions["chaos"].close)
+        self._stack.callback(app.extensions["flask_jobs"].connections.close)
+        self._stack.enter_context(app.app_context())
+        self._ledger.note("fault", kind="rotate key", pids=[], computed=[])
 
     def _pace(self) -> Iterator[bool]:
         """Says each time whether the next fault is due."""
@@ -158,7 +181,12 @@ class Run:
     def _calm(self) -> None:
         """Let everything come to its end, and end the commands."""
         driver, ends = jobs.driver(), time.monotonic() + self._plan.patience
-        while (size := driver.size("default")).ready + size.delayed + size.reserved:
+        while True:
+            size = driver.size("default")
+            if driver.count_failed(name="chaos.rejected"):
+                self._operator.retry()
+            elif not size.ready + size.delayed + size.reserved + size.waiting:
+                break
             self._replace()
             if time.monotonic() >= ends:
                 self._wrong.append(f"after {self._plan.patience:g} s of peace there are still {size}")
@@ -194,7 +222,7 @@ class Run:
                 self._known.add(line["pid"])
             elif line["event"] == "taken":
                 self._busy.add(line["pid"])
-            elif line["event"] in ("end", "hook"):
+            elif line["event"] in ("end", "hook", "cancelled"):
                 self._ended.add(line["label"])
 
     def _replace(self) -> None:

@@ -41,6 +41,7 @@ class Told:
     begins: list[Line] = field(default_factory=list)
     ends: list[Line] = field(default_factory=list)
     hooks: list[Line] = field(default_factory=list)
+    cancels: list[Line] = field(default_factory=list)
 
     @property
     def label(self) -> str:
@@ -60,11 +61,12 @@ class Story:
         self.faults: Counter[str] = Counter()
         self.reclaimed: Counter[str] = Counter()
         self.lost: Counter[str] = Counter()
+        self.unverified = 0
         self.forsaken: set[int] = set()
         self.broken: set[tuple[str, int]] = set()
         self._last: dict[int, float] = {}
         self._struck: dict[int, list[Strike]] = defaultdict(list)
-        self._lists = {"taken": "taken", "begin": "begins", "end": "ends", "hook": "hooks"}
+        self._lists = {"taken": "taken", "begin": "begins", "end": "ends", "hook": "hooks", "cancelled": "cancels"}
         for line in sorted(lines, key=lambda line: float(line["at"])):
             self._take(line)
 
@@ -82,6 +84,8 @@ class Story:
                     self._struck[pid].append(Strike(line["at"], line.get("until", line["at"]), cpu))
             case "reclaimed":
                 self.reclaimed[line["id"]] += 1
+            case "unverified":
+                self.unverified += 1
             case "broken":
                 self.broken.add((line["id"], line["attempt"]))
             case "settlement-lost":

@@ -1,0 +1,69 @@
+"""The `flask jobs` commands that an operator runs in the middle of the faults."""
+
+from __future__ import annotations
+
+import json
+import random
+import time
+from typing import Any
+
+from flask import current_app
+
+from flask_jobs.cli import jobs_cli
+from tests.chaos.ledger import Ledger
+
+
+class Operator:
+    """Runs commands against the current app, about two a second. `wrong` lists those that failed."""
+
+    def __init__(self, ledger: Ledger, dice: random.Random) -> None:
+        self._ledger = ledger
+        self._dice = dice
+        self._due = 0.0
+        self.wrong: list[str] = []
+
+    def act(self) -> None:
+        """Run a random command if one is due."""
+        if time.monotonic() >= self._due:
+            self._dice.choice([self.retry, self._cancel, self._run_now, self._pause, self._prune, self._inspect])()
+            self._due = time.monotonic() + self._dice.expovariate(2)
+
+    def retry(self) -> None:
+        """Retry the failed jobs that have stopped their partitions."""
+        self._run("retry", "--name", "chaos.rejected", *self._dice.choice([(), ("--spread", "1")]))
+
+    def restart(self) -> None:
+        """Replace the workers, which then read the current keys."""
+        self._run("restart")
+
+    def _cancel(self) -> None:
+        # Cancelling part of a chain or batch would change what the checks expect of its other jobs.
+        listed = self._run("list", "--limit", "200").get("jobs", ())
+        labels = {job["id"]: job["display_name"] for job in listed if not job.keys() & {"chain", "batch"}}
+        if chosen := self._dice.sample(sorted(labels), min(len(labels), 3)):
+            for job_id in self._run("cancel", "--force", *chosen).get("cancelled", ()):
+                self._ledger.note("cancelled", label=labels[job_id])
+
+    def _run_now(self) -> None:
+        if delayed := self._run("list", "--state", "delayed").get("jobs"):
+            self._run("run-now", self._dice.choice(delayed)["id"])
+
+    def _pause(self) -> None:
+        self._run("pause", "default", "--for", "0.5")
+        if self._dice.random() < 0.5:
+            self._run("resume", "default")
+
+    def _prune(self) -> None:
+        self._run("prune", "--batches", "--hours", "0", "--force")
+
+    def _inspect(self) -> None:
+        self._run(*self._dice.choice(["status", "locks", "failed --by-cause"]).split())
+
+    def _run(self, *arguments: str) -> dict[str, Any]:
+        result = current_app.test_cli_runner().invoke(jobs_cli, [*arguments, "--json"], catch_exceptions=False)
+        self._ledger.note("fault", kind=f"flask jobs {arguments[0]}", pids=[], computed=[])
+        document: dict[str, Any] = json.loads(result.stdout or "{}")
+        # A worker may take a job between the listing and the command.
+        if result.exit_code and not any(map(document.get, ("unknown", "running"))):
+            self.wrong.append(f"`flask jobs {' '.join(arguments)}` exited with {result.exit_code}: {result.output}")
+        return document
