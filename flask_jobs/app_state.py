@@ -203,6 +203,8 @@ class AppState:
             find_redactor=lambda envelope: self.serializer.redactor(envelope),
             context=self.job_context,
             cleanup=lambda: self.sessions.remove(),
+            expire_rows=lambda: self.sessions.expire_rows(),
+            holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
             events=self.events(connection),
             services=AppServices(
                 connection,

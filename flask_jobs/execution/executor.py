@@ -56,6 +56,7 @@ class Executor:
     attempt used. `find_batch` returns the batch with an id. `services` gives middleware its limiters and stores.
     `run_in_span` makes the call of an attempt within a span, if the application traces. `find_redactor` returns the
     redactor for a job's sensitive values.
+    `expire_rows` and `holds_sqlite_lock` are those of the app's `Sessions`.
     """
 
     def __init__(
@@ -65,6 +66,8 @@ class Executor:
         context: ContextFactory,
         cleanup: Callable[[], None],
         events: JobEvents,
+        expire_rows: Callable[[], None] = lambda: None,
+        holds_sqlite_lock: Callable[[], bool] = lambda: False,
         find_batch: Callable[[str | None], Batch | None] = lambda batch_id: None,
         services: MiddlewareServices | None = None,
         run_in_span: Callable[[JobRun, AttemptCall], BaseException | None] | None = None,
@@ -76,6 +79,8 @@ class Executor:
         self._decode = decode
         self._context = context
         self._cleanup = cleanup
+        self._expire_rows = expire_rows
+        self.holds_sqlite_lock = holds_sqlite_lock
         self._events = events
         self._services = NoServices() if services is None else services
         self._resolve = Resolver()
@@ -102,7 +107,17 @@ class Executor:
         """
         began, started_at = clock.monotonic(), reservation.now if now is None else now
         # By position: keywords in a call of a class cost a dictionary for each job.
-        run = JobRun(reservation, driver, timer, is_stopping, scoreboard, report, self._services, self._find_batch)
+        run = JobRun(
+            reservation,
+            driver,
+            timer,
+            is_stopping,
+            scoreboard,
+            report,
+            self._services,
+            self._find_batch,
+            self._expire_rows,
+        )
         attempt: AttemptCall = partial(self._attempt, run, defaults, started_at)
         if self._run_in_span is not None:
             attempt = partial(self._run_in_span, run, attempt)

@@ -81,6 +81,7 @@ class JobRun:
         report: Callable[[Progress], None],
         services: MiddlewareServices,
         find_batch: Callable[[str | None], Batch | None],
+        expire_rows: Callable[[], None],
     ) -> None:
         self.reservation = reservation
         self.report = report
@@ -92,6 +93,7 @@ class JobRun:
         self._is_stopping = is_stopping
         self._scoreboard = scoreboard
         self._find_batch = find_batch
+        self._expire_rows = expire_rows
 
     def run(self) -> BaseException | None:
         """Call middleware and body within the time limit, set the outcome, and return the error that they raised."""
@@ -234,6 +236,8 @@ class JobRun:
             return
         if isinstance(self._driver, HoldsKeys) and not self._driver.give_back_key(self.reservation):
             raise JobInterrupted("its lease passed to another worker before its body started")
+        # The job's rows were loaded while it held the key, so a change since then has no job of its own.
+        self._expire_rows()
 
     def _call_backoff(self, options: JobOptions) -> None:
         """Replace the job's `backoff()` by its answer. The call may hang, so the job's time limit applies."""

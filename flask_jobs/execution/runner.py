@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from .. import clock, log
 from ..driver import Driver, TracksProgress
 from ..envelope import Ack, Progress, Release, Reservation, Settlement
+from ..errors import StoreRefused
 from ..events import log_fields
 from ..redaction import redacting
 from ..registry.options import WorkerDefaults
@@ -59,7 +60,8 @@ class JobRunner:
     def attempt(self, held_job: HeldJob) -> Attempt:
         """Run the job, unless its batch has been cancelled."""
         reservation = held_job.reservation
-        progress = None if self._progress_driver is None else ProgressWriter(self._progress_driver, reservation)
+        driver = self._progress_driver
+        progress = None if driver is None else ProgressWriter(driver, reservation, self._executor.holds_sqlite_lock)
         attempt = self._executor.run(
             reservation,
             driver=self._driver,
@@ -150,15 +152,19 @@ class ProgressWriter:
 
     A timer writes progress that comes too soon after the last write, so the stored progress is at most half a second
     old. If the store fails, the progress is lost and the job goes on.
+
+    While the job `holds_sqlite_lock`, a write would wait for the job itself. The timer then retries until it succeeds.
     """
 
     _latest: Progress | None = None
     _timer: threading.Timer | None = None
     _written = float("-inf")
     _has_failed = False
+    _is_locked = False
     _is_closed = False
 
-    def __init__(self, driver: TracksProgress, reservation: Reservation) -> None:
+    def __init__(self, driver: TracksProgress, reservation: Reservation, holds_sqlite_lock: Callable[[], bool]) -> None:
+        self._holds_sqlite_lock = holds_sqlite_lock
         self._driver = driver
         self._reservation = reservation
         self._lock = threading.Lock()
@@ -167,13 +173,12 @@ class ProgressWriter:
         """Write this progress now or within half a second."""
         with self._lock:
             self._latest = progress
-            wait = self._written + _WRITE_INTERVAL - clock.monotonic()
+            self._is_locked = self._holds_sqlite_lock()
+            wait = _WRITE_INTERVAL if self._is_locked else self._written + _WRITE_INTERVAL - clock.monotonic()
             if self._timer is not None or self._is_closed:
                 return
             if wait > 0:
-                self._timer = threading.Timer(wait, self._write)
-                self._timer.daemon = True
-                self._timer.start()
+                self._start_timer(wait)
                 return
         self._write()
 
@@ -189,17 +194,32 @@ class ProgressWriter:
         if timer is not None:
             timer.cancel()
 
+    def _start_timer(self, wait: float) -> None:
+        self._timer = threading.Timer(wait, self._write_from_timer)
+        self._timer.daemon = True
+        self._timer.start()
+
+    def _write_from_timer(self) -> None:
+        # The timer stays set during the write, so that blocked writes neither pile up nor overtake each other.
+        self._write()
+        with self._lock:
+            self._timer = None
+            if self._latest is not None and not self._is_closed:
+                self._start_timer(_WRITE_INTERVAL)
+
     def _write(self) -> None:
         with self._lock:
             progress, self._latest = self._latest, None
-            self._timer = None
             self._written = clock.monotonic()
         if progress is None:
             return
         try:
             self._driver.note_progress(self._reservation, progress)
-        except Exception:  # a job must not fail because its progress cannot be stored
-            if not self._has_failed:
+        except Exception as error:  # a job must not fail because its progress cannot be stored
+            if self._is_locked and isinstance(error, StoreRefused):
+                with self._lock:
+                    self._latest = self._latest or progress
+            elif not self._has_failed:
                 self._has_failed = True
                 job_id, fields = self._reservation.envelope.id, log_fields(self._reservation)
                 log.exception(logger, "Could not store the progress of job %s.", job_id, fields=fields)

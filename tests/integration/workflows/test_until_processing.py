@@ -8,9 +8,9 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
-from flask_jobs import Status
+from flask_jobs import Status, job_processing
 from flask_jobs.testing.contract.support import pop_one
-from tests.apps import Order
+from tests.apps import Order, Ship, note
 
 from .conftest import Stage, UntilRunning
 
@@ -70,3 +70,23 @@ def test_a_joined_session_does_not_wait_for_a_key_of_its_outer_transaction(queue
             session.commit()
 
     assert [result.status for result in results] == [Status.PUSHED, Status.DUPLICATE]
+
+
+@pytest.mark.parametrize("queued", ["database", "redis", "postgresql"], indirect=True)
+def test_the_holder_sees_a_change_committed_after_its_rows_were_loaded(queued: Stage) -> None:
+    @queued.shop.jobs.register("index")
+    class Index(Ship):
+        unique = "until_processing"
+
+        def handle(self) -> None:
+            note(self.order.state)
+
+    def pay(sender: object, **details: object) -> None:
+        with queued.shop.engine.begin() as connection:
+            connection.execute(sa.update(Order).values(state="paid"))
+
+    queued.dispatch(Index(queued.shop.add_order()))
+    with job_processing.connected_to(pay):
+        queued.work()
+
+    assert queued.noted == ["paid"]

@@ -1,0 +1,39 @@
+"""Progress of a job that holds SQLite's write lock."""
+
+import threading
+
+from flask_jobs import current_job
+from tests.apps import Order, note
+
+
+def test_progress_does_not_block_the_job_and_is_stored_after_its_commit(open_shop, tmp_path, monkeypatch, caplog):
+    shop = open_shop(url=f"sqlite:///{tmp_path / 'shop.db'}?timeout=0.05")
+    writers, writes = [], threading.Semaphore(0)
+
+    def note_progress(reservation, progress):
+        writers.append(threading.current_thread())
+        try:
+            return type(driver).note_progress(driver, reservation, progress)
+        finally:
+            writes.release()
+
+    @shop.jobs.task("import", max_attempts=1)
+    def import_orders():
+        shop.session.add(Order())
+        shop.session.flush()
+        current_job.progress(1, 2)
+        assert threading.current_thread() not in writers
+        assert writes.acquire(timeout=20)  # the first write is refused
+        shop.session.commit()
+        while (stored := driver.find(current_job.id).progress) is None:
+            assert writes.acquire(timeout=20)
+        note(f"{stored.done} of {stored.total}")
+
+    with shop.context():
+        driver = shop.driver()
+        monkeypatch.setattr(driver, "note_progress", note_progress)
+        shop.jobs.dispatch(import_orders())
+        shop.work()
+
+    assert shop.noted == ["1 of 2"]
+    assert "Could not store the progress" not in caplog.text
