@@ -12,7 +12,7 @@ from ..app_state import AppState, current_state
 from ..drivers.brokers.intake import Intake
 from ..errors import JobsError
 from ..operations import documents
-from ..operations.checks import check_app
+from ..operations.checks import check_app, collect_warnings
 from ..operations.findings import Finding
 from . import output, parameters
 from .group import jobs_cli
@@ -48,6 +48,7 @@ def check(
     else:
         limit = None if is_given("grace") else grace
         findings = check_app(state, connections, timeout=timeout, grace=limit, with_stores=not no_store)
+        warnings += collect_warnings(state)
         if not no_store:
             broken = {found.connection for found in findings if found.kind in ("settings", "store")}
             warnings += _check_brokers(state, [name for name in connections if name not in broken])

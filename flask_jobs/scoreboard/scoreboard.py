@@ -208,7 +208,7 @@ class Scoreboard:
         token, sent, jobs = pop
         held = tuple(
             HeldEntry(job_id, receipt, queue, name, attempt, JobStage(stage))
-            for (job_id, receipt, queue, name, attempt), stage in zip(jobs, stages, strict=True)
+            for (job_id, receipt, queue, name, attempt, *_), stage in zip(jobs, stages, strict=True)
         )
         pending = None if pending == token else pending
         renewed_at = self._instant(start + RENEWED_HERE)
@@ -225,7 +225,7 @@ class Scoreboard:
         text = self._memory[record + TEXT : record + TEXT + length] if length <= RECORD_SIZE - TEXT else b""
         if stored_sum != zlib.crc32(text, serial):
             return None
-        token, sent, jobs = json.loads(text)
+        token, sent, jobs, *_ = json.loads(text)
         self._pops[number] = serial, (token, sent, jobs)
         return token, sent, jobs
 

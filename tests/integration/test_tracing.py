@@ -154,7 +154,7 @@ def test_tracing_can_be_turned_off(open_shop: Any, spans: Spans) -> None:
     assert not spans()
 
 
-@pytest.mark.parametrize("setting", [{"JOBS_TRACE": "yes"}, {"JOBS_TRACE_URL": "https://traces.example/"}])
+@pytest.mark.parametrize("setting", [{"JOBS_TRACE": "child"}, {"JOBS_TRACE_URL": "https://traces.example/"}])
 def test_settings_that_mean_nothing_are_refused(open_shop: Any, setting: dict[str, str]) -> None:
     with pytest.raises(ConfigurationError, match=next(iter(setting))):
         open_shop(**setting)
