@@ -57,7 +57,7 @@ def driver(request: pytest.FixtureRequest) -> Iterator[MemoryDriver]:
 
 
 def test_a_schedule_keeps_its_next_run_pause_and_history(driver: MemoryDriver) -> None:
-    schedule = StoredSchedule.load(read_notes(driver)[1]["report"])
+    schedule = StoredSchedule.load(read_notes(driver)[1]["report"].text)
 
     assert (schedule.next, schedule.paused_since) == (NOW + 3_600, NOW)
     assert schedule.ticks == (Tick(NOW, TickResult.PUSHED, RUNNING),)

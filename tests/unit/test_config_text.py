@@ -144,7 +144,7 @@ def test_an_app_may_have_its_own_jobs_settings(key: str) -> None:
 
 @pytest.mark.parametrize(
     ("key", "meant"),
-    [("SING", "SIGN"), ("CONNECTION", "CONNECTIONS"), ("TIME_ZONE", "TIMEZONE"), ("DEFALT", "DEFAULT")],
+    [("SING", "SIGN"), ("CONNECTION", "CONNECTIONS"), ("TIME_ZONE", "TIMEZONE"), ("DEFAULTS", "DEFAULT")],
 )
 def test_a_misspelled_setting_is_an_error(key: str, meant: str) -> None:
     with pytest.raises(ConfigurationError, match=f"Did you mean 'JOBS_{meant}'"):
