@@ -366,15 +366,15 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         state.begin_before_savepoints()
         exclude_tables_from_autogenerate()  # Flask-Migrate may have been imported since `Jobs()`
 
-    def warn_of_idle_schedules(sender: Flask, **_: object) -> None:
-        request_started.disconnect(warn_of_idle_schedules, app)
-        for message in () if app.testing else state.idle_schedules():
+    def log_warnings(sender: Flask, **_: object) -> None:
+        request_started.disconnect(log_warnings, app)
+        for message in () if app.testing else (*state.config.warnings(), *state.idle_schedules()):
             log.write(logger, logging.WARNING, "%s", message)
 
     state.stop_looking_for_sessions = watch_from_first_context(app, lambda: state.sessions, also=begin)
     # At the first request and not for each command, of which many have nothing to do with jobs.
-    state.on_first_request = warn_of_idle_schedules
-    request_started.connect(warn_of_idle_schedules, app)
+    state.on_first_request = log_warnings
+    request_started.connect(log_warnings, app)
 
 
 def current_state() -> AppState:
