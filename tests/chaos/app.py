@@ -190,7 +190,7 @@ RECEIVERS: list[tuple[NamedSignal, Callable[..., None]]] = [
 ]
 
 
-def create_app(folder: str | None = None, connection: dict[str, Any] | None = None) -> Flask:
+def create_app(folder: str | None = None, connection: dict[str, Any] | None = None, *, rotated: bool = False) -> Flask:
     """The app in a folder of its own; workers are told of it by their environment."""
     place = Path(folder or os.environ["CHAOS_FOLDER"])
     app = Flask("chaos", instance_path=str(place))
@@ -199,7 +199,7 @@ def create_app(folder: str | None = None, connection: dict[str, Any] | None = No
         JOBS_DEFAULT="chaos",
         JOBS_CONNECTIONS={"chaos": connection or json.loads(os.environ["CHAOS_CONNECTION"])},
     )
-    if (place / "rotated").exists():
+    if rotated or (place / "rotated").exists():
         app.config.update(SECRET_KEY="a new one", SECRET_KEY_FALLBACKS=[app.secret_key])
     app.extensions["chaos"] = Ledger(place / "ledger")
     jobs.init_app(app)

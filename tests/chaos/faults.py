@@ -86,7 +86,7 @@ class Faults:
         if kind != "kill worker":
             is_long = kind == "freeze past lease"
             seconds = self.lease + 1 if is_long else self.dice.uniform(0.02, min(1.0, self.lease / 3))
-            self.after(seconds, lambda: _resume(worker))
+            self._after(seconds, lambda: _resume(worker))
         return True
 
     def _strike_command(self, kind: str, command: Command) -> bool:
@@ -122,7 +122,7 @@ class Faults:
         with self._noting(kind):
             if kind == "hang":
                 self.proxy.freeze()
-                self.after(self.dice.uniform(0.05, min(1.0, self.lease / 3)), self.proxy.thaw)
+                self._after(self.dice.uniform(0.05, min(1.0, self.lease / 3)), self.proxy.thaw)
             else:
                 cut = self.dice.choice([self.proxy.cut_before, self.proxy.lose_answer])
                 cut(self.dice.randrange(5), matching=b"")
@@ -135,8 +135,7 @@ class Faults:
         yield
         self.ledger.note("fault", at=began, until=time.monotonic(), kind=kind, pids=pids, computed=computed)
 
-    def after(self, seconds: float, action: Callable[[], None]) -> None:
-        """Call the action in so many seconds, or when the faults end."""
+    def _after(self, seconds: float, action: Callable[[], None]) -> None:
         self._later.append((time.monotonic() + seconds, action))
 
 

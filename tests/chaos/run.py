@@ -30,9 +30,6 @@ _FEW = 150
 # Seconds between two looks, and what a fault is put off by beyond that.
 _LOOK, _JITTER = 0.01, 0.03
 
-# Seconds between the producer's switch to the new key and the restart of the workers.
-_ROLLOUT = 3.0
-
 
 @dataclass(frozen=True)
 class Plan:
@@ -116,6 +113,7 @@ class Run:
         self._ledger: Ledger = self._app.extensions["chaos"]
         self._reader = Reader(folder / "ledger")
         self._operator = Operator(self._ledger, random.Random(plan.seed + 2))
+        self._has_rotated = False
         self._stack = stack
         stack.callback(self._close)
         stack.enter_context(self._app.app_context())
@@ -148,10 +146,9 @@ class Run:
             faults.due()
             if plan.operator:
                 self._operator.act()
-            if plan.operator and age > plan.seconds / 3 and not (self._folder / "rotated").exists():
+            if plan.operator and age > plan.seconds / 3 and not self._has_rotated:
                 self._rotate_key()
                 jobs.dispatch(load.plain(), front=True)  # so that an old worker meets one despite the backlog
-                faults.after(_ROLLOUT, self._operator.restart)
             if self._busy and next(pace):
                 time.sleep(self._dice.uniform(0, _JITTER))
                 strikes += faults.strike(self._dice.choices(kinds, weights)[0], self._commands, self._busy)
@@ -160,12 +157,18 @@ class Run:
 
     def _rotate_key(self) -> None:
         """Sign with a new key that running workers lack: the careless rotation, in one step."""
-        (self._folder / "rotated").touch()
-        app = create_app(str(self._folder), self._connection)
+        self._has_rotated = True
+        app = create_app(str(self._folder), self._connection, rotated=True)
         self._stack.callback(app.extensions["chaos"].close)
         self._stack.callback(app.extensions["flask_jobs"].connections.close)
         self._stack.enter_context(app.app_context())
         self._ledger.note("fault", kind="rotate key", pids=[], computed=[])
+
+    def _deploy_key(self) -> None:
+        """Give the new key to the workers, once."""
+        if self._has_rotated and not (flag := self._folder / "rotated").exists():
+            flag.touch()
+            self._operator.restart()
 
     def _pace(self) -> Iterator[bool]:
         """Says each time whether the next fault is due."""
@@ -181,6 +184,8 @@ class Run:
     def _calm(self) -> None:
         """Let everything come to its end, and end the commands."""
         driver, ends = jobs.driver(), time.monotonic() + self._plan.patience
+        self._deploy_key()
+        driver.resume("default")  # an expired pause stays in the store
         while True:
             size = driver.size("default")
             if driver.count_failed(name="chaos.rejected"):
@@ -220,6 +225,8 @@ class Run:
             self._lines.append(line)
             if line["event"] == "worker":
                 self._known.add(line["pid"])
+            elif line["event"] == "unverified":
+                self._deploy_key()
             elif line["event"] == "taken":
                 self._busy.add(line["pid"])
             elif line["event"] in ("end", "hook", "cancelled"):
