@@ -2,15 +2,16 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+DEMO_READY := $(VENV)/.demo-ready
 WORKERS ?= 3
 # How often each contender of the benchmarks is measured.
 RUNS ?= 3
 # Tests start many processes, each of which would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all test-quick test-volume chaos lint format types docs bench bench-quick lock clean
+.PHONY: demo test test-all test-sample test-matrix test-quick test-volume chaos lint format types docs bench bench-quick lock clean
 
-demo: $(READY)  ## The main job at work, on SQLite
+demo: $(DEMO_READY)  ## The main job at work, on SQLite
 	$(BIN)/python -m example_app.demo
 
 test: $(READY)  ## The driver contract on every store, and every other quick test once
@@ -19,6 +20,12 @@ test: $(READY)  ## The driver contract on every store, and every other quick tes
 test-all: test  ## Also those that take many seconds, measure time, or repeat a test on another store
 	$(BIN)/python -m pytest -n $(WORKERS) -m "(slow or repeated) and not volume and not alone"
 	$(BIN)/python -m pytest -m "alone and not volume"
+
+test-sample: $(READY)  ## Some slow tests of each file; JOBS_TEST_ROTATION selects which
+	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m sampled
+
+test-matrix: $(READY)  ## The built wheel on other Pythons, libraries and servers; ROWS selects some
+	$(BIN)/nox $(if $(ROWS),--keywords '$(ROWS)')
 
 test-quick: $(READY)  ## Without a server or a process of its own
 	$(BIN)/python -m pytest -n $(WORKERS) -m "not slow and not volume and not alone and not repeated" tests/unit tests/testing example_app/tests
@@ -51,16 +58,22 @@ bench: $(READY)  ## Beside its peers and a bare loop on each store, RUNS times; 
 bench-quick: $(READY)  ## Beside the bare loop only
 	$(BIN)/python -m benchmarks.run --quick --runs 1 --only flask_jobs --only "bare loop"
 
+$(DEMO_READY): requirements-dev.lock pyproject.toml
+	@echo "Installing flask_jobs and Flask-SQLAlchemy into $(VENV)."
+	@$(PYTHON) -m venv $(VENV)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements-dev.lock --editable . flask-sqlalchemy
+	@touch $(DEMO_READY)
+
 $(READY): requirements-dev.lock pyproject.toml
 	@echo "Installing what development needs into $(VENV). This happens once, and takes a minute or two."
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --disable-pip-version-check --requirement requirements-dev.lock
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
-	@touch $(READY)
+	@touch $(READY) $(DEMO_READY)
 
 lock: $(READY)  ## Renew requirements-dev.lock
 	$(BIN)/python -m pip install --quiet pip-tools
 	$(BIN)/pip-compile --quiet --strip-extras --no-emit-index-url --no-emit-trusted-host --no-emit-find-links --no-header --extra dev --output-file requirements-dev.lock pyproject.toml
 
 clean:
-	rm -rf $(VENV) .venv-bench docs/_build .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-bench .nox docs/_build .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -71,6 +71,11 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
+def pytest_collection_finish() -> None:
+    """Keep the options of this run from tests that start pytest themselves, with other plugins."""
+    os.environ.pop("PYTEST_ADDOPTS", None)
+
+
 @pytest.fixture
 def open_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
     shops: list[Shop] = []

@@ -1,0 +1,148 @@
+"""The test suite itself: it always ends, leaves no process behind, and rotates through all tests."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.processes import wait_until
+from tests.reaper import is_alive
+
+CONFTEST = """
+import os
+from contextlib import ExitStack
+from tests.processes import running_tests
+from tests.rotation import Rotation
+from tests.watchdog import Watchdog
+
+def pytest_configure(config):
+    config.pluginmanager.register(Watchdog(grace=0))
+    config.pluginmanager.register(Rotation(int(os.environ.get("NUMBER", 0))))
+    if not hasattr(config, "workerinput"):
+        run = ExitStack()
+        run.enter_context(running_tests())
+        config.add_cleanup(run.close)
+"""
+
+HANGS = """
+import ctypes, signal, pytest
+
+def hang_with_the_gil():
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    ctypes.PyDLL(None).sleep(100)
+
+@pytest.mark.timeout(3)
+def test_in_the_call():
+    hang_with_the_gil()
+
+@pytest.mark.timeout(3)
+def test_after_a_failure(request):
+    request.addfinalizer(hang_with_the_gil)
+    pytest.fail("failed", pytrace=False)
+
+def test_next():
+    pass
+"""
+
+SERVES = """
+import json, os, sys
+from tests.processes import ServerProcess
+
+class Server(ServerProcess):
+    def answers(self):
+        return True
+
+def test_serves(tmp_path):
+    server = Server(tmp_path, ["sleep", "100"])
+    server.start()
+    print(json.dumps([server.pid, os.environ["JOBS_TEST_RUN"]]), flush=True)
+    sys.stdin.read()
+"""
+
+ROTATES = """
+import pytest
+
+@pytest.mark.parametrize("store", ["sqlite", "redis"])
+def test_quick(store): pass
+
+@pytest.mark.slow
+class TestSubject:
+    def test_one(self): pass
+    def test_two(self): pass
+
+@pytest.mark.slow
+@pytest.mark.alone
+def test_timed(): pass
+"""
+
+
+@pytest.fixture
+def start_pytest(tmp_path):
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n alone\n repeated\n")
+    (tmp_path / "tests/faults").mkdir(parents=True)
+    base = {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+    def start(source, *arguments, **environment):
+        (tmp_path / "tests/faults/test_inner.py").write_text(source)
+        process = subprocess.Popen(
+            [sys.executable, "-m", "pytest", "-q", "-p", "timeout", "--basetemp=temp", *arguments],
+            env=os.environ | base | environment,
+            cwd=tmp_path,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        return process
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["test_in_the_call", "test_after_a_failure"])
+def test_a_hang_that_no_signal_interrupts_fails_with_its_stack_and_the_run_continues(start_pytest, name):
+    run = start_pytest(HANGS, "-p", "xdist", "-n", "1", "-k", f"{name} or test_next")
+
+    output, _ = run.communicate(timeout=90)
+
+    assert run.returncode == 1
+    assert "in hang_with_the_gil" in output
+    assert f"crashed while running 'tests/faults/test_inner.py::{name}'" in output
+    assert "1 passed" in output
+
+
+@pytest.mark.parametrize("number", [0, signal.SIGTERM, signal.SIGKILL], ids=["finished", "terminated", "killed"])
+def test_servers_and_their_files_end_with_the_run(start_pytest, number):
+    run = start_pytest(SERVES, "-s")
+    pid, folder = json.loads(run.stdout.readline())
+    server = psutil.Process(pid)
+
+    os.killpg(run.pid, number)
+    run.communicate(timeout=60)
+
+    wait_until(lambda: not is_alive(server), what="the end of the server")
+    assert not Path(folder).exists()
+
+
+def test_rotations_cover_all_variants_and_slow_tests_except_timed_ones(start_pytest):
+    def select(number):
+        run = start_pytest(ROTATES, "--collect-only", "-m", "sampled or not (slow or repeated)", NUMBER=number)
+        return [line.rpartition("::")[2] for line in run.communicate(timeout=60)[0].splitlines() if "::" in line]
+
+    first, second = select("1"), select("2")
+
+    assert len(first) == len(second)
+    assert sorted(first + second) == ["test_one", "test_quick[redis]", "test_quick[sqlite]", "test_two"]
