@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import psutil
 import pytest
 
 from tests.acceptance.shop import ORDER, Shop, kill, wait_for
@@ -25,17 +24,14 @@ class ProcessManager:
         self.codes: list[int] = []
         self.said = ""
         self._shop = shop
-        self._is_closing = False
+        self._is_closing = self._has_workers = False
         self._process = self._start()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
     def has_workers(self) -> bool:
         """Whether a restart that is asked for now is meant for these, and not for those who come after them."""
-        try:
-            return bool(psutil.Process(self._process.pid).children())
-        except psutil.NoSuchProcess:  # it has ended, and the next one is about to start
-            return False
+        return self._has_workers
 
     def close(self) -> None:
         self._is_closing = True
@@ -49,8 +45,11 @@ class ProcessManager:
 
     def _run(self) -> None:
         while True:
-            _, said = self._process.communicate()
-            self.said += said
+            for line in self._process.stderr:
+                self.said += line
+                self._has_workers |= "worker started" in line
+            self._has_workers = False
+            self._process.communicate()
             self.codes.append(self._process.returncode)
             if self._is_closing:
                 return
@@ -78,6 +77,7 @@ def customers(shop: Shop, every: float) -> Iterator[list[int]]:
         thread.join(30)
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("deploys", "every", "orders_every"),
     # The shop sends 30 mails a minute, and each order has one.
@@ -90,11 +90,11 @@ def test_deploys_under_load_fail_no_request_spend_no_attempt_and_lose_no_job(
     manager = ProcessManager(shop)
     try:
         with customers(shop, orders_every) as answers:
-            for _ in range(deploys):
+            for done in range(deploys):
                 time.sleep(every)
                 wait_for(manager.has_workers, "the workers of the code before")
                 shop.flask("jobs", "restart")
-            wait_for(lambda: len(manager.codes) >= deploys, "every restart", limit=60)
+                wait_for(lambda done=done: len(manager.codes) > done, "the restart", limit=60)
             wait_for(manager.has_workers, "the workers of the last code")
         wait_for(lambda: {order["status"] for order in shop.orders()} == {"shipped"}, "all orders", limit=120)
     finally:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from flask import Flask
-from playwright.sync_api import Browser, BrowserContext, Page
+from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from example_app import create_app
 from example_app.demo import night
@@ -22,7 +22,8 @@ from tests.processes import missing
 KEY = "of the night"
 
 # Tests click as soon as they can; a page that takes longer than this is broken.
-_PATIENCE = 15_000
+_PATIENCE = 30_000
+expect.set_options(timeout=_PATIENCE)
 
 
 # Playwright runs an event loop in the thread of the tests, in which tests of other modules could start none.

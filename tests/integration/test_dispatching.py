@@ -952,7 +952,7 @@ def test_what_would_wait_for_the_callers_own_lock_on_sqlite_is_refused_at_once(j
     jobs_shop.session.commit()
     answer = call(jobs_shop.jobs, first)
 
-    assert took < 3  # a lock of another transaction is waited for longer
+    assert took < 5  # the busy timeout of SQLite
     assert answer
 
 

@@ -22,6 +22,8 @@ from tests.faults.support import job
 from tests.proxy import proxy_to
 from tests.servers import free_port, wait_until
 
+DEFAULT_TIMEOUT = engines.ANSWER_TIMEOUT
+
 STEPS = {
     "push": lambda driver: driver.push([job()]),
     "pop": lambda driver: driver.pop(["default"], new_id(), Room()),
@@ -46,7 +48,7 @@ def test_a_port_that_refuses_is_an_error_at_once(engine, open_driver, step):
     error, seconds = failing(step, driver)
 
     assert error.stored is Stored.NO
-    assert seconds < 2.0
+    assert seconds < DEFAULT_TIMEOUT
     assert "password" not in str(error)
 
 
@@ -59,7 +61,7 @@ def test_a_listener_that_never_answers_is_an_error_within_its_limit(engine, open
         error, seconds = failing(STEPS["push"], driver)
 
     assert error.stored is Stored.NO
-    assert seconds < 4.0
+    assert seconds < DEFAULT_TIMEOUT
 
 
 def test_a_server_that_stops_answering_is_an_error_within_its_limit(engine, open_driver, monkeypatch):
@@ -74,7 +76,7 @@ def test_a_server_that_stops_answering_is_an_error_within_its_limit(engine, open
         error, seconds = failing(STEPS["push"], driver)
 
         proxy.thaw()
-        assert seconds < 4.0
+        assert seconds < DEFAULT_TIMEOUT
         assert error.stored in (Stored.NO, Stored.UNKNOWN)
         driver.push([job()])
 

@@ -1,15 +1,18 @@
 """Sessions on servers: a pooler may change the session between transactions, and slow work does not end a session."""
 
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from unittest import mock
 
 import psycopg
 import pytest
 
 from flask_jobs.driver import PORTION
+from flask_jobs.drivers.database import statements
 from flask_jobs.drivers.database.servers.connection_cache import AT_MOST
-from flask_jobs.drivers.database.servers.postgresql import dialect
+from flask_jobs.drivers.database.servers.postgresql import sessions
 from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
@@ -166,29 +169,51 @@ def prepared(driver):
         return cursor.fetchone()[0]
 
 
+class InsertClock:
+    """A clock that advances only when the server inserts, however busy the machine is."""
+
+    def __init__(self, connection, step):
+        self._connection = connection
+        self._step = step
+        self._start = self._now = time.monotonic()
+        self._lock = threading.Lock()
+
+    def monotonic(self):
+        with self._lock:
+            if self._connection is not None:
+                inserts = self._connection.exec_driver_sql("SELECT pg_sequence_last_value('inserts')").scalar()
+                self._now = self._start + (inserts or 0) * self._step
+            return self._now
+
+    def stop(self):
+        with self._lock:
+            self._connection = None
+
+
 @contextmanager
 def inserting_takes(seconds, engine, *, each):
-    """Within the block each inserted row, or each statement that inserts, takes this many seconds."""
+    """Within the block each inserted row or insert statement takes this many seconds, as the timeout measures them."""
     with engine.connect() as connection:
         connection.exec_driver_sql(
-            "CREATE OR REPLACE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql "
-            f"AS 'BEGIN PERFORM pg_sleep({seconds}); RETURN NEW; END'"
-        )
-        connection.exec_driver_sql(
+            "CREATE SEQUENCE inserts; CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql "
+            f"AS $$BEGIN PERFORM nextval('inserts'), pg_sleep({seconds / 100}); RETURN NEW; END$$; "
             f"CREATE TRIGGER linger BEFORE INSERT ON flask_jobs FOR EACH {each} EXECUTE FUNCTION linger()"
         )
+        clock = InsertClock(connection, seconds)
         try:
-            yield
+            with mock.patch.object(sessions, "clock", clock):
+                yield
         finally:
-            connection.exec_driver_sql("DROP TRIGGER linger ON flask_jobs")
+            clock.stop()
+            connection.exec_driver_sql("DROP FUNCTION linger CASCADE; DROP SEQUENCE inserts")
 
 
 @postgresql_alone
 def test_a_long_transaction_is_not_taken_for_a_server_that_has_stopped_answering(engine, open_driver, monkeypatch):
-    monkeypatch.setattr(dialect, "STATEMENT_SECONDS", -1)  # shut after a second
+    monkeypatch.setattr(sessions, "_CHECK_EVERY", 0.02)
     driver = open_driver(engine.url)
     driver.push([job(queue="other")])
-    with inserting_takes(0.7, driver.engine, each="STATEMENT"):
+    with inserting_takes(0.7 * sessions.STATEMENT_SECONDS, driver.engine, each="STATEMENT"):
         pushed = driver.push([job() for _ in range(3 * PORTION)])
 
     assert all(one.stored for one in pushed)
@@ -197,20 +222,20 @@ def test_a_long_transaction_is_not_taken_for_a_server_that_has_stopped_answering
 @postgresql_alone
 @with_each_client
 def test_neither_are_many_runs_of_one_statement(engine, open_driver, monkeypatch, client):
-    monkeypatch.setattr(dialect, "STATEMENT_SECONDS", -1)  # shut after a second
+    monkeypatch.setattr(statements, "_ROWS_AT_ONCE", 5)
+    monkeypatch.setattr(sessions, "_CHECK_EVERY", 0.02)
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     room = Room(PORTION, 60.0, {"shop.send-invoice": 0.001})
-    driver.push([job() for _ in range(PORTION)])
+    driver.push([job() for _ in range(30)])
     fails = [
         Fail(one, ErrorRecord("ValueError", "", ""), Counters(1))
         for one in driver.exchange([], ["default"], new_id(), room).popped.reservations
     ]
-    for start in range(0, len(fails), 100):
-        driver.settle(fails[start : start + 100])
-    with inserting_takes(0.003, driver.engine, each="ROW"):
+    driver.settle(fails)
+    with inserting_takes(3 * sessions.STATEMENT_SECONDS / len(fails), driver.engine, each="ROW"):
         retried = driver.retry_many(new_id, upto=driver.newest_failed())
 
-    assert len(retried) == len(fails)
+    assert len(retried) == 30
 
 
 def test_who_waits_for_a_connection_has_the_next_that_is_given_back(driver):
@@ -220,7 +245,7 @@ def test_who_waits_for_a_connection_has_the_next_that_is_given_back(driver):
             waiting = pool.submit(driver.push, [job()])
             time.sleep(0.3)  # if it does not wait by then, it has nothing to wait for afterwards
 
-        (pushed,) = waiting.result(timeout=5)
+        (pushed,) = waiting.result(timeout=30)
 
     assert pushed.stored
     assert len(all_but_one) == AT_MOST - 1

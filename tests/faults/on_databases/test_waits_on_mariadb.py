@@ -37,6 +37,7 @@ def telling(engine):
         driver.close()
 
 
+@pytest.mark.alone
 def test_a_dispatch_waits_for_a_lock_of_others_within_one_deadline(monkeypatch, app_engine, driver, telling):
     hasty = telling("SET SESSION innodb_lock_wait_timeout = 1")
     hasty.push([job()])

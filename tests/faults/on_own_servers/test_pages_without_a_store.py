@@ -18,8 +18,8 @@ from tests.databases import make_database
 from tests.processes import ServerProcess, wait_until
 from tests.proxy import Proxy, proxy_to
 
-# Two seconds in the store, and what a busy machine adds.
-SOON = 4.5
+# A page allows the store two seconds, other callers ten.
+SOON = 9.0
 
 
 @dataclass

@@ -7,6 +7,7 @@ import signal
 import socket
 import tempfile
 import time
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -90,7 +91,7 @@ def test_an_app_in_maintenance_gives_out_jobs_only_by_force(site: Site) -> None:
     assert meanwhile == (1, 0, 0, 0)
     assert (code, len(site.ledger("end"))) == (0, 1)
     assert "faults.brief" not in held_back.log
-    assert held_back.ended(5) == 0
+    assert held_back.ended() == 0
 
 
 def test_a_worker_tells_once_that_maintenance_begins_and_that_it_is_over(site: Site) -> None:
@@ -140,8 +141,8 @@ def test_a_service_manager_is_told_of_readiness_life_and_stop(site: Site, is_abs
         while b"STOPPING=1" not in told:
             told.append(ear.recv(100))
 
-        assert worker.ended(5) == 0
+        assert worker.ended() == 0
         assert was_up
         assert told.count(b"READY=1") == told.count(b"STOPPING=1") == 1
         assert told.index(b"READY=1") > 0  # the supervisor lives before its first worker is ready
-        assert beats[-1] - beats[0] < 3 * 0.4
+        assert min(later - earlier for earlier, later in pairwise(beats)) < 0.4

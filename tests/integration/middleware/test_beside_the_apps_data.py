@@ -7,10 +7,11 @@ import time
 import pytest
 
 from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOverlapping
+from flask_jobs.drivers.database import BUSY_TIMEOUT
 from tests.apps import Order, Shop, note
 
-# Well below what a connection waits for another one's write lock.
-SOON = 3
+# A connection that waits for the write lock of another one takes at least this long.
+SOON = BUSY_TIMEOUT
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from tests.apps import Draft, Order, Tidy, note
 
 from .conftest import Once, Stage, Step
 
-# Well below what SQLite waits for the write lock of another transaction.
-SOON = 3
+# How long SQLite waits for the write lock of another transaction.
+SOON = 5
 
 CALLBACKS: dict[str, Any] = {"then": Step("then"), "catch": Step("catch"), "finally_": Step("finally")}
 

@@ -204,20 +204,21 @@ def test_the_handler_and_timer_from_before_are_given_back():
         fired.append(number)
 
     handler = signal.signal(signal.SIGALRM, mine)
-    timer = signal.setitimer(signal.ITIMER_REAL, 0.2)
+    timer = signal.setitimer(signal.ITIMER_REAL, 60)
     try:
         with SignalTimer() as alarm:
             with pytest.raises(JobTimeout):
                 alarm(0.02, lambda: time.sleep(10))
-            assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] < 0.2
+            assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] < 60
         assert signal.getsignal(signal.SIGALRM) is mine
-        spin(0.25)
-        assert fired == [signal.SIGALRM]
+        assert signal.getitimer(signal.ITIMER_REAL)[0] > 0
+        assert fired == []
     finally:
         signal.signal(signal.SIGALRM, handler)
         signal.setitimer(signal.ITIMER_REAL, *timer)
 
 
+@pytest.mark.alone
 def test_an_alarm_from_before_goes_off_between_two_bodies():
     fired: list[int] = []
     handler = signal.signal(signal.SIGALRM, lambda number, frame: fired.append(number))

@@ -17,7 +17,7 @@ from flask_jobs.pushes import Push
 from flask_jobs.worker.leases import LeaseRenewer
 from tests.unit.support.worker_harness import Bench, eventually, lost
 
-from ..support.values import envelope, reservation
+from ..support.values import NOW, envelope, reservation
 
 
 class Losing(MemoryDriver):
@@ -69,16 +69,14 @@ def test_a_lease_is_counted_from_before_the_store_was_asked():
 
 
 def test_a_renewed_lease_lasts_longer():
-    driver = MemoryDriver(retry_after=0.3)
+    driver = MemoryDriver(retry_after=0.3, now=lambda: NOW)
     driver.push([Push(envelope())])
     (held,) = driver.pop(["default"], "token", Room()).reservations
     with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:
         lease = renewal.hold([held], sent=clock.monotonic())[0]
         ends = lease.lease_ends
-        while clock.monotonic() < ends + 0.05:
-            time.sleep(0.01)
 
-        assert not lease.has_expired
+        eventually(lambda: clock.monotonic() > ends and not lease.has_expired)
 
 
 class Away(MemoryDriver):
@@ -97,7 +95,7 @@ def test_leases_are_renewed_though_the_apps_logging_raises_when_that_failed_once
     def cannot(record: logging.LogRecord) -> bool:
         raise KeyError("a bug of the application")
 
-    driver = Away(retry_after=0.3)
+    driver = Away(retry_after=0.3, now=lambda: NOW)
     driver.push([Push(envelope())])
     (held,) = driver.pop(["default"], "token", Room()).reservations
     logger = logging.getLogger("flask_jobs.background")
@@ -106,30 +104,30 @@ def test_leases_are_renewed_though_the_apps_logging_raises_when_that_failed_once
         with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:
             lease = renewal.hold([held], sent=clock.monotonic())[0]
             ends = lease.lease_ends
-            while clock.monotonic() < ends + 0.05:
-                time.sleep(0.01)
 
-            assert not lease.has_expired
+            eventually(lambda: lease.lease_ends > ends)
     finally:
         logger.removeFilter(cannot)
 
 
-def test_the_lease_of_a_long_job_is_renewed(live: Bench) -> None:
+def test_the_lease_of_a_long_job_is_renewed(bench: Bench) -> None:
     found: list[object] = []
+    store = bench.store
+    store.retry_after = 0.3
 
     def handle(self: Job) -> None:
-        ends = clock.monotonic() + 0.9
-        while clock.monotonic() < ends:
-            found.extend(live.store.pop(["default"], "another", Room()).reservations)
-            time.sleep(0.02)
+        for _ in range(3):
+            store.time += 0.2
+            eventually(lambda: store.find(job_id).leased_until > store.time + 0.2)
+            found.extend(store.pop(["default"], "another", Room()).reservations)
 
-    live.knows("demo", handle)
-    live.store.add("demo")
+    bench.knows("demo", handle)
+    job_id = store.add("demo")
 
-    live.work()
+    bench.work()
 
     assert found == []
-    assert live.signals() == ["job-processing", "job-processed"]
+    assert bench.signals() == ["job-processing", "job-processed"]
 
 
 def test_without_renewal_the_lease_of_a_long_job_runs_out(live: Bench) -> None:
@@ -144,16 +142,35 @@ def test_without_renewal_the_lease_of_a_long_job_runs_out(live: Bench) -> None:
     assert live.signals() == ["job-processing", "settlement-lost"]
 
 
-def test_a_renewal_that_fails_is_tried_again_in_time(live: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    live.store.before["renew"] = [lost(), StoreRefused("locked"), KeyError("a bug")]
-    live.knows("demo", lambda self: time.sleep(0.9))
-    live.store.add("demo")
+def test_a_renewal_that_fails_is_tried_again(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+    bench.store.retry_after = 0.3
+    bench.store.before["renew"] = [lost(), StoreRefused("locked"), KeyError("a bug")]
+    bench.knows("demo", lambda self: eventually(lambda: bench.store.calls.count("renew") > 3))
+    bench.store.add("demo")
+
+    bench.work()
+
+    assert bench.signals() == ["job-processing", "job-processed"]
+    levels = [record.levelno for record in caplog.records if "could not be renewed" in record.getMessage()]
+    assert levels == [logging.WARNING, logging.ERROR]
+
+
+@pytest.mark.alone
+def test_failed_renewals_are_retried_before_the_lease_expires(live: Bench) -> None:
+    remaining: list[float] = []
+
+    def handle(self: Job) -> None:
+        expires = live.store.find(job_id).leased_until
+        eventually(lambda: live.store.calls.count("renew") > 3)
+        remaining.append(expires - clock.now())
+
+    live.store.before["renew"] = [lost()] * 3
+    live.knows("demo", handle)
+    job_id = live.store.add("demo")
 
     live.work()
 
-    assert live.signals() == ["job-processing", "job-processed"]
-    levels = [record.levelno for record in caplog.records if "could not be renewed" in record.getMessage()]
-    assert levels == [logging.WARNING, logging.ERROR]
+    assert remaining[0] > 0
 
 
 def test_a_lost_lease_is_logged_once(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
@@ -163,7 +180,7 @@ def test_a_lost_lease_is_logged_once(bench: Bench, caplog: pytest.LogCaptureFixt
     def handle(self: Job) -> None:
         bench.store.time += 100
         assert bench.store.pop(["default"], "successor", Room()).reservations
-        eventually(lambda: bench.store.calls.count("renew") >= 1)
+        eventually(lambda: "has lost its lease" in caplog.text)
         time.sleep(0.1)
 
     bench.knows("demo", handle)

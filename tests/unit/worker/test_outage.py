@@ -57,7 +57,7 @@ def test_a_stop_ends_the_pauses_of_an_outage(bench: Bench) -> None:
     eventually(lambda: len(bench.store.calls) >= 4)
 
     stop()
-    thread.join(timeout=2)
+    thread.join(timeout=30)
 
     assert ends == [StopReason.SIGNAL]
 

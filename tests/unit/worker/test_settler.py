@@ -15,7 +15,7 @@ from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
 from flask_jobs.stored import Sizes
 from flask_jobs.worker.stopping import StopReason
-from tests.unit.support.worker_harness import Bench, fail, lost
+from tests.unit.support.worker_harness import Bench, eventually, fail, lost
 
 
 def test_what_ended_well_is_settled_with_the_next_pop(bench: Bench) -> None:
@@ -160,16 +160,20 @@ def test_what_such_a_store_cannot_be_told_either_is_kept(bench: Bench) -> None:
 def test_a_second_signal_gives_up_a_settlement_that_the_store_does_not_take(bench: Bench) -> None:
     def handle(self: Job) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
+        second.start()
         raise ValueError
+
+    def signal_again() -> None:
+        eventually(lambda: "settle" in bench.store.calls)
+        os.kill(os.getpid(), signal.SIGTERM)
 
     bench.knows("demo", handle)
     bench.store.add("demo")
     bench.store.before["settle"] = [lost()] * 1_000
-    timer = threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGTERM))
-    timer.start()
+    second = threading.Thread(target=signal_again)
 
     reason = bench.work()
-    timer.join()
+    second.join()
 
     assert reason is StopReason.INTERRUPTED
     assert bench.signals() == ["job-processing", "settlement-lost"]

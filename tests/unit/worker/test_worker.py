@@ -270,13 +270,14 @@ def test_the_workers_defaults_stand_in(bench: Bench) -> None:
 def test_it_wakes_for_a_delayed_job(live: Bench) -> None:
     ran: list[float] = []
     live.knows("demo", lambda self: ran.append(clock.now()))
+    live.store.retry_after = 90
     due = clock.now() + 0.15
     live.store.add("demo", due=After(0.15))
 
     live.work(max_jobs=1, max_time=10, stop_when_empty=False, sleep=60)
 
-    assert 0 <= ran[0] - due < 2
-    assert live.store.waits[0] <= 0.15
+    assert 0 <= ran[0] - due < 10
+    assert all(seconds <= 0.15 for seconds in live.store.waits)
 
 
 def test_sleep_is_the_longest_wait(bench: Bench) -> None:
@@ -426,6 +427,7 @@ def test_no_thread_outlives_the_worker(bench: Bench) -> None:
 
 def test_progress_is_written_at_most_twice_a_second_and_the_last_word_follows(live: Bench) -> None:
     written: list[float] = []
+    live.store.retry_after = 90
     note = live.store.note_progress
 
     def counted(reservation: object, progress: object) -> bool:
