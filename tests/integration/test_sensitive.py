@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs import Access, Job, StoreError, WithoutOverlapping, current_job, job_failed
+from flask_jobs import Access, DiscardJob, Job, ReleaseJob, StoreError, WithoutOverlapping, current_job, job_failed
 from flask_jobs.cli import jobs_cli
 from flask_jobs.store import Holder
 from tests.apps import Shop
@@ -77,6 +77,14 @@ def raise_group_with_note(job: Charge) -> None:
     raise ExceptionGroup("payments", [error])
 
 
+def release_with_reason(job: Charge) -> None:
+    raise ReleaseJob(60, job.token)
+
+
+def discard_with_reason(job: Charge) -> None:
+    raise DiscardJob(job.token)
+
+
 def raise_own_cause(job: Charge) -> None:
     error = OSError(job.token)
     raise error from error
@@ -91,8 +99,8 @@ def raise_own_cause(job: Charge) -> None:
         {"handle": raise_with_suppressed_context},
         {"handle": raise_group_with_note},
         {"handle": raise_own_cause},
-        {"handle": lambda job: current_job.release(60, reason=job.token), "max_attempts": 2},
-        {"handle": lambda job: current_job.discard(job.token)},
+        {"handle": release_with_reason, "max_attempts": 2},
+        {"handle": discard_with_reason},
         {"failed": lambda job, error: int(job.token)},
         {"backoff": lambda job, attempt: int(job.token), "max_attempts": 2},
         {"display_name": lambda job: f"for {job.token}", "tags": lambda job: [f"key:{job.token}"]},
@@ -241,9 +249,9 @@ def test_the_error_of_a_refused_dispatch_does_not_quote_the_job(shop: Shop, in_t
 
 
 def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: Shop) -> None:
-    login = shop.jobs.task("login", sensitive=("pasword",))(lambda user, password: int(password))
+    login = shop.jobs.task("login", sensitive=("passwd",))(lambda user, password: int(password))
 
-    with pytest.warns(RuntimeWarning, match="login lists 'pasword' in `sensitive`.*: user, password"):
+    with pytest.warns(RuntimeWarning, match="login lists 'passwd' in `sensitive`.*: user, password"):
         job_id = shop.jobs.dispatch(login("ada", TOKEN)).id
     shop.work()
 
