@@ -21,6 +21,7 @@ from ..errors import ConfigurationError, JobsError
 from ..portability import can_fork_workers, can_supervise, read_peak_memory
 from ..registry.options import WorkerDefaults
 from ..supervisor.early_worker import discard_early_worker, fork_early_worker, import_early
+from ..supervisor.fork_safety import find_obstacles
 from ..supervisor.launch import own_command_line
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
@@ -28,7 +29,7 @@ from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import end_with
-from .preloading import find_obstacles, refuse_other_systems, renew_template, start_template
+from .preloading import refuse_other_systems, renew_template, start_template
 from .processes import (
     SUPERVISOR_NAME,
     WORKER_NAME,

@@ -133,12 +133,13 @@ class StatementCanceller:
         self.cancel_backends(backend.split())
 
     def _cancel_backend(self, engine: sa.Engine, number: int, fingerprint: str) -> None:
-        from sqlalchemy import NullPool
+        from sqlalchemy.pool import NullPool
 
         from ..drivers.database.servers.app_connections import AppConnections
 
         # Not from the app's pool, which the aborted job may have exhausted.
-        pool = NullPool(AppConnections(engine, self._context).creator_with(lambda arguments: arguments))
+        creator = AppConnections(engine, self._context).creator_with(lambda arguments: arguments)
+        pool = NullPool(creator)  # type: ignore[arg-type]  # the protocol names the parameter differently
         with closing(pool.connect()) as connection, closing(connection.cursor()) as cursor:
             if engine.dialect.name == "postgresql":
                 find = f"SELECT {_POSTGRESQL_FINGERPRINT} FROM pg_stat_get_activity({number})"
