@@ -1,0 +1,35 @@
+"""An app that monkey-patches on its first line. Needs gevent or eventlet, which `make test-matrix` installs."""
+
+import subprocess
+import sys
+from importlib.util import find_spec
+
+import pytest
+
+PATCHES = {
+    "gevent": "import gevent.monkey; gevent.monkey.patch_all()",
+    "eventlet": "import eventlet; eventlet.monkey_patch()",
+}
+
+APP = """
+from flask import Flask
+from flask_jobs import Jobs
+
+app = Flask(__name__)
+app.config["SECRET_KEY"] = "secret"
+Jobs(app)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", PATCHES)
+def test_the_worker_explains_why_it_does_not_start(library, tmp_path):
+    if find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    (tmp_path / "app.py").write_text(PATCHES[library] + APP)
+
+    command = [sys.executable, "-m", "flask", "jobs", "work", "--once"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+
+    assert result.returncode == 1
+    assert f"Error: {library} has patched the standard library" in result.stderr
