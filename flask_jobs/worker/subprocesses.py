@@ -34,7 +34,7 @@ def list_processes() -> list[Process]:
 
 def find_process_trees(parent: int, *, since: float) -> dict[int, list[Process]]:
     """Return, by pid, each child that `parent` started after the monotonic time `since`, with its descendants."""
-    processes = list_processes()
+    processes = list_processes() if hasattr(time, "clock_gettime") and hasattr(time, "CLOCK_BOOTTIME") else []
     if not processes:
         return {}
     uptime = time.clock_gettime(time.CLOCK_BOOTTIME) - (clock.monotonic() - since)
