@@ -1936,7 +1936,7 @@ SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask
     flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue,
     flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at,
     flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
-FROM flask_jobs
+FROM flask_jobs FORCE INDEX (uq_flask_jobs_id)
 WHERE flask_jobs.id > :after
 ORDER BY flask_jobs.id
 LIMIT 0, :limit;

@@ -225,9 +225,8 @@ class _OperatorStatements:
         self.queues = compile_(
             sa.union(*used, sa.select(constant(READY), paused.c.queue).where(paused.c.queue > _NO_NAME, is_in_force))
         )
-        self.all_jobs = compile_(
-            limited(sa.select(compile_.now, *JOB_COLUMNS).where(jobs.c.id > _AFTER).order_by(jobs.c.id))
-        )
+        by_id = compile_.dialect.by_index(sa.select(compile_.now, *JOB_COLUMNS), jobs, "uq_flask_jobs_id")
+        self.all_jobs = compile_(limited(by_id.where(jobs.c.id > _AFTER).order_by(jobs.c.id)))
         self.pages = {
             (state, are_few): compile_(_page(state, are_few=are_few))
             for state in (None, *State)
