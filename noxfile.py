@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+import subprocess
 import sys
-from collections.abc import Mapping
-from pathlib import Path
+from collections.abc import Mapping, Sequence
+from pathlib import Path, PureWindowsPath
 
 import nox
 from uv import find_uv_bin
@@ -17,13 +18,31 @@ nox.options.default_venv_backend = "none"
 
 CACHE = Path(os.environ.get("JOBS_MATRIX_CACHE", ".nox")).resolve()
 
+PYTEST = [sys.executable, "-m", "pytest", "-q"]
+UPGRADE = ["--upgrade", "--reinstall-package=flask_jobs"]
+
 APP_PACKAGES = ["flask-sqlalchemy", "pytest"]
-SUITE_PACKAGES = ["flask-sqlalchemy-lite", "freezegun", "hypothesis", "psutil", "psycopg2-binary", "time-machine"]
-SUITE_PLUGINS = ["pytest-timeout", "pytest-xdist"]
+SUITE_PACKAGES = [
+    "flask-sqlalchemy-lite",
+    "freezegun",
+    "hypothesis",
+    "psutil",
+    "psycopg2-binary",
+    "pydantic",
+    "pytest-timeout",
+    "pytest-xdist",
+    "pytz",
+    "time-machine",
+]
 EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
 
 APP_TESTS = "tests/matrix/test_app.py"
-LIBRARY_TESTS = ["tests/unit/serializer", "tests/unit/registry", "tests/testing"]
+LIBRARY_TESTS = [
+    "tests/unit/serializer",
+    "tests/unit/registry",
+    "tests/unit/test_deferred_annotations.py",
+    "tests/testing",
+]
 PRIVATE_API_TESTS = "tests/integration/test_private_apis.py"
 PLAN_TESTS = "tests/faults/on_databases/test_plans.py"
 
@@ -59,7 +78,8 @@ def lowest(session: nox.Session) -> None:
     """The lowest direct dependencies."""
     row = Row(session, lowest=True)
     row.run_app()
-    row.run_suite(*LIBRARY_TESTS, PRIVATE_API_TESTS, "-k", "not (postgresql or mysql or redis)")
+    signal_tests = ["tests/unit/test_events.py", "tests/integration/test_listeners.py"]
+    row.run_suite(*LIBRARY_TESTS, *signal_tests, PRIVATE_API_TESTS, "-k", "not (postgresql or mysql or redis)")
 
 
 @nox.session
@@ -75,19 +95,48 @@ def alembic(session: nox.Session, version: str) -> None:
 def web(session: nox.Session, library: str) -> None:
     """A monkey-patched web process, with an ordinary worker."""
     stores = "sqlite or postgresql or mysql or redis"
-    Row(session).run_app(library, stores=stores, env={"SHOP_SERVER": library})
+    row = Row(session)
+    row.run_app(library, stores=stores, env={"SHOP_SERVER": library})
+    row.run_suite("tests/platforms/test_green_threads.py", "-k", library, packages=[library])
 
 
 @nox.session
 @variants("name", "mysql-8.0", "mysql-9", "postgresql-12", "postgresql-18", "redis-6.2", "redis-8", "rabbitmq-4")
 def server(session: nox.Session, name: str) -> None:
     """The app and the contract suite on one server. The oldest servers get the lowest dependencies."""
+    if "--app-only" in session.posargs:
+        session.skip("server rows always run the contract suite")
     kind, version = name.split("-")
     package, selection, files = SERVERS[kind]
     prefix = install_conda_package(session, package, version)
     row = Row(session, lowest=name in ("mysql-8.0", "postgresql-12", "redis-6.2"))
-    options = ["-p", "tests.matrix.servers", f"--server={kind}", f"--server-prefix={prefix}"]
+    options = ["-n3", "-p", "tests.matrix.servers", f"--server={kind}", f"--server-prefix={prefix}"]
     row.run_suite(APP_TESTS, PRIVATE_API_TESTS, *files, "-k", f"with_the_fake or ({selection})", *options)
+
+
+@nox.session
+def windows(session: nox.Session) -> None:
+    """Python for Windows, under Wine."""
+    if shutil.which("wine") is None:
+        session.skip("Wine is not installed")
+    prefix = install_conda_package(session, "python", "3.11", platform="win-64")  # 3.12 crashes Wine 8
+    wheel = build_wheel(session, CACHE / "rows/windows")
+    target = ["--python-platform=windows", "--python-version=3.11", "--target", prefix / "Lib/site-packages"]
+    packages = [f"{wheel}[mysql,postgresql,redis]", *APP_PACKAGES]
+    uv(session, "pip", "install", "--python", sys.executable, *target, *UPGRADE, *packages)
+    command = shlex.join(["wine", str(prefix / "python.exe")])
+    session.env.update(
+        WINEPREFIX=str(CACHE / "wine"),
+        WINEPATH=str(PureWindowsPath("Z:", prefix, "Library/bin")),
+        WINEDLLOVERRIDES="mscoree=;mshtml=",  # do not offer to download Mono and Gecko
+        WINEDEBUG="-all",
+    )
+    # Wine's services end when idle. Started by a test instead, they would inherit its pipes and keep them open.
+    (CACHE / "wine").mkdir(exist_ok=True)
+    session.run("wineserver", "--persistent=30", success_codes=[0, 2])  # 2: already running
+    session.run("wine", "wineboot", stdout=subprocess.DEVNULL)
+    run_app_tests(session, "sqlite or postgresql or redis", {"SHOP_PYTHON": command})
+    session.run(*PYTEST, "tests/platforms/test_without_posix.py", env={"WINDOWS_PYTHON": command})
 
 
 class Row:
@@ -98,7 +147,7 @@ class Row:
         self.folder = CACHE / "rows" / session.name.replace("(", "-").rstrip(")")
         self.python = self.folder / "venv/bin/python"
         self.wheel = build_wheel(session, self.folder)
-        self.options = ["--python", self.python, "--exact", "--upgrade", "--reinstall-package", "flask_jobs"]
+        self.options = ["--python", self.python, "--exact", *UPGRADE]
         uv(session, "venv", "--allow-existing", "--python", interpreter, self.folder / "venv")
         if lowest:
             self.options += ["--constraint", self._pin_lowest()]
@@ -109,11 +158,11 @@ class Row:
         self._install(extras, *packages)
         run_app_tests(self.session, stores, {"SHOP_PYTHON": shlex.quote(str(self.python)), **(env or {})})
 
-    def run_suite(self, *arguments: str) -> None:
+    def run_suite(self, *arguments: str, packages: Sequence[str] = ()) -> None:
         """Run a copy of the tests in this environment. In the checkout they would import the source, not the wheel."""
         if "--app-only" in self.session.posargs:
             return
-        self._install(EXTRAS, *SUITE_PACKAGES, *SUITE_PLUGINS)
+        self._install(EXTRAS, *SUITE_PACKAGES, *packages)
         shutil.rmtree(self.folder / "tests", ignore_errors=True)
         shutil.copytree("tests", self.folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy("pyproject.toml", self.folder)
@@ -133,7 +182,7 @@ class Row:
 
 
 def run_app_tests(session: nox.Session, stores: str, env: Mapping[str, str]) -> None:
-    session.run(sys.executable, "-m", "pytest", "-q", APP_TESTS, "-k", f"with_the_fake or {stores}", env=env)
+    session.run(*PYTEST, APP_TESTS, "-k", f"with_the_fake or (fresh_row and ({stores}))", env=env)
 
 
 def uv(session: nox.Session, *arguments: str | Path) -> None:

@@ -116,7 +116,7 @@ _MAKING = {
         "CREATE DATABASE {name}",
         "ALTER DATABASE {name} SET synchronous_commit = off",
         "ALTER DATABASE {name} SET default_transaction_isolation = serializable",
-        "ALTER DATABASE {name} SET timezone = 'America/St_Johns'",
+        "ALTER DATABASE {name} SET timezone = 'NST3:30NDT,M3.2.0,M11.1.0'",
     ],
     "mysql": _LATIN,
     "mariadb": _LATIN,

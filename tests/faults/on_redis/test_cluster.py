@@ -179,7 +179,8 @@ class Moving:
     def redirections(self):
         """How often the node has redirected a client to the other node."""
         found = self._clients[self._source].info("errorstats").get("errorstat_ASK", {"count": 0})
-        return found["count"] - self._before
+        count = int(found.removeprefix("count=")) if isinstance(found, str) else found["count"]  # text in redis-py 5.0
+        return count - self._before
 
     def begin(self):
         source, target = self._clients[self._source], self._clients[self._target]
