@@ -106,6 +106,16 @@ class TestFullStore:
         assert popped == ids
         assert driver.queues() == ["default"]
 
+    def test_clear_frees_the_store_and_reports_what_is_left_in_the_broker(self, driver, queues):
+        push(driver, 2, front=True)
+        driver.refuses = lambda envelope: True
+
+        assert [driver.clear("default"), driver.clear("default")] == [2, 0]
+        push(driver)
+        with pytest.raises(StoreRefused, match="too full"):
+            driver.clear("default")
+        assert not queues.was_delivered("default")
+
     def test_rejected_messages_stay_in_the_broker_and_let_others_pass(self, driver, queues, declare):
         ids = push(driver, 4)
         driver.refuses = lambda envelope: envelope.id in ids[:2]

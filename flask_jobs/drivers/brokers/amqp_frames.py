@@ -44,7 +44,7 @@ _FLAGS = (0x8000, 0x4000, _HEADERS, _DELIVERY_MODE, _PRIORITY, 0x0400, 0x0200, 0
 # Bytes in a header value, by type. Values of other types begin with their length.
 _VALUE_SIZES = {
     kind: size
-    for kinds, size in {b"V": 0, b"tbB": 1, b"suU": 2, b"Iif": 4, b"D": 5, b"lLdT": 8}.items()
+    for kinds, size in {b"V": 0, b"tbB": 1, b"suU": 2, b"fiI": 4, b"D": 5, b"lLdT": 8}.items()
     for kind in kinds
 }
 

@@ -359,15 +359,27 @@ class Intake(StoreDriver):
             taken = self._receiver.take([queue], min(wanted, LARGEST), patience=_PATIENCE_WHEN_EMPTY, also_paused=True)
             if taken == 0:
                 taken = self._receiver.recheck([queue], patience=_PATIENCE_WHEN_EMPTY, also_paused=True)
+            if taken is None and self._probing.is_on:
+                return self._clear_full_store(queue, limit)
             if taken is None:
-                raise ConnectionLost(
-                    f"Could not clear {queue!r}: its {self._transport.name} queue is unavailable, or the store is "
-                    "full. To free space, clear the queue on the store's own connection."
-                )
+                raise ConnectionLost(f"Could not clear {queue!r}: cannot receive its jobs from {self._transport.name}.")
             if not taken:
                 break
             wanted -= taken
         return super().clear(queue, limit=limit)
+
+    def _clear_full_store(self, queue: str, limit: int) -> int:
+        """Remove the stored jobs first, which may make room for those in the broker."""
+        if removed := super().clear(queue, limit=limit):
+            self._probing.reset()
+            return removed
+        with suppress(BrokerAway):
+            if not self._transport.depth(queue):
+                return 0
+        raise StoreRefused(
+            f"Could not clear {queue!r}: the store is too full to take its jobs from {self._transport.name}. Free some "
+            "space, or purge the queue in the broker."
+        )
 
     def _show_some(self, queues: Collection[str]) -> bool:
         """Take in jobs of those queues that have few in the store. Return whether there were any.
