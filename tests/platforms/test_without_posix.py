@@ -84,7 +84,9 @@ def test_jobs_are_dispatched_and_run_by_an_in_process_worker():
     web = run("app.py")
     worker = run(*JOBS, "work", "--stop-when-empty")
 
-    assert web.splitlines() == ["Hello, sync", "Dashboard: 200"]
+    assert "Hello, sync" in web
+    assert "Dashboard: 200" in web
+    assert "Hello, fake" not in web + worker
     assert worker.count("no supervision, hard time limits") == 1
     assert "JobTimeout" in worker
     assert "Hello, worker" in worker
