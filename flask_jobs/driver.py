@@ -388,6 +388,9 @@ class Transactional(Driver):
 class CancelsWithin(Transactional, Inspectable):
     """Cancels jobs within a transaction of the application."""
 
+    def cancellation_committed(self, job: StoredJob) -> None:
+        """Advance the partition of a job that `cancel_within` removed, now that this is committed. Does not raise."""
+
     @abstractmethod
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
         """Cancel each job as `cancel` does, but through the application's own connection: with its commit, or never."""

@@ -81,6 +81,8 @@ def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
     for cancel in cancels:
         if cancel.is_done:
             cancel.answer.status = CancelStatus.CANCELLED
+            if cancel.found is not None and isinstance(driver := cancel.connection.driver, CancelsWithin):
+                driver.cancellation_committed(cancel.found)
         elif cancel.removed_from is None:
             cancel.answer.status = CancelStatus.UNKNOWN
             with suppress(JobsError):

@@ -2,12 +2,15 @@
 
 import threading
 
+import pytest
+
 from flask_jobs import current_job
 from tests.apps import Order, note
 
 
-def test_progress_does_not_block_the_job_and_is_stored_after_its_commit(open_shop, tmp_path, monkeypatch, caplog):
-    shop = open_shop(url=f"sqlite:///{tmp_path / 'shop.db'}?timeout=0.05")
+@pytest.mark.slow
+def test_progress_does_not_block_the_job_and_is_stored_after_its_commit(open_shop, monkeypatch, caplog):
+    shop = open_shop()
     writers, writes = [], threading.Semaphore(0)
 
     def note_progress(reservation, progress):

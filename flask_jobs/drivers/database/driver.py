@@ -19,9 +19,10 @@ from ...driver import (
     Renewable,
     TracksProgress,
 )
-from ...envelope import Exchange, Popped, Progress, Reservation, Room, Settled, Settlement
+from ...envelope import Exchange, Partition, Popped, Progress, Reservation, Room, Settled, Settlement
 from ...errors import JobsError
 from ...pushes import Package, Push, Pushed, pushes_in
+from ...stored import StoredJob
 from ...validation import queue_name
 from .failed import FailedJobs
 from .notes import Notes
@@ -315,7 +316,15 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         # The app's pool may have a single connection, and a transaction around the session's may hold that connection.
         if self._owns_engine:
             self.wake({push.envelope.queue for package in packages for push in pushes_in(package)})
-        joined = {one.number: one.queue for one in partitions_of(packages)}
+        self._advance_committed(partitions_of(packages))
+
+    def cancellation_committed(self, job: StoredJob) -> None:
+        """Advance the partition of a job that a committed transaction of the app has removed."""
+        if job.envelope.partition is not None:
+            self._advance_committed([job.envelope.partition])
+
+    def _advance_committed(self, changed: Sequence[Partition]) -> None:
+        joined = {one.number: one.queue for one in changed}
         if not joined or self.has_one_writer:
             return
         if self._owns_engine:

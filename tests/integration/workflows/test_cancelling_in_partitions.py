@@ -1,0 +1,19 @@
+"""Cancelling the first job of a partition with a commit."""
+
+from tests.apps import Order
+
+from .conftest import Stage
+
+
+def test_the_next_job_of_the_partition_is_ready_after_the_commit(queued: Stage) -> None:
+    @queued.shop.jobs.task("book", partition_key=lambda: "account")
+    def book() -> None: ...
+
+    first, _ = queued.dispatch(book()), queued.dispatch(book())
+    queued.shop.session.add(Order())
+    queued.shop.jobs.cancel(first)
+
+    queued.shop.session.commit()
+
+    sizes = queued.driver.size("default")
+    assert (sizes.ready, sizes.waiting) == (1, 0)
