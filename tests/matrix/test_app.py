@@ -46,7 +46,7 @@ def _store(request, monkeypatch):
             server = required_server(POSTGRESQL if request.param == "postgresql" else MARIADB)
             with own_database(server, f"flask_jobs_shop_{os.getpid()}") as url:
                 monkeypatch.setenv("FLASK_SQLALCHEMY_DATABASE_URI", url.render_as_string(hide_password=False))
-                monkeypatch.setenv("FLASK_SQLALCHEMY_ENGINE_OPTIONS__isolation_level", "READ COMMITTED")
+                monkeypatch.setenv("FLASK_SQLALCHEMY_ENGINE_OPTIONS", '{"isolation_level": "READ COMMITTED"}')
                 yield
         case "redis":
             with own_prefix(required_redis()) as prefix:
