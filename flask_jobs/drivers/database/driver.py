@@ -309,7 +309,8 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         with self.within(connection) as transaction:
             lockable = job_ids if self._snapshots is None else self._snapshots.lockable(transaction, job_ids)
             gone = dict(zip(lockable, self.remove_waiting(transaction, lockable), strict=True))
-            return [gone.get(job_id, False) for job_id in job_ids]
+            # Of several cancellations of one job, only the first has removed it.
+            return [gone.pop(job_id, False) for job_id in job_ids]
 
     def committed(self, packages: Sequence[Package]) -> None:
         """Wake the workers that wait for these jobs, after a transaction of the app has committed them."""

@@ -1,4 +1,4 @@
-"""The status of a dispatch that repeats an id."""
+"""The status of a dispatch or cancellation that repeats an id."""
 
 from __future__ import annotations
 
@@ -56,3 +56,13 @@ def test_a_repeated_id_is_a_duplicate_if_the_store_cannot_tell_more(
     again = queued.dispatch(Step("a"), id=first.id)
 
     assert (again.status, again.holder) == (Status.DUPLICATE, first.id)
+
+
+def test_a_job_cancelled_twice_in_one_transaction_is_reported_once(queued: Stage) -> None:
+    job = queued.dispatch(Step("a"))
+    queued.shop.session.add(Order())
+    results = [queued.shop.jobs.cancel(job) for _ in range(2)]
+
+    queued.shop.session.commit()
+
+    assert list(map(bool, results)) == [True, False]
