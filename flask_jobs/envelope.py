@@ -56,7 +56,7 @@ def instant(when: When, now: float) -> float:
 class Key:
     """A unique key, held by one job at a time.
 
-    Stores compare `digest` (see `validation.key_digest`); people read `said`. The job holds the key until the job has
+    Stores compare `digest`; people read `said`. The job holds the key until the job has
     ended, or with `until_processing` until its body starts, and never longer than `seconds`.
     """
 
