@@ -70,7 +70,8 @@ def python(session: nox.Session, version: str) -> None:
     """Each supported Python, with the newest dependencies."""
     row = Row(session, interpreter=install_conda_package(session, "python", version) / "bin/python")
     row.run_app()
-    row.run_suite(*LIBRARY_TESTS)
+    # On Python 3.14, gc.freeze() in conftest.py hides the owner of a random generator from Hypothesis.
+    row.run_suite(*LIBRARY_TESTS, "-W", "ignore:It looks like `register_random`")
 
 
 @nox.session
