@@ -30,8 +30,8 @@ from flask_jobs.drivers.database.servers.dialect import Statement
 from flask_jobs.drivers.redis.client import Server
 from flask_jobs.envelope import After, Envelope, ErrorRecord, Fail, Room
 from flask_jobs.ids import new_id
-from flask_jobs.operations.causes import read_causes
-from flask_jobs.operations.levels import last_counted
+from flask_jobs.operations.jobs.browsing import read_causes
+from flask_jobs.operations.records.queue_sizes import last_counted
 from flask_jobs.pushes import Push
 from flask_jobs.stored import State
 

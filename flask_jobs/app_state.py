@@ -18,7 +18,6 @@ from . import config, drivers, log
 from .config import ConnectionSettings
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
-from .dispatch.schedules import LOOK_EVERY, ScheduleKeeper
 from .dispatch.sessions import NoSessions, Sessions, sessions_of, watch_from_first_context
 from .dispatch.workflows import WorkflowDispatcher
 from .driver import Driver, KeepsSchedules
@@ -38,6 +37,7 @@ from .pushes import Push, Pushed
 from .registry.consumers import Message
 from .registry.registry import Registry
 from .registry.schedules import Schedule
+from .scheduling.scheduler import LOOK_EVERY, ScheduleKeeper
 from .serializer.late_references import LateReferences
 from .serializer.metadata import JobTick
 from .serializer.serializer import Serializer

@@ -19,9 +19,8 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import KeepsLocks, KeepsNotes
 from flask_jobs.envelope import Room
 from flask_jobs.ids import new_id
-from flask_jobs.operations.deploys import DeployLog
-from flask_jobs.operations.presence import Marks
-from flask_jobs.operations.roster import RunningJob, SupervisorReport, WorkerDeath, WorkerReport
+from flask_jobs.operations.records.deploys import DeployLog
+from flask_jobs.operations.records.heartbeats import Marks, RunningJob, SupervisorReport, WorkerDeath, WorkerReport
 from flask_jobs.pushes import Note
 
 from ..extensions import db, jobs

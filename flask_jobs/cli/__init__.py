@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 # Reads the directory and the environment of this process, before the application can change them.
-from ..supervisor import launch as launch
+from ..supervisor.spawn import command as command
 from .group import jobs_cli
 
 __all__ = ["jobs_cli"]

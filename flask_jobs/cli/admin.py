@@ -12,10 +12,10 @@ from ..app_state import current_state
 from ..dispatch.results import Options
 from ..driver import KeepsTables
 from ..errors import ConnectionLost, JobsError, StoreRefused
-from ..operations.action_log import Action, note_action
-from ..operations.causes import group_new
-from ..operations.fields import job_class, load_model, make_job
-from ..operations.orders import order_restart
+from ..operations.jobs.browsing import group_new
+from ..operations.jobs.fields import job_class, load_model, make_job
+from ..operations.records.audit_log import Action, note_action
+from ..operations.records.remote_control import order_restart
 from ..worker import stopping
 from . import parameters
 from .fields import read_fields

@@ -12,8 +12,8 @@ from ..app_state import AppState, current_state
 from ..drivers.brokers.intake import Intake
 from ..errors import JobsError
 from ..operations import documents
-from ..operations.checks import check_app, collect_warnings
 from ..operations.findings import Finding
+from ..operations.health.checks import check_app, collect_warnings
 from . import output, parameters
 from .group import jobs_cli
 from .output import end_with, json_option, say, show_json, show_lines

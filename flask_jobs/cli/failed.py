@@ -17,13 +17,12 @@ from ..driver import StoresFailedJobs
 from ..envelope import ErrorRecord
 from ..errors import KeyHeld
 from ..operations import documents
-from ..operations.actions import ActionResult, forget_jobs, retry_jobs
-from ..operations.browsing import failed_jobs
-from ..operations.causes import read_causes, require_causes
-from ..operations.changes import retry_changed
-from ..operations.explain import relative
-from ..operations.fields import load_model
-from ..operations.selections import Selection, forget_selected, once, retry_selected, select_failed
+from ..operations.formatting import relative
+from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
+from ..operations.jobs.browsing import failed_jobs, read_causes, require_causes
+from ..operations.jobs.bulk import Selection, forget_selected, once, retry_selected, select_failed
+from ..operations.jobs.edit import retry_changed
+from ..operations.jobs.fields import load_model
 from ..serializer.metadata import named
 from ..stored import FailedJob, FailureCause
 from . import lookup, output, parameters

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from ..operations.fields import FieldText
+from ..operations.jobs.fields import FieldText
 
 
 def read_fields(pairs: Sequence[str], json_fields: str | None, load: Callable[[str], object]) -> dict[str, object]:

@@ -10,8 +10,9 @@ import click
 from .. import clock
 from ..envelope import Envelope
 from ..operations import documents
-from ..operations.explain import explain_finished, iso, relative, short
-from ..operations.finished import EndedJob, find_finished, finished_body, finished_jobs
+from ..operations.formatting import iso, relative, short
+from ..operations.jobs.explain import explain_finished
+from ..operations.records.finished import EndedJob, find_finished, finished_body, finished_jobs
 from .output import say, show_facts, show_json, show_json_with, show_table
 from .target import CommandTarget
 

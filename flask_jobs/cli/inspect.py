@@ -11,12 +11,13 @@ import click
 from .. import clock
 from ..envelope import Hook, Ties
 from ..operations import documents
-from ..operations.action_log import Action, actions_on
-from ..operations.browsing import AnyJob, stored_jobs
-from ..operations.explain import explain, relative
-from ..operations.finished import EndedJob
-from ..operations.orders import Orders, StopOrder, read_orders
+from ..operations.formatting import relative
+from ..operations.jobs.browsing import AnyJob, stored_jobs
+from ..operations.jobs.explain import explain
 from ..operations.queues import similar_served_queue
+from ..operations.records.audit_log import Action, actions_on
+from ..operations.records.finished import EndedJob
+from ..operations.records.remote_control import Orders, StopOrder, read_orders
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
 from ..stored import FailedJob, State, StoredBatch, StoredChain, StoredJob

@@ -8,7 +8,7 @@ import click
 
 from .. import clock
 from ..app_state import current_state
-from ..operations.explain import relative
+from ..operations.formatting import relative
 from ..operations.locks import LockStatus, TurnStatus, find_locks, free_locks, lock_connection, read_locks, read_turns
 from ..serializer.metadata import named
 from ..stored import StoredJob

@@ -6,8 +6,8 @@ import click
 
 from .. import clock
 from ..operations import documents
-from ..operations.action_log import Action, read_actions
-from ..operations.explain import relative
+from ..operations.formatting import relative
+from ..operations.records.audit_log import Action, read_actions
 from . import parameters
 from .group import jobs_cli
 from .output import json_option, say, show_json, show_table

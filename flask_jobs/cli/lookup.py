@@ -10,10 +10,10 @@ import click
 
 from .. import clock
 from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
-from ..operations.browsing import AnyJob, failed_jobs, find_stored_job
-from ..operations.explain import explain_unknown
-from ..operations.finished import EndedJob, ended_at, find_finished, finished_jobs
-from ..operations.retries import first_newer, id_of_retry
+from ..operations.jobs.browsing import AnyJob, failed_jobs, find_stored_job
+from ..operations.jobs.explain import explain_unknown
+from ..operations.jobs.lookup import first_newer, id_of_retry
+from ..operations.records.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
 from ..stored import State, StoredBatch, StoredChain
 from ..validation import did_you_mean

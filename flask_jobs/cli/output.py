@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
-from ..operations.actions import ActionResult
-from ..operations.explain import iso as iso
-from ..operations.explain import plain as plain
+from ..operations.jobs.actions import ActionResult
+from ..operations.jobs.explain import iso as iso
+from ..operations.jobs.explain import plain as plain
 from ..worker.stopping import StopReason
 
 if TYPE_CHECKING:

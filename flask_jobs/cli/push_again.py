@@ -21,7 +21,7 @@ from ..dispatch.recovery import NOT_CANCELLED, NOT_STORED, Record, package_of, r
 from ..dispatch.results import CancelStatus, Options, Status
 from ..driver import KeepsLocks
 from ..errors import ConnectionLost, InvalidArgument, JobsError
-from ..operations.action_log import Action, note_action
+from ..operations.records.audit_log import Action, note_action
 from ..pushes import Package, pushes_in
 from . import output
 from .group import jobs_cli

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import click
 
 from ..driver import Inspectable
-from ..operations.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
-from ..operations.hints import no_jobs_in
-from ..operations.selections import Selection, cancel_selected, select_waiting
+from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
+from ..operations.jobs.bulk import Selection, cancel_selected, select_waiting
+from ..operations.jobs.search import no_jobs_in
 from ..stored import State, StoredJob
 from . import lookup, output, parameters
 from .group import jobs_cli

@@ -6,9 +6,8 @@ from collections.abc import Iterator
 
 import click
 
-from ..dispatch.timetable import KEPT_TICKS
 from ..operations import documents
-from ..operations.checks import check_declared_schedules, check_store
+from ..operations.health.checks import check_declared_schedules, check_store
 from ..operations.schedules import (
     ScheduleStatus,
     check_schedules,
@@ -17,6 +16,7 @@ from ..operations.schedules import (
     read_schedules,
     run_schedule,
 )
+from ..scheduling.state import KEPT_TICKS
 from . import parameters
 from .group import jobs_cli, without_command
 from .output import json_option, say, show_json, show_lines, why_option

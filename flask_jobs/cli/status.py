@@ -10,12 +10,12 @@ import click
 from .. import clock
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import DONE, FAILED, RETRIED
-from ..operations.checks import check_server
-from ..operations.explain import duration, short
-from ..operations.figures import JobFigures
-from ..operations.levels import QueueRates
+from ..operations.formatting import duration, short
+from ..operations.health.checks import check_server
+from ..operations.health.status import StoreStatus, read_status
 from ..operations.queues import QueueStatus
-from ..operations.status import StoreStatus, read_status
+from ..operations.records.queue_sizes import QueueRates
+from ..operations.records.stats import JobFigures
 from . import output
 from .group import jobs_cli
 from .output import end_with, json_option, say, show_json, show_lines, show_table

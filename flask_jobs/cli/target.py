@@ -23,11 +23,9 @@ from ..driver import (
     StoresFailedJobs,
 )
 from ..errors import CapabilityMissing, InvalidArgument
-from ..operations.explain import Pause
-from ..operations.hints import misspelt_queues, no_jobs_in
-from ..operations.presence import is_served
-from ..operations.queues import read_pauses
-from ..operations.roster import SupervisorReport, read_roster
+from ..operations.jobs.search import misspelt_queues, no_jobs_in
+from ..operations.queues import Pause, read_pauses
+from ..operations.records.heartbeats import SupervisorReport, is_served, read_roster
 from ..operator_capabilities import Promotable
 from ..store import Store
 from .output import say

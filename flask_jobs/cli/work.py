@@ -20,22 +20,22 @@ from ..driver import KeepsNotes, Renewable
 from ..errors import ConfigurationError, JobsError
 from ..portability import can_fork_workers, can_supervise, read_peak_memory
 from ..registry.options import WorkerDefaults
-from ..supervisor.early_worker import discard_early_worker, fork_early_worker, import_early
-from ..supervisor.fork_safety import find_obstacles
-from ..supervisor.launch import own_command_line
+from ..supervisor.spawn.command import own_command_line
+from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early
+from ..supervisor.spawn.fork_safety import find_obstacles
+from ..supervisor.spawn.preload import refuse_other_systems, renew_template, start_template
+from ..worker.main import (
+    SUPERVISOR_NAME,
+    WORKER_NAME,
+    refuse_green_threads,
+    run_supervised_worker,
+)
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import end_with
-from .preloading import refuse_other_systems, renew_template, start_template
-from .processes import (
-    SUPERVISOR_NAME,
-    WORKER_NAME,
-    refuse_green_threads,
-    run_supervised_worker,
-)
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
@@ -290,7 +290,7 @@ def work(
             end_with(run_supervised_worker(target, replace(settings, name=process_name), handle))
         else:
             # Imported here, because the worker processes of a supervisor do not need it and should start fast.
-            from .supervising import supervise
+            from ..supervisor.main import supervise
 
             gc.freeze()
             code = supervise(

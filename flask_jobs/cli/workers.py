@@ -9,9 +9,16 @@ from dataclasses import asdict
 import click
 
 from .. import clock
-from ..operations.explain import duration
-from ..operations.orders import StopOutcome, WorkerOrder, choose_workers, order_workers, outcome_of_stop, stop_jobs
-from ..operations.roster import SupervisorReport, WorkerReport
+from ..operations.formatting import duration
+from ..operations.records.heartbeats import SupervisorReport, WorkerReport
+from ..operations.records.remote_control import (
+    StopOutcome,
+    WorkerOrder,
+    choose_workers,
+    order_workers,
+    outcome_of_stop,
+    stop_jobs,
+)
 from . import lookup, output
 from .group import jobs_cli, without_command
 from .output import complain, end_with, json_option, say, show_json, show_table, why_option

@@ -9,11 +9,12 @@ import click
 from .. import clock
 from ..driver import PORTION, RunsBatches
 from ..operations import documents
-from ..operations.action_log import Action, note_action
-from ..operations.actions import cancel_batch
-from ..operations.browsing import AnyJob
-from ..operations.explain import batch_state, explain, explain_batch_state, relative
-from ..operations.selections import select_failed, select_failed_of_batch
+from ..operations.formatting import relative
+from ..operations.jobs.actions import cancel_batch
+from ..operations.jobs.browsing import AnyJob
+from ..operations.jobs.bulk import select_failed, select_failed_of_batch
+from ..operations.jobs.explain import batch_state, explain, explain_batch_state
+from ..operations.records.audit_log import Action, note_action
 from ..stored import FailedJob, StoredBatch, StoredChain
 from . import output, parameters
 from .failed import RetryRun, flush_failed, show_retried

@@ -11,8 +11,10 @@ from flask import Response, request
 
 from .. import log, validation
 from ..driver import KeepsNotes, KeepsSchedules, Pausable, RunsBatches
-from ..operations import actions, schedules
-from ..operations.actions import (
+from ..operations import schedules
+from ..operations.formatting import duration, plain
+from ..operations.jobs import actions
+from ..operations.jobs.actions import (
     ActionResult,
     cancel_jobs,
     forget_jobs,
@@ -21,12 +23,11 @@ from ..operations.actions import (
     resume_queue,
     retry_jobs,
 )
-from ..operations.changes import EditedText, retry_changed
-from ..operations.explain import duration, plain
-from ..operations.fields import FieldText, load_model
+from ..operations.jobs.bulk import Selection, cancel_selected, forget_selected, retry_selected
+from ..operations.jobs.edit import EditedText, retry_changed
+from ..operations.jobs.fields import FieldText, load_model
 from ..operations.locks import find_locks, free_locks
-from ..operations.orders import WorkerOrder, choose_workers, order_workers, stop_jobs
-from ..operations.selections import Selection, cancel_selected, forget_selected, retry_selected
+from ..operations.records.remote_control import WorkerOrder, choose_workers, order_workers, stop_jobs
 from .answers import Visit, page, wants_json
 from .commands import editable, edited
 

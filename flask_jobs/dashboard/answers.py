@@ -20,10 +20,9 @@ from ..driver import Driver, Inspectable, StoresFailedJobs
 from ..envelope import Envelope
 from ..errors import InvalidArgument, JobsError, StoreError
 from ..operations import documents
-from ..operations.explain import iso
-from ..operations.hints import misspelt_queues, misspelt_words, no_jobs_in
-from ..operations.levels import last_counted
-from ..operations.search import Search
+from ..operations.formatting import iso
+from ..operations.jobs.search import Search, misspelt_queues, misspelt_words, no_jobs_in
+from ..operations.records.queue_sizes import last_counted
 from ..redaction import HIDDEN
 from .access import BROWSER_COOKIE, TOKEN_FIELD, Access, browser_id, form_token, signer
 from .commands import summary

@@ -13,8 +13,8 @@ from flask.typing import ResponseReturnValue
 from .. import log
 from ..app_state import AppState
 from ..errors import ConfigurationError, InvalidArgument, JobsError, StoreError
-from ..operations.action_log import Action, note_action
-from ..operations.explain import plain
+from ..operations.formatting import plain
+from ..operations.records.audit_log import Action, note_action
 from . import actions, failure_views, job_views, views
 from .access import Access, Authorize, is_forged, is_local_request
 from .answers import (

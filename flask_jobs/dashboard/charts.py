@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from markupsafe import Markup
 
 from ..execution.attempt_log import DONE, FAILED, SKIPPED
-from ..operations.deploys import Deploy
-from ..operations.explain import plain
-from ..operations.figures import MINUTE, Figures
+from ..operations.formatting import plain
+from ..operations.records.deploys import Deploy
+from ..operations.records.stats import MINUTE, Figures
 
 _MINUTES = 60
 

@@ -8,7 +8,7 @@ import re
 import shlex
 from collections.abc import Mapping
 
-from ..operations.explain import plain
+from ..operations.formatting import plain
 from ..redaction import HIDDEN
 from ..serializer.codec import JSON
 from ..serializer.describing import readable

@@ -12,13 +12,12 @@ from markupsafe import Markup
 from ..driver import StoresFailedJobs
 from ..execution.attempt_log import FAILED
 from ..operations import documents
-from ..operations.browsing import SEARCHED_JOBS, failed_jobs, first_wanted
-from ..operations.causes import read_causes, require_causes, with_cause
-from ..operations.deploys import read_deploys, version_since
-from ..operations.figures import HOUR, MINUTE, Figures, read_figures, summed
-from ..operations.levels import count_failed
-from ..operations.queues import store_time
-from ..operations.selections import Selection
+from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_wanted, read_causes, require_causes, with_cause
+from ..operations.jobs.bulk import Selection
+from ..operations.records.deploys import read_deploys, version_since
+from ..operations.records.notes import store_time
+from ..operations.records.queue_sizes import count_failed
+from ..operations.records.stats import HOUR, MINUTE, Figures, read_figures, summed
 from ..operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ..stored import FailedJob
 from .answers import Visit, wants_json

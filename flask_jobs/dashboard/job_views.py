@@ -15,24 +15,18 @@ from ..driver import Inspectable, KeepsLocks, Pausable, RunsBatches, RunsChains,
 from ..envelope import Entry, Envelope, Event
 from ..errors import InvalidArgument
 from ..operations import documents
-from ..operations.action_log import Action, actions_on
-from ..operations.browsing import SEARCHED_JOBS, AnyJob, Page, find_stored_job, first_wanted, listed_jobs
-from ..operations.explain import (
-    Pause,
-    batch_state,
-    explain,
-    explain_batch_state,
-    explain_finished,
-    happened,
-    iso,
-)
-from ..operations.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
-from ..operations.levels import bounded_levels, count_failed, recent_levels
-from ..operations.orders import read_orders
-from ..operations.presence import is_served
-from ..operations.queues import similar_served_queue, store_time
-from ..operations.retries import id_of_retry
-from ..operations.selections import Selection, select_failed_of_batch
+from ..operations.formatting import iso
+from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, find_stored_job, first_wanted, listed_jobs
+from ..operations.jobs.bulk import Selection, select_failed_of_batch
+from ..operations.jobs.explain import batch_state, explain, explain_batch_state, explain_finished, happened
+from ..operations.jobs.lookup import id_of_retry
+from ..operations.queues import Pause, similar_served_queue
+from ..operations.records.audit_log import Action, actions_on
+from ..operations.records.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
+from ..operations.records.heartbeats import is_served
+from ..operations.records.notes import store_time
+from ..operations.records.queue_sizes import bounded_levels, count_failed, recent_levels
+from ..operations.records.remote_control import read_orders
 from ..operator_capabilities import ListsInOrder, Promotable, RemembersEnds
 from ..redaction import HIDDEN
 from ..serializer.metadata import display_name

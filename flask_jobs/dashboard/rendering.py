@@ -14,8 +14,8 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from .. import clock
-from ..operations.explain import duration, iso, plain, relative, short
 from ..operations.findings import Finding
+from ..operations.formatting import duration, iso, plain, relative, short
 from .commands import as_text
 
 ZONE_COOKIE = "flask_jobs_zone"

@@ -13,21 +13,21 @@ from flask import Response, request
 from .. import clock, validation
 from ..driver import KeepsNotes, Pausable, StoresFailedJobs
 from ..operations import documents
-from ..operations.action_log import read_actions
-from ..operations.browsing import listed_jobs
-from ..operations.checks import check_server
-from ..operations.deploys import DEPLOYS, READ_DEPLOYS, read_deploys
-from ..operations.explain import iso
-from ..operations.figures import HOUR, read_figures, summed
-from ..operations.levels import last_counted, read_rates
+from ..operations.formatting import iso
+from ..operations.health.checks import check_server
+from ..operations.health.metrics import metrics_of_all_hosts
+from ..operations.health.status import STATUS_NOTES, read_status
+from ..operations.jobs.browsing import listed_jobs
+from ..operations.jobs.bulk import Selection
 from ..operations.locks import read_locks, read_turns
-from ..operations.metrics import metrics_of_all_hosts
-from ..operations.notes import NoteReader
-from ..operations.queues import QueueStatus, check_queues, read_queue, read_queues, store_time
-from ..operations.roster import SupervisorReport, read_roster
+from ..operations.queues import QueueStatus, check_queues, read_queue, read_queues
+from ..operations.records.audit_log import read_actions
+from ..operations.records.deploys import DEPLOYS, READ_DEPLOYS, read_deploys
+from ..operations.records.heartbeats import SupervisorReport, read_roster
+from ..operations.records.notes import NoteReader, store_time
+from ..operations.records.queue_sizes import last_counted, read_rates
+from ..operations.records.stats import HOUR, read_figures, summed
 from ..operations.schedules import outcome, read_schedules
-from ..operations.selections import Selection
-from ..operations.status import STATUS_NOTES, read_status
 from ..store import BookedTurn, Hold
 from ..stored import State, StoredJob
 from .answers import Visit

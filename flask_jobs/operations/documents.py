@@ -5,21 +5,21 @@ from __future__ import annotations
 from typing import Any
 
 from ..causes import place_of
-from ..dispatch.timetable import Tick
 from ..driver import Driver
 from ..envelope import Counters, Entry, Envelope, Event, Progress, Ties
 from ..execution.attempt_log import OUTCOMES
+from ..scheduling.state import Tick
 from ..serializer.metadata import display_name, tick_of, trace_id
 from ..serializer.serializer import Description
 from ..stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
-from .action_log import Action
-from .explain import duration, iso, relative
-from .figures import JobFigures
 from .findings import Finding
-from .finished import EndedJob
-from .levels import QueueRates
-from .orders import StopOrder
+from .formatting import duration, iso, relative
 from .queues import QueueStatus
+from .records.audit_log import Action
+from .records.finished import EndedJob
+from .records.queue_sizes import QueueRates
+from .records.remote_control import StopOrder
+from .records.stats import JobFigures
 from .schedules import ScheduleStatus, outcome
 
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}

@@ -15,8 +15,10 @@ from ..middleware.rate_limited import RateLimited
 from ..redaction import HIDDEN
 from ..store import BookedTurn, Hold, InspectableStore, stored_key
 from ..stored import StoredJob
-from .action_log import Action, note_action
-from .duty import SUPERVISOR
+from .records.audit_log import Action, note_action
+
+SUPERVISOR = "supervisor"
+"""The holder of the lock of the supervisor on duty, in place of a job."""
 
 _PAGE = 1_000
 

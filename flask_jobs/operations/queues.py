@@ -8,15 +8,14 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from .. import clock
 from ..driver import Driver, Inspectable, KeepsLocks, Pausable
 from ..stored import Sizes, State, StoredJob
-from .action_log import Action, latest_pauses
-from .explain import Pause, duration
 from .findings import Finding
-from .levels import QueueRates, bounded_levels
-from .presence import served
-from .roster import SupervisorReport, read_roster
+from .formatting import duration
+from .records.audit_log import Action, latest_pauses
+from .records.heartbeats import SupervisorReport, read_roster, served
+from .records.notes import store_time
+from .records.queue_sizes import QueueRates, bounded_levels
 
 UNSERVED_AFTER = 60.0
 """Seconds for which a job may be due while no worker serves its queue. A worker may start or restart meanwhile."""
@@ -32,6 +31,17 @@ _MIN_SIMILARITY = 0.7
 
 # How many ready jobs are read to find the oldest due one. They come by id, and a job may have been delayed.
 _READ_JOBS = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """The pause of a queue: until an instant, or with None until the queue is resumed.
+
+    `by` says who has paused the queue and why, and is empty if that is unknown.
+    """
+
+    until: float | None = None
+    by: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,12 +121,6 @@ def read_pauses(driver: Driver) -> Mapping[str, Pause]:
 
 def _said(pause: Action | None) -> str:
     return "" if pause is None else f"{pause.who} ({pause.why})" if pause.why else pause.who
-
-
-def store_time(driver: Driver) -> float:
-    """Return the present by the clock of the store, or by that of this host if the driver has no store."""
-    # A count that does not exist ends at the store's present.
-    return driver.store.tally("check/clock", 0, seconds=1).ends if isinstance(driver, KeepsLocks) else clock.now()
 
 
 def check_queues(

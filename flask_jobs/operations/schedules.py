@@ -9,19 +9,19 @@ from itertools import islice
 
 from .. import clock
 from ..app_state import AppState
-from ..dispatch.schedules import CONSTRUCTOR_HANGS, change_schedule, read_notes, report_tick
-from ..dispatch.timetable import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 from ..driver import Driver, Inspectable, KeepsSchedules, StoresFailedJobs
 from ..errors import InvalidArgument, SchemaMissing
 from ..ids import new_id
 from ..pushes import Push, Pushed
 from ..registry.schedules import Schedule
+from ..scheduling.scheduler import CONSTRUCTOR_HANGS, change_schedule, read_notes, report_tick
+from ..scheduling.state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 from ..stored import State, StoredNote
 from ..ticks import Timing, oversized_steps
 from ..validation import did_you_mean
-from .action_log import Action, note_action
-from .explain import duration
 from .findings import Finding
+from .formatting import duration
+from .records.audit_log import Action, note_action
 
 # How many coming ticks are shown.
 _COMING = 3

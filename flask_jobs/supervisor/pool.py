@@ -15,7 +15,7 @@ from ..background import CallThread
 from ..driver import Driver, Pausable
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import read_attempts
-from ..operations.roster import read_roster
+from ..operations.records.heartbeats import read_roster
 from ..operator_capabilities import MeasuresQueues
 from ..scoreboard.layout import ControlFlag, HeldEntry, ThreadView
 from ..worker.settings import PoolRules, WorkSettings

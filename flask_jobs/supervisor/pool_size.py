@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ..execution.attempt_log import EndedAttempt
-from ..operations.roster import SupervisorReport
+from ..operations.records.heartbeats import SupervisorReport
 from ..worker.settings import PoolRules
 
 UNKNOWN_SECONDS = 1.0

@@ -7,17 +7,26 @@ import contextlib
 import logging
 import socket
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from http import HTTPStatus
+from pathlib import Path
+
+import click
 
 from .. import log
-from ..background import start_with_signals_blocked
-from ..operations.answer import Answer
+from ..background import PeriodicThread, start_with_signals_blocked
+from ..operations.health.metrics import Answer
+from .probes import Probes
 
 logger = logging.getLogger(__name__)
 
 # What a client may send and keep open, and for how many seconds.
 _MAX_REQUEST, _MAX_CONNECTIONS, _PATIENCE = 8_192, 50, 3.0
+
+# Seconds between two touches of the heartbeat file, and until the next one after an error, which is logged each time.
+_TOUCH_EVERY, _TOUCH_AGAIN_AFTER = 2.0, 30.0
 
 
 class ProbeServer:
@@ -86,3 +95,45 @@ class ProbeServer:
         except Exception:  # a bug in one page must not end the answers of the others
             log.exception(logger, "The health port could not answer %s.", path)
             return Answer("An error that the log of the supervisor shows.", HTTPStatus.INTERNAL_SERVER_ERROR)
+
+
+@contextmanager
+def answering(probes: Probes, port: tuple[str, int] | None, heartbeat: Path | None) -> Iterator[None]:
+    """Within the block, answer probes at the port, and touch the file while the workers fetch or run jobs.
+
+    Raises `click.BadParameter` if the port cannot be opened.
+    """
+    pages = {
+        "/live": probes.live,
+        "/ready": probes.ready,
+        "/popping": probes.popping,
+        "/metrics": lambda: probes.metrics(),  # set when the supervisor starts
+    }
+    with ExitStack() as stack:
+        if port is not None:
+            stack.enter_context(ProbeServer(_listen(port), pages))
+        if heartbeat is not None:
+            thread = PeriodicThread(
+                partial(_touch_if_popping, heartbeat, probes),
+                every=_TOUCH_EVERY,
+                pause_after_error=_TOUCH_AGAIN_AFTER,
+                name="heartbeat",
+                problem="Could not touch the heartbeat file",
+            )
+            thread.start()
+            stack.callback(thread.stop)
+        yield
+
+
+def _touch_if_popping(heartbeat: Path, probes: Probes) -> None:
+    if probes.popping().is_good:
+        heartbeat.touch()
+
+
+def _listen(port: tuple[str, int]) -> socket.socket:
+    try:
+        return socket.create_server(port, family=socket.AF_INET6 if ":" in port[0] else socket.AF_INET)
+    except OSError as error:
+        reason = str(error.strerror or error).partition(" (while")[0]
+        problem = f"Cannot listen on port {port[1]} of {port[0]}: {reason}."
+        raise click.BadParameter(problem, param_hint="--health-port") from None

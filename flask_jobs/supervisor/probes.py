@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 
 from .. import clock
-from ..operations.answer import Answer
-from ..operations.explain import duration
+from ..operations.formatting import duration
+from ..operations.health.metrics import Answer
 from ..scoreboard.layout import ThreadView
 from .health import HealthRules, is_running_in_time
 from .slots import ProcessSlot

@@ -14,8 +14,8 @@ from ..worker.settings import WorkSettings
 from ..worker.stopping import ImportedFiles, StopReason
 from .rescuer import HookQueue
 from .shutdown import Shutdown
+from .spawn.fork_server import Template
 from .system import usable_cores
-from .template import Template
 from .worker_process import WorkerProcess
 
 logger = logging.getLogger(__name__)

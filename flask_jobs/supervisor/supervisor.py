@@ -17,7 +17,7 @@ from ..background import CallThread, PeriodicThread
 from ..driver import Driver, Renewable
 from ..events import JobEvents
 from ..execution.attempt_log import AttemptLog
-from ..operations.roster import SupervisorReport, WorkerDeath, supervisor_key
+from ..operations.records.heartbeats import SupervisorReport, WorkerDeath, supervisor_key
 from ..scoreboard.layout import ControlFlag, ThreadView
 from ..worker.leases import LeaseHolder, ProcessLeaseRenewer
 from ..worker.outage import sleep
@@ -25,14 +25,14 @@ from ..worker.settings import WorkSettings
 from ..worker.signals import PAUSE_SIGNAL, REPORT_SECONDS, STOP_SIGNALS, pause_message
 from ..worker.stopping import StopReason
 from .health import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
-from .orders import OperatorOrders
 from .pool import Pool
 from .probes import Probes
+from .remote_control import OperatorOrders
 from .rescuer import DeadWorker, HookQueue, Rescuer
 from .shutdown import LAST_RESCUE_SECONDS, Shutdown
 from .slots import ProcessSlot, Restart, WorkerStarter, next_restart
+from .spawn.fork_server import Template
 from .system import AdoptedProcesses, OomKillCounter, SupervisorSignals, SystemdNotifier
-from .template import Template
 from .worker_process import ProcessExit, WorkerProcess, running_jobs
 
 logger = logging.getLogger(__name__)

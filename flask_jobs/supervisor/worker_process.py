@@ -15,18 +15,18 @@ from typing import Protocol
 
 from .. import clock, log
 from ..execution.attempt_log import count_done
-from ..operations.roster import RunningJob, WorkerReport
+from ..operations.records.heartbeats import RunningJob, WorkerReport
 from ..scoreboard.layout import ControlFlag, HeldEntry, ProcessStatus, ThreadView
 from ..scoreboard.scoreboard import Scoreboard
 from ..worker.memory import memory_of
 from ..worker.process import VARIABLE, SupervisorHandle, stop_request
 from ..worker.stopping import StopReason
 from ..worker.subprocesses import find_process_trees, kill_processes
-from .early_worker import take_early_worker
 from .health import KillReason
-from .launch import initial_directory, initial_environment
+from .spawn.command import initial_directory, initial_environment
+from .spawn.early import take_early_worker
+from .spawn.fork_server import TEMPLATE_VARIABLE, Template
 from .system import SYSTEMD_VARIABLES
-from .template import TEMPLATE_VARIABLE, Template
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,6 @@ from typing import Any
 from ..app_state import AppState
 from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, answered_pushes
-from ..dispatch.schedules import KIND, ScheduleKeeper, report_tick
 from ..dispatch.transactions import queued_for
 from ..driver import Driver
 from ..drivers.connections import Replacement, Subject
@@ -23,6 +22,7 @@ from ..ids import new_id
 from ..job import Job, Task
 from ..pushes import BatchPush, ChainPush, Push
 from ..registry.registry import Registry
+from ..scheduling.scheduler import KIND, ScheduleKeeper, report_tick
 from ..stored import FailedJob
 from ..validation import did_you_mean, when
 from ..validation import seconds as as_seconds

@@ -15,9 +15,7 @@ from flask_jobs.driver import Inspectable, StoresFailedJobs
 from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import InvalidArgument
 from flask_jobs.ids import new_id
-from flask_jobs.operations.action_log import read_actions
-from flask_jobs.operations.queues import store_time
-from flask_jobs.operations.selections import (
+from flask_jobs.operations.jobs.bulk import (
     Selection,
     cancel_selected,
     forget_selected,
@@ -26,6 +24,8 @@ from flask_jobs.operations.selections import (
     select_failed,
     select_waiting,
 )
+from flask_jobs.operations.records.audit_log import read_actions
+from flask_jobs.operations.records.notes import store_time
 from tests.servers import own_prefix, required_redis
 
 jobs = Jobs()

@@ -9,7 +9,7 @@ import pytest
 from flask import g
 
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob
-from flask_jobs.operations.changes import retry_changed
+from flask_jobs.operations.jobs.edit import retry_changed
 from tests.apps import Order, Shop
 
 tenant: ContextVar[str | None] = ContextVar("tenant", default=None)

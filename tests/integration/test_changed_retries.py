@@ -9,7 +9,7 @@ import pytest
 
 from flask_jobs import InvalidArgument
 from flask_jobs.ids import new_id
-from flask_jobs.operations.changes import retry_changed
+from flask_jobs.operations.jobs.edit import retry_changed
 from flask_jobs.stored import FailedJob
 from tests.apps import Burst, Shop
 

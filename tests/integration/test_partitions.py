@@ -11,8 +11,8 @@ from flask_jobs import Job, clock
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.errors import CapabilityMissing, InvalidArgument
-from flask_jobs.operations.explain import explain
-from flask_jobs.operations.selections import forget_selected, select_failed
+from flask_jobs.operations.jobs.bulk import forget_selected, select_failed
+from flask_jobs.operations.jobs.explain import explain
 from tests.apps import Note, Shop, note
 
 

@@ -15,10 +15,9 @@ from flask import Flask, current_app
 
 from flask_jobs import Job, Jobs, current_job
 from flask_jobs.cli import jobs_cli
-from flask_jobs.dispatch.schedules import expire_removed
 from flask_jobs.envelope import At
 from flask_jobs.pushes import Note
-from flask_jobs.supervisor.scheduler import Scheduler
+from flask_jobs.scheduling.scheduler import Scheduler, expire_removed
 from tests.acceptance.shop import wait_for
 
 ran: list[str] = []
@@ -163,7 +162,7 @@ def test_during_a_deploy_only_newer_code_fires_and_after_a_rollback_nothing_is_l
 def test_when_the_newer_code_is_gone_older_supervisors_go_on(
     start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flask_jobs.dispatch.schedules._UNCLAIMED", 0.0)
+    monkeypatch.setattr("flask_jobs.scheduling.scheduler._UNCLAIMED", 0.0)
     old = start()
     start("0 8 * * *")  # never looks again
     clock.shift(dt.timedelta(minutes=45))
@@ -186,7 +185,7 @@ class Failing(Job):
 def test_a_tick_whose_job_cannot_be_made_stays_due(
     start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flask_jobs.dispatch.schedules._SHORTEST_PAUSE", 0.0)
+    monkeypatch.setattr("flask_jobs.scheduling.scheduler._SHORTEST_PAUSE", 0.0)
     host = start(job=Failing)
     clock.shift(dt.timedelta(minutes=45))
     host.look()
@@ -344,7 +343,7 @@ def test_a_removed_schedule_expires_after_a_week_unless_it_is_paused(
 def test_a_hanging_constructor_is_reported_and_blocks_only_its_own_schedule(
     start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flask_jobs.dispatch.schedules._HANGS_AFTER", 0.0)
+    monkeypatch.setattr("flask_jobs.scheduling.scheduler._HANGS_AFTER", 0.0)
     released = threading.Event()
 
     class Hanging(Report):
@@ -355,7 +354,7 @@ def test_a_hanging_constructor_is_reported_and_blocks_only_its_own_schedule(
     host.jobs.schedule("0 7 * * *", job=host.jobs.register("other")(Report), timezone="Europe/Berlin")
     host.command("resume", "other")
     clock.shift(dt.timedelta(minutes=45))
-    monkeypatch.setattr("flask_jobs.supervisor.scheduler._FIRST_LOOK", 0.0)
+    monkeypatch.setattr("flask_jobs.scheduling.scheduler._FIRST_LOOK", 0.0)
     state, schedules = host.state, host.state.schedules("database")
 
     with Scheduler(

@@ -174,7 +174,7 @@ with app.app_context():
 app.test_cli_runner().invoke(jobs_cli, ["work", "--in-process", "--stop-when-empty"])
 with app.app_context():
     print(jobs.driver().size("default").ready)
-extras = ("opentelemetry", "prometheus", "flask_jobs.tracing", "flask_jobs.operations.exposition")
+extras = ("opentelemetry", "prometheus", "flask_jobs.tracing", "flask_jobs.operations.health.exposition")
 print([name for name in sys.modules if name.startswith(extras)])
 """
 

@@ -26,7 +26,16 @@ def run(code):
 
 
 def test_loading_the_entry_points_imports_neither_the_library_nor_its_dependencies():
-    modules = ("cli", "cli.commands", "cli.group", "migrations", "pytest_plugin", "supervisor", "supervisor.launch")
+    modules = (
+        "cli",
+        "cli.commands",
+        "cli.group",
+        "migrations",
+        "pytest_plugin",
+        "supervisor",
+        "supervisor.spawn",
+        "supervisor.spawn.command",
+    )
 
     assert set(run(LOAD_ENTRY_POINTS).split()) <= {"flask_jobs", *(f"flask_jobs.{name}" for name in modules)}
 

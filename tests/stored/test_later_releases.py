@@ -13,7 +13,7 @@ from flask_jobs.dispatch.recovery import read_record
 from flask_jobs.envelope import Entry, Event, Key, Partition, Ties
 from flask_jobs.execution.attempt_log import EndedAttempt, count_done, read_attempts
 from flask_jobs.ids import new_id
-from flask_jobs.operations.figures import Figures
+from flask_jobs.operations.records.stats import Figures
 from flask_jobs.registry.options import JobOptions
 
 

@@ -11,23 +11,29 @@ import time_machine
 from flask import Flask
 
 from flask_jobs import finding_closed
-from flask_jobs.dispatch.schedules import read_notes
-from flask_jobs.dispatch.timetable import StoredSchedule, Tick, TickResult
 from flask_jobs.drivers.brokers.intake import SENT_AND_STORED
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import At
 from flask_jobs.events import ConnectionEvents
-from flask_jobs.operations.action_log import read_actions
-from flask_jobs.operations.deploys import Deploy, read_deploys
-from flask_jobs.operations.figures import read_figures, summed
-from flask_jobs.operations.finished import EndedJob, finished_body, finished_jobs
-from flask_jobs.operations.levels import read_levels
-from flask_jobs.operations.orders import StopOrder, read_orders
-from flask_jobs.operations.retries import id_of_retry
-from flask_jobs.operations.roster import RunningJob, SupervisorReport, WorkerDeath, WorkerReport, read_roster
-from flask_jobs.operations.watch import FindingWatch
+from flask_jobs.operations.jobs.lookup import id_of_retry
+from flask_jobs.operations.records.audit_log import read_actions
+from flask_jobs.operations.records.deploys import Deploy, read_deploys
+from flask_jobs.operations.records.finished import EndedJob, finished_body, finished_jobs
+from flask_jobs.operations.records.heartbeats import (
+    RunningJob,
+    SupervisorReport,
+    WorkerDeath,
+    WorkerReport,
+    read_roster,
+)
+from flask_jobs.operations.records.queue_sizes import read_levels
+from flask_jobs.operations.records.remote_control import StopOrder, read_orders
+from flask_jobs.operations.records.stats import read_figures, summed
 from flask_jobs.pushes import Note
+from flask_jobs.scheduling.scheduler import read_notes
+from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
 from flask_jobs.stored import Sizes
+from flask_jobs.supervisor.leader import FindingWatch
 
 NOTES = [json.loads(line) for line in Path(__file__).with_name("notes.jsonl").read_text().splitlines()]
 NOW = 1_800_000_000

@@ -4,7 +4,7 @@ import pytest
 from flask import Flask
 
 from flask_jobs import ConfigurationError, InvalidArgument, Jobs, Message
-from flask_jobs.operations.checks import check_consumers
+from flask_jobs.operations.health.checks import check_consumers
 
 
 def test_a_consumer_is_a_task_with_a_name_of_its_queue():

@@ -32,7 +32,7 @@ import sys
 from flask import Flask
 from flask_jobs import Jobs
 import flask_jobs.cli.status
-import flask_jobs.cli.supervising
+import flask_jobs.supervisor.main
 import flask_jobs.cli.work
 import flask_jobs.drivers.redis
 

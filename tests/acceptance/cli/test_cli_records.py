@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from flask_jobs import finding_opened
-from flask_jobs.operations import duty
-from flask_jobs.operations.figures import read_figures, summed
+from flask_jobs.operations.records.stats import read_figures, summed
+from flask_jobs.supervisor import leader
 from tests.processes import wait_until
 
 
@@ -167,7 +167,7 @@ def test_a_failure_that_rises_needs_attention_until_its_jobs_are_gone(shop: Any)
 
 
 def test_a_worker_tells_the_application_what_needs_attention(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(duty, "ROUND_EVERY", 0.01)
+    monkeypatch.setattr(leader, "ROUND_EVERY", 0.01)
     heard = []
 
     def hear(sender: object, **facts: Any) -> None:

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from flask_jobs.operations.deploys import read_deploys
+from flask_jobs.operations.records.deploys import read_deploys
 from tests.processes import wait_until
 from tests.proxy import proxy_to
 from tests.servers import own_prefix, required_redis

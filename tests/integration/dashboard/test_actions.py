@@ -15,9 +15,9 @@ from flask_jobs import job_retried, pushes
 from flask_jobs.cli.dashboard import private_app
 from flask_jobs.envelope import Room
 from flask_jobs.ids import new_id
-from flask_jobs.operations.orders import WorkerOrder, read_orders
-from flask_jobs.operations.roster import SupervisorReport, WorkerReport
-from flask_jobs.operations.selections import once
+from flask_jobs.operations.jobs.bulk import once
+from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerReport
+from flask_jobs.operations.records.remote_control import WorkerOrder, read_orders
 from flask_jobs.store import Holder
 from flask_jobs.stored import State
 from tests.apps import Burst, Note, Shop
@@ -143,7 +143,7 @@ def test_the_command_serves_it_to_those_who_have_the_address(ops: Shop) -> None:
 
 
 def test_all_that_match_are_retried_in_portions(ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flask_jobs.operations.selections.for_a_second", lambda: once)
+    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
     failures = browser.open("failures?by=job")
     ops.jobs.dispatch(Burst("three"))  # fails after the page was made
     ops.work()

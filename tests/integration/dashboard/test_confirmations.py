@@ -10,9 +10,9 @@ import pytest
 
 from flask_jobs.cli import jobs_cli
 from flask_jobs.ids import new_id
-from flask_jobs.operations import levels
-from flask_jobs.operations.queues import store_time
-from flask_jobs.operations.selections import Selection
+from flask_jobs.operations.jobs.bulk import Selection
+from flask_jobs.operations.records import queue_sizes
+from flask_jobs.operations.records.notes import store_time
 from flask_jobs.store import Holder
 from tests.apps import Burst, Note, Shop
 
@@ -35,9 +35,9 @@ class Terminal(io.BytesIO):
 
 
 def grow_after_count(shop: Shop, monkeypatch: pytest.MonkeyPatch, *, counted: int, added: int) -> None:
-    monkeypatch.setattr(levels, "COUNTED", 4)
+    monkeypatch.setattr(queue_sizes, "COUNTED", 4)
     shop.jobs.batch([Note("old")] * counted, queue="mail")
-    levels.LevelKeeper(shop.driver())()
+    queue_sizes.LevelKeeper(shop.driver())()
     shop.jobs.batch([Note("new")] * added, queue="mail")
 
 

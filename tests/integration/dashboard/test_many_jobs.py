@@ -14,10 +14,10 @@ from flask_jobs import Access, clock
 from flask_jobs.causes import cause_of
 from flask_jobs.execution.attempt_log import FAILED, EndedAttempt
 from flask_jobs.ids import new_id
-from flask_jobs.operations.actions import pause_queue
-from flask_jobs.operations.figures import MINUTE, Figures, row
-from flask_jobs.operations.levels import LevelKeeper
-from flask_jobs.operations.selections import once
+from flask_jobs.operations.jobs.actions import pause_queue
+from flask_jobs.operations.jobs.bulk import once
+from flask_jobs.operations.records.queue_sizes import LevelKeeper
+from flask_jobs.operations.records.stats import MINUTE, Figures, row
 from tests.databases import MARIADB, POSTGRESQL
 from tests.servers import own_prefix, required_redis
 
@@ -125,7 +125,7 @@ def test_a_retry_of_all_that_another_browser_continues_moves_each_job_once(
 ) -> None:
     first, total = desk.browser(), desk.amounts.failed
     if total < 10_000:
-        monkeypatch.setattr("flask_jobs.operations.selections.for_a_second", lambda: once)
+        monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
     page = first.press(first.open("failures?by=job"), f"Retry all {total:,}")
     closed_at = desk.driver.count_failed()
 

@@ -19,11 +19,11 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.execution.attempt_log import DONE, FAILED, RETRIED, EndedAttempt
 from flask_jobs.ids import new_id
-from flask_jobs.operations.causes import read_causes
-from flask_jobs.operations.deploys import DeployLog
-from flask_jobs.operations.figures import MINUTE, Figures, row
-from flask_jobs.operations.levels import LevelKeeper
-from flask_jobs.operations.roster import RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.jobs.browsing import read_causes
+from flask_jobs.operations.records.deploys import DeployLog
+from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.records.queue_sizes import LevelKeeper
+from flask_jobs.operations.records.stats import MINUTE, Figures, row
 from tests.apps import Burst, Note, Shop
 
 from .conftest import Browser

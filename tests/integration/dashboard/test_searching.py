@@ -103,7 +103,7 @@ def test_a_misspelt_word_gets_a_hint(browser: Browser, page: str, text: str, hin
 
 
 def test_a_search_since_a_time_reads_no_older_failures(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flask_jobs.operations.browsing.SEARCHED_JOBS", 1)
+    monkeypatch.setattr("flask_jobs.operations.jobs.browsing.SEARCHED_JOBS", 1)
 
     assert "Look further" in browser.open("failures?q=since:1h+nothing").text
     assert "Look further" not in browser.open("failures?q=since:9998-01-01").text

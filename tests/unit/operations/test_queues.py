@@ -8,7 +8,7 @@ import pytest
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.operations.findings import Finding, worst_first
 from flask_jobs.operations.queues import QueueStatus, check_queues, read_queue
-from flask_jobs.operations.roster import SupervisorReport
+from flask_jobs.operations.records.heartbeats import SupervisorReport
 from flask_jobs.stored import Sizes
 
 

@@ -16,7 +16,7 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import Envelope
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.ids import new_id
-from flask_jobs.operations.roster import SupervisorReport, WorkerReport
+from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerReport
 from flask_jobs.pushes import Push
 from flask_jobs.scoreboard.layout import ControlFlag, HeldEntry, JobStage, ThreadView
 from flask_jobs.stored import Sizes

@@ -9,9 +9,9 @@ from http import HTTPStatus
 
 import pytest
 
+from flask_jobs.operations.health.metrics import Answer
 from flask_jobs.supervisor import probe_server
 from flask_jobs.supervisor.probe_server import ProbeServer
-from flask_jobs.supervisor.probes import Answer
 
 
 def broken() -> Answer:

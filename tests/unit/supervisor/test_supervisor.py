@@ -20,7 +20,7 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import Envelope, Room
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.events import JobEvents, worker_interrupted, worker_paused, worker_resumed
-from flask_jobs.operations.roster import SupervisorReport
+from flask_jobs.operations.records.heartbeats import SupervisorReport
 from flask_jobs.pushes import Push
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.supervisor import slots

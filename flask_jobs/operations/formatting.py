@@ -1,0 +1,54 @@
+"""Formats durations, timestamps and untrusted text for display."""
+
+from __future__ import annotations
+
+from .. import clock
+
+_FIRST, _LAST = -62_135_596_800.0, 253_402_300_799.0
+"""The first second of the year 1 and the last second of the year 9999, the limits of `datetime`."""
+
+
+def short(seconds: float) -> str:
+    """A duration that may be below a second: "3 ms", "0.25 s", "12 s"."""
+    if seconds < 0.1:
+        return f"{seconds * 1_000:.2g} ms"
+    return f"{seconds:.2g} s" if seconds < 10 else duration(seconds)
+
+
+def relative(instant: float, now: float) -> str:
+    """The instant relative to `now`: "in 5 min", "2 h ago", "now"."""
+    if abs(instant - now) < 1:
+        return "now"
+    return f"in {duration(instant - now)}" if instant > now else f"{duration(now - instant)} ago"
+
+
+def duration(seconds: float) -> str:
+    """A duration in a suitable unit: "45 s", "5 min", "3 h", "12 d"."""
+    seconds = max(seconds, 0.0)
+    if round(seconds) < 100:
+        return f"{round(seconds)} s"
+    if round(seconds / 60) < 100:
+        return f"{round(seconds / 60)} min"
+    if round(seconds / 3600) < 48:
+        return f"{round(seconds / 3600)} h"
+    return f"{round(seconds / 86_400):,} d"
+
+
+def iso(instant: float | None) -> str | None:
+    """The instant in ISO 8601 and UTC, to the millisecond."""
+    if instant is None:
+        return None
+    text = clock.as_datetime(min(max(instant, _FIRST), _LAST)).isoformat(timespec="milliseconds")
+    return text.replace("+00:00", "Z")
+
+
+def plain(value: object, *, keep: str = "") -> str:
+    """The value as text without control characters: they are shown as escapes, except those in `keep`."""
+    text = "-" if value is None else str(value)
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() or c in keep else _escaped(c) for c in text)
+
+
+def _escaped(character: str) -> str:
+    return " " if character == "\t" else character.encode("unicode_escape").decode("ascii")

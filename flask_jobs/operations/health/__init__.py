@@ -1,0 +1,1 @@
+"""Health checks, alerts, status and metrics."""

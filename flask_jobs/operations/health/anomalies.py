@@ -1,0 +1,142 @@
+"""What is not as usual: failures that are new or far more frequent, and jobs that run far longer than others."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from ...causes import place_of
+from ...driver import Driver
+from ...stored import FailureCause
+from ..findings import Finding
+from ..formatting import duration
+from ..jobs.browsing import read_causes
+from ..records.heartbeats import LONG_RUN, SupervisorReport
+from ..records.notes import NoteReader
+from ..records.stats import HOUR, MINUTE, Figures, read_figures, summed
+
+MANY_FAILURES, TIMES_USUAL = 10, 5
+"""A failure is rising from so many jobs in ten minutes on, and from so many times its usual number."""
+
+TIMES_P95 = 10
+"""A job runs unusually long after `LONG_RUN` seconds, and so many times the 95th percentile of its name."""
+
+# How many runs of a name have to be known before one of them can be unusual.
+_ENOUGH_RUNS = 20
+
+RECENT = 10 * MINUTE
+"""The seconds whose failures are compared with those of the last day."""
+
+_DAY = 24 * HOUR
+
+
+@dataclass(frozen=True, slots=True)
+class Habits:
+    """How things went in the last day, and in its last ten minutes, to which they are compared.
+
+    `failures` and `recent` are the numbers of jobs that have failed, by cause. `runs_p95` is how many seconds the runs
+    of each job name take. `known_before` are the causes of hours that ended before the present code was deployed.
+    """
+
+    failures: Mapping[str, int] = field(default_factory=dict)
+    recent: Mapping[str, int] = field(default_factory=dict)
+    runs_p95: Mapping[str, float] = field(default_factory=dict)
+    known_before: frozenset[str] = frozenset()
+
+
+def read_anomalies(
+    driver: Driver,
+    supervisors: Sequence[SupervisorReport],
+    minutes: Mapping[float, Figures],
+    notes: NoteReader,
+    *,
+    now: float,
+) -> list[Finding]:
+    """Compare the present with the last day.
+
+    `minutes` has the figures of the last minutes, from `now - RECENT` on. `now` is the store's time.
+    """
+    recent = summed(minutes.values())
+    jobs = [
+        job.seconds + report.seconds_ago for report in supervisors for worker in report.workers for job in worker.jobs
+    ]
+    if not recent.causes and max(jobs, default=0.0) < LONG_RUN:
+        return []
+    hours = read_figures(notes, since=now - _DAY, span=HOUR)
+    deployed = deployed_ago(supervisors)
+    habits = habits_of(hours, recent, deployed_at=None if deployed is None else now - deployed)
+    # The supervisor on duty has grouped failed jobs just before it looks for findings.
+    causes = read_causes(driver, with_latest=False) if recent.causes else []
+    return [*check_failures(causes, habits, deployed=deployed, now=now), *check_runs(supervisors, habits)]
+
+
+def habits_of(hours: Mapping[float, Figures], recent: Figures, *, deployed_at: float | None) -> Habits:
+    """Return what is usual, from figures by hour and those of the last ten minutes."""
+    day, before = summed(hours.values()), Counter[str]()
+    for begins, figures in hours.items():
+        if deployed_at is not None and begins + HOUR <= deployed_at:
+            before.update(figures.causes)
+    runs_p95 = {}
+    for name in {name for _, name, _ in day}:
+        runs = day.total(name=name).runs
+        if runs.total >= _ENOUGH_RUNS and (p95 := runs.quantile(0.95)) is not None:
+            runs_p95[name] = p95
+    return Habits(day.causes, recent.causes, runs_p95, frozenset(before))
+
+
+def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
+    """Return for how many seconds the newest code has been running, or None if the app names no version."""
+    live = [report for report in supervisors if report.version is not None and not report.is_silent]
+    if not live:
+        return None
+    newest = min(live, key=lambda report: report.started_ago).version
+    return max(report.started_ago for report in live if report.version == newest)
+
+
+def check_failures(
+    causes: Sequence[FailureCause], habits: Habits, *, deployed: float | None, now: float
+) -> Iterator[Finding]:
+    """Return which failures are new since the last deploy, `deployed` seconds ago, or rising.
+
+    The most frequent one comes first.
+    """
+    for cause in sorted(causes, key=lambda cause: -habits.recent.get(cause.key, 0)):
+        recent = habits.recent.get(cause.key, 0)
+        # The ten minutes are part of the day.
+        usual = max(0, habits.failures.get(cause.key, 0) - recent) * RECENT / (_DAY - RECENT)
+        is_new = deployed is not None and cause.first_at >= now - deployed and cause.key not in habits.known_before
+        if recent and is_new:
+            times = "once" if cause.count == 1 else f"{cause.count:,} times"
+            yield _failure("new-failure", cause, f"{times} since the last deploy, {duration(deployed or 0.0)} ago,")
+        elif recent >= MANY_FAILURES and recent >= TIMES_USUAL * usual:
+            yield _failure("rising-failure", cause, f"{recent:,} times in the last ten minutes")
+
+
+def check_runs(supervisors: Sequence[SupervisorReport], habits: Habits) -> Iterator[Finding]:
+    """Return which jobs run unusually long, the longest first."""
+    running = [
+        (job.seconds + report.seconds_ago, job, report.host)
+        for report in supervisors
+        if not report.is_silent
+        for worker in report.workers
+        for job in worker.jobs
+    ]
+    for seconds, job, host in sorted(running, key=lambda each: -each[0]):
+        usual = habits.runs_p95.get(job.name)
+        if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):
+            problem = (
+                f"{job.name} has been running for {duration(seconds)} on {host} (job {job.id}); 95 % of its runs take "
+                f"less than {duration(max(usual, 1.0))}."
+            )
+            yield Finding("long-job", problem, f"Stop it with `flask jobs stop {job.id}`.", job.id)
+
+
+def _failure(kind: str, cause: FailureCause, often: str) -> Finding:
+    place = place_of(cause.error)
+    error = f"{cause.error.type.rpartition('.')[2]}{f' in {place}' if place else ''}"
+    advice = (
+        f"See the jobs with `flask jobs failed --cause {cause.key}`, and retry them with `flask jobs retry --cause "
+        f"{cause.key}` when that is repaired."
+    )
+    return Finding(kind, f"{cause.name} has failed {often} with {error}.", advice, cause.key)

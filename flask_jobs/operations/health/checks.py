@@ -1,0 +1,178 @@
+"""Checks of an app's jobs, settings and stores, for CI and for the start of workers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+from ... import clock, validation
+from ...app_state import AppState
+from ...config import ConnectionSettings
+from ...driver import Driver, Inspectable, Renewable
+from ...errors import ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
+from ...introspection import signature_of
+from ...job import Job
+from ...registry import options
+from ...registry.registry import Registry
+from ...worker.settings import check_timeouts, job_timeouts
+from ..findings import Finding
+from ..records.notes import store_time
+from ..schedules import check_cron_steps
+
+CLOCK_TOLERANCE = 5.0
+"""How many seconds the clocks of this host and of a store may differ."""
+
+_PAGE = 20
+
+_SEARCHED_JOBS = 1_000
+"""Jobs of each queue that are searched for unknown names, those with the oldest ids."""
+
+
+def check_app(
+    state: AppState, connections: Sequence[str], *, timeout: float, grace: float | None, with_stores: bool = True
+) -> list[Finding]:
+    """Check all jobs, and the settings and stores of these connections. `timeout` and `grace` are those of workers."""
+    findings = [*check_jobs(state), *check_declared_schedules(state), *check_consumers(state)]
+    for name in connections:
+        try:
+            driver = state.connections.driver(name)
+            state.serializer_for(driver)
+        except ConfigurationError as error:
+            findings.append(Finding("settings", str(error), connection=name))
+            continue
+        if driver.runs_inline:
+            continue
+        settings = state.connections.settings(name)
+        findings += check_time_limits(state, settings, driver, timeout=timeout, grace=grace)
+        grace = None  # the same for all connections
+        if with_stores:
+            findings += check_store(name, driver) or check_names(state.registry, name, driver)
+    return findings
+
+
+def collect_warnings(state: AppState) -> list[Finding]:
+    """Return what works but is probably a mistake. Warnings do not make `flask jobs check` fail."""
+    return [*(Finding("settings", message) for message in state.config.warnings()), *check_cron_steps(state)]
+
+
+def check_jobs(state: AppState) -> Iterator[Finding]:
+    """Check options, queue, connection and limiters of the registered jobs."""
+    for name, cls in state.registry.jobs().items():
+        checks: dict[str, Callable[[], object]] = {
+            "options": partial(options.check, cls),
+            "limiter": partial(_check_limiters, state, cls),
+        }
+        if isinstance(cls.queue, str):
+            checks["queue"] = partial(validation.queue_name, cls.queue)
+        if isinstance(cls.connection, str):
+            checks["connection"] = partial(state.config.connection, cls.connection)
+        for kind, check in checks.items():
+            try:
+                check()
+            except (ConfigurationError, InvalidArgument) as error:
+                yield Finding(kind, f"The job {name} cannot be dispatched. {error}", subject=name)
+
+
+def check_consumers(state: AppState) -> Iterator[Finding]:
+    """Check that the connections of all consumers have a message broker."""
+    for (connection, queue), task in state.registry.consumers.by_queue.items():
+        name = state.config.default if connection is None else connection
+        settings = state.config.connections.get(name)
+        if settings is None or "store" not in settings.options:
+            problem = f"The consumer {task.__name__} of queue {queue} gets no messages."
+            advice = f"The connection {name!r} has no message broker: name one with the driver rabbitmq or sqs."
+            yield Finding("consumer", problem, advice, state.registry.name_of(task))
+
+
+def check_declared_schedules(state: AppState) -> Iterator[Finding]:
+    """Check that the connections of all schedules exist and have workers."""
+    for name, schedule in state.registry.schedules.by_name.items():
+        if schedule.connection is not None and schedule.connection not in state.config.connections:
+            advice = f"Known are {', '.join(state.config.connections)}."
+            problem = f"The schedule {name} cannot fire: there is no connection {schedule.connection!r}."
+            yield Finding("schedule", problem, advice, name)
+    for problem in state.idle_schedules():
+        yield Finding("schedule", problem)
+
+
+def check_time_limits(
+    state: AppState, settings: ConnectionSettings, driver: Driver, *, timeout: float | None, grace: float | None
+) -> Iterator[Finding]:
+    """Check that jobs end before their leases, and before the end of a stop. The arguments are those of the workers."""
+    renew = settings.renew and isinstance(driver, Renewable)
+    limits = job_timeouts(state.registry)
+    for found in check_timeouts(timeout, limits, retry_after=settings.retry_after, renew=renew, grace=grace):
+        yield Finding("timeout", found.problem, found.advice, found.job or found.setting, settings.name)
+
+
+def check_store(connection: str, driver: Driver) -> list[Finding]:
+    """Check the store of a connection: whether it answers, its tables, its settings and its clock."""
+    try:
+        return check_server(connection, driver) or list(check_clock(connection, driver))
+    except (ConnectionLost, StoreRefused) as error:
+        return [Finding("store", str(error), connection=connection)]
+
+
+def check_server(connection: str, driver: Driver) -> list[Finding]:
+    """Check the tables and the settings of a store. Raises `ConnectionLost` if it does not answer."""
+    try:
+        return [Finding("store", problem, connection=connection) for problem in driver.problems()]
+    except StoreRefused as error:
+        return [Finding("store", str(error), connection=connection)]
+
+
+def check_clock(connection: str, driver: Driver) -> Iterator[Finding]:
+    """Check that the clock of the store agrees with that of this host."""
+    yield from compare_clocks(connection, store=store_time(driver), host=clock.now())
+
+
+def compare_clocks(connection: str, *, store: float, host: float) -> Iterator[Finding]:
+    """Compare two readings of the present."""
+    if abs(difference := host - store) > CLOCK_TOLERANCE:
+        problem = (
+            f"The clock of this host is {abs(difference):.0f} s {'ahead of' if difference > 0 else 'behind'} that of "
+            f"the store of connection {connection}, so jobs that are due at an instant start too early or too late."
+        )
+        yield Finding("clock", problem, "Set both clocks by NTP.", connection=connection)
+
+
+def check_names(registry: Registry, connection: str, driver: Driver) -> Iterator[Finding]:
+    """Check that a class is registered for each stored job."""
+    stored = _stored_names(driver) if isinstance(driver, Inspectable) else {}
+    for (queue, name), count in stored.items():
+        try:
+            registry.job_class(name)
+        except UnknownJob:
+            jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
+            problem = f"{jobs} stored as {name!r} in queue {queue} of connection {connection}: no class has this name."
+            advice = f"Register the class with aliases=[{name!r}], or delete the jobs with `flask jobs cancel`."
+            yield Finding("name", problem, advice, name, connection)
+
+
+def _check_limiters(state: AppState, cls: type[Job]) -> None:
+    """Call the middleware of a job that was never made, with mocks for its fields.
+
+    If that fails, nothing is said: the limiters are checked again at each dispatch.
+    """
+    if cls.middleware is Job.middleware:
+        return
+    from unittest.mock import MagicMock  # imported here, because workers should start fast
+
+    job = object.__new__(cls)
+    for field in signature_of(cls).parameters:
+        object.__setattr__(job, field, MagicMock())
+    # An argument may be wrong only because it is a mock. The middleware may leave the caller's session in an error.
+    with suppress(InvalidArgument), state.isolated_context():
+        state.check_limiters(job)
+
+
+def _stored_names(driver: Inspectable) -> Counter[tuple[str, str]]:
+    names: Counter[tuple[str, str]] = Counter()
+    for queue in driver.queues():
+        after, left = None, _SEARCHED_JOBS
+        while left > 0 and (page := driver.jobs(queue, after=after, limit=_PAGE)):
+            names.update((queue, job.name) for job in page)
+            after, left = page[-1].envelope.id, left - len(page)
+    return names

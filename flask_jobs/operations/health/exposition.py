@@ -1,0 +1,92 @@
+"""Metrics as Prometheus reads them. The only module that needs the extra `metrics`.
+
+No label holds a host, a process or an id, so that a new deploy adds no time series.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.core import (
+    CollectorRegistry,
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+from prometheus_client.registry import Collector
+
+from ..findings import KINDS
+from ..records.stats import BOUNDS, Figures, Histogram
+from .status import StoreStatus
+
+CONTENT_TYPE = CONTENT_TYPE_LATEST
+
+
+def exposition(figures: Figures, processes: Mapping[str, int], status: StoreStatus | None) -> str:
+    """Return all metrics as text. Without a `status` those that concern the store are left out."""
+    registry = CollectorRegistry()
+    registry.register(_Collector([*_of_figures(figures), *_of_pools(processes), *_of_store(status)]))
+    return generate_latest(registry).decode()
+
+
+class _Collector(Collector):
+    def __init__(self, metrics: Sequence[Metric]) -> None:
+        self._metrics = metrics
+
+    def collect(self) -> Sequence[Metric]:
+        return self._metrics
+
+
+def _of_figures(figures: Figures) -> Iterator[Metric]:
+    ended = CounterMetricFamily(
+        "flask_jobs_ended", "Attempts that have ended, by outcome", labels=("queue", "name", "outcome")
+    )
+    labels = ("queue", "name")
+    waits = HistogramMetricFamily("flask_jobs_wait_seconds", "How long jobs were due before they ran", labels=labels)
+    runs = HistogramMetricFamily("flask_jobs_run_seconds", "How long attempts ran", labels=labels)
+    for queue, name, job in figures:
+        for outcome, count in list(job.outcomes.items()):  # the recorder may add one meanwhile
+            ended.add_metric((queue, name, outcome), count)
+        waits.add_metric((queue, name), _buckets(job.waits), job.waits.seconds)
+        runs.add_metric((queue, name), _buckets(job.runs), job.runs.seconds)
+    yield from (ended, waits, runs)
+
+
+def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
+    """Return the upper bound of each class, and how many values do not exceed the bound."""
+    buckets, total = [], 0
+    for bound, count in zip((*map(str, BOUNDS), "+Inf"), histogram.counts, strict=True):
+        total += count
+        buckets.append((bound, float(total)))
+    return buckets
+
+
+def _of_pools(processes: Mapping[str, int]) -> Iterator[Metric]:
+    wanted = GaugeMetricFamily("flask_jobs_wanted_processes", "Worker processes that are to run", labels=("pool",))
+    for pool, count in processes.items():
+        wanted.add_metric((pool,), count)
+    yield wanted
+
+
+def _of_store(status: StoreStatus | None) -> Iterator[Metric]:
+    if status is None:
+        return
+    jobs = GaugeMetricFamily("flask_jobs_queue_jobs", "Jobs in a queue, by state", labels=("queue", "state"))
+    oldest = GaugeMetricFamily(
+        "flask_jobs_queue_oldest_seconds", "For how long the oldest due job of a queue has been due", labels=("queue",)
+    )
+    for queue in status.queues:
+        for state, count in (
+            ("ready", queue.size.ready),
+            ("delayed", queue.size.delayed),
+            ("running", queue.size.reserved),
+            ("waiting", queue.size.waiting),
+        ):
+            jobs.add_metric((queue.name, state), count)
+        oldest.add_metric((queue.name,), queue.waiting)
+    findings = GaugeMetricFamily("flask_jobs_findings", "What needs an operator, by kind", labels=("kind",))
+    for kind in KINDS:
+        findings.add_metric((kind,), sum(finding.kind == kind for finding in status.findings))
+    yield from (jobs, oldest, findings)

@@ -1,0 +1,135 @@
+"""The state of a connection in one reading: what needs an operator, the queues, and how many jobs have failed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from ... import clock
+from ...app_state import AppState
+from ...config import ConnectionSettings
+from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
+from ...execution.attempt_log import FAILED
+from ...stored import Sizes
+from .. import documents
+from ..findings import Finding, worst_first
+from ..queues import QueueStatus, check_queues, read_queues
+from ..records.heartbeats import READ_REPORTS, ROSTER, SupervisorReport, check_roster, read_roster
+from ..records.notes import NoteReader, store_time
+from ..records.queue_sizes import LEVELS, QueueRates, count_failed, read_rates, recent_levels
+from ..records.stats import HOUR, MINUTE, Figures, JobFigures, ahead, read_figures, summed
+from ..schedules import check_schedules, read_schedules
+from .anomalies import RECENT, read_anomalies
+from .checks import compare_clocks
+
+# The notes from which `read_findings` and `read_status` tell of the last ten minutes and the last hour.
+FINDING_NOTES = {ROSTER: READ_REPORTS, **ahead(MINUTE, 11)}
+STATUS_NOTES = {ROSTER: READ_REPORTS, LEVELS: 10, **ahead(MINUTE, 61)}
+
+
+@dataclass(frozen=True, slots=True)
+class StoreStatus:
+    """One reading of a connection. `failed` is None if the driver keeps no failed jobs.
+
+    `last_hour` is how the jobs of all workers have ended; None if the driver keeps no figures. `rates` are those of
+    queues that have had jobs in the last minutes. `minutes` are the figures that were read for this, by minute, and
+    `levels` the sizes of the queues in the last minutes.
+    """
+
+    findings: Sequence[Finding]
+    queues: Sequence[QueueStatus]
+    failed: int | None
+    last_hour: JobFigures | None = None
+    rates: Mapping[str, QueueRates] = field(default_factory=dict)
+    supervisors: Sequence[SupervisorReport] = ()
+    minutes: Mapping[float, Figures] = field(default_factory=dict)
+    levels: Mapping[float, Mapping[str, Sizes]] = field(default_factory=dict)
+
+    @property
+    def latest_failures(self) -> Mapping[str, int]:
+        """How many jobs of each name have failed for good in the last hour, the largest number first.
+
+        Without those names with whose failures a finding begins. Empty if no failed job is kept: then each was retried
+        or deleted.
+        """
+        told = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
+        counts = Counter[str]()
+        for _, name, figures in summed(self.minutes.values()) if self.failed else ():
+            counts[name] += figures.outcomes[FAILED]
+        return {name: count for name, count in counts.most_common() if count and name not in told}
+
+    def document(self, settings: ConnectionSettings) -> dict[str, Any]:
+        """The reading as JSON."""
+        return {
+            "connection": settings.name,
+            "driver": settings.driver,
+            "findings": [documents.finding(finding) for finding in self.findings],
+            "queues": [
+                {**documents.queue(queue), **documents.rates(self.rates.get(queue.name, QueueRates()))}
+                for queue in self.queues
+            ],
+            "failed": self.failed,
+            "last_hour": None if self.last_hour is None else documents.figures(self.last_hour),
+        }
+
+
+def read_status(
+    state: AppState,
+    settings: ConnectionSettings,
+    driver: Inspectable,
+    of_store: Sequence[Finding],
+    *,
+    notes: NoteReader | None = None,
+) -> StoreStatus:
+    """Read the state of the connection, its last hour and its rates. `of_store` is from `check_server`.
+
+    `notes` has just read `STATUS_NOTES` ahead, if the caller wants others as well.
+    """
+    notes = notes or NoteReader(driver, STATUS_NOTES)
+    status = read_findings(state, settings, driver, of_store, notes=notes, last_hour=True)
+    failed = count_failed(driver, status.levels) if isinstance(driver, StoresFailedJobs) else None
+    last_hour = summed(status.minutes.values()).total() if isinstance(driver, KeepsNotes) else None
+    return replace(status, failed=failed, last_hour=last_hour)
+
+
+def read_findings(
+    state: AppState,
+    settings: ConnectionSettings,
+    driver: Inspectable,
+    of_store: Sequence[Finding],
+    *,
+    notes: NoteReader | None = None,
+    last_hour: bool = False,
+) -> StoreStatus:
+    """Read the queues, the workers and the schedules, and what about them needs an operator, but no more.
+
+    `notes` has just read `FINDING_NOTES` ahead, if the caller wants others as well. `last_hour`: also read the figures
+    of the last hour, and the rates of all queues.
+    """
+    notes = notes or NoteReader(driver, FINDING_NOTES)
+    now, host_time = notes.present or store_time(driver), clock.now()
+    supervisors = read_roster(notes)
+    levels = recent_levels(notes, now=now) if last_hour else None
+    queues = read_queues(driver, also=[settings.queue], supervisors=supervisors, levels=levels)
+    minutes = read_figures(notes, since=now - (HOUR if last_hour else RECENT))
+    recent = {begins: figures for begins, figures in minutes.items() if begins > now - RECENT - MINUTE}
+    late_after = state.config.queue_is_late_after
+    # The supervisor on duty reads this every few seconds. Only the sentence about a late queue needs the rates.
+    needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
+    rates = read_rates(driver, now=now, supervisors=supervisors, minutes=recent, levels=levels) if needs_rates else {}
+    schedules = read_schedules(state, settings.name, driver, now=now) if state.schedules(settings.name) else []
+    findings = worst_first(
+        [
+            *check_queues(queues, late_after=late_after, rates=rates),
+            *check_roster(supervisors, retry_after=settings.retry_after),
+            *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
+            *read_anomalies(driver, supervisors, recent, notes, now=now),
+            *of_store,
+            *compare_clocks(settings.name, store=now, host=host_time),
+        ]
+    )
+    return StoreStatus(
+        findings, queues, failed=None, rates=rates, supervisors=supervisors, minutes=minutes, levels=levels or {}
+    )

@@ -1,0 +1,226 @@
+"""What operators do to jobs and queues that they name. Each step sends its signal and its log line.
+
+With `by`, the name of the operator, the action is noted in the log of actions, with the reason `why`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+
+from ... import validation
+from ...app_state import AppState
+from ...driver import Driver, Inspectable, Pausable, RunsBatches, StoresFailedJobs
+from ...errors import CapabilityMissing, InvalidArgument, KeyHeld
+from ...events import ConnectionEvents
+from ...ids import new_id
+from ...operator_capabilities import Promotable
+from ...stored import State
+from ..formatting import duration
+from ..records.audit_log import Action, note_action, subject_of
+
+RUNS = "The job is running."
+"""The reason why `cancel_jobs` or `promote_jobs` keeps a job."""
+
+IN_PARTITION = "The job waits for another one of its partition."
+"""The reason why `promote_jobs` keeps a job that is not running."""
+
+
+@dataclass(slots=True)
+class ActionResult:
+    """The ids of the jobs for which an action was done, of those that were not there, and of those that had to stay.
+
+    A retry has a new id for each job in `done`. A failed job has to stay while another job holds its unique key, and a
+    waiting one if it runs meanwhile; `reasons` says so by id. A caller may give the result to the action, and then
+    finds in it what was done before an error.
+    """
+
+    done: list[str] = field(default_factory=list)
+    new_ids: list[str] = field(default_factory=list)
+    unknown: list[str] = field(default_factory=list)
+    kept: list[str] = field(default_factory=list)
+    reasons: dict[str, str] = field(default_factory=dict)
+
+    def keep(self, job_id: str, reason: str) -> None:
+        """Add a job that has to stay."""
+        self.kept.append(job_id)
+        self.reasons[job_id] = reason
+
+
+def retry_jobs(
+    state: AppState,
+    connection: str,
+    driver: StoresFailedJobs,
+    ids: Iterable[str],
+    *,
+    by: str | None = None,
+    why: str = "",
+    result: ActionResult | None = None,
+) -> ActionResult:
+    """Return failed jobs to their queues, under new ids."""
+    events = ConnectionEvents(state.app, connection)
+    with _noted(driver, "retry", by, why, result) as report:
+        for job_id in _valid(ids, report):
+            new = new_id()
+            try:
+                is_retried = driver.retry(job_id, new)
+            except KeyHeld as error:
+                report.keep(job_id, str(error))
+                continue
+            if is_retried:
+                events.retried(new, retried_from=job_id)
+                report.done.append(job_id)
+                report.new_ids.append(new)
+            else:
+                report.unknown.append(job_id)
+    return report
+
+
+def forget_jobs(
+    state: AppState,
+    connection: str,
+    driver: StoresFailedJobs,
+    ids: Iterable[str],
+    *,
+    by: str | None = None,
+    why: str = "",
+    result: ActionResult | None = None,
+) -> ActionResult:
+    """Delete failed jobs."""
+    events = state.events(connection)
+    with _noted(driver, "forget", by, why, result) as report:
+        for job_id in _valid(ids, report):
+            job = driver.find_failed(job_id)
+            if job is not None and driver.forget(job_id):
+                events.removed(job, reason="forgotten")
+                report.done.append(job_id)
+            else:
+                report.unknown.append(job_id)
+    return report
+
+
+def cancel_jobs(
+    state: AppState,
+    connection: str,
+    driver: Inspectable,
+    ids: Iterable[str],
+    *,
+    by: str | None = None,
+    why: str = "",
+    result: ActionResult | None = None,
+) -> ActionResult:
+    """Delete waiting jobs."""
+    events = state.events(connection)
+    with _noted(driver, "cancel", by, why, result) as report:
+        for job_id in _valid(ids, report):
+            job = driver.find(job_id)
+            if job is not None and driver.cancel(job_id):
+                events.removed(job, reason="cancelled")
+                report.done.append(job_id)
+            elif job is not None and driver.find(job_id) is not None:
+                report.keep(job_id, RUNS)
+            else:
+                report.unknown.append(job_id)
+    return report
+
+
+def promote_jobs(
+    state: AppState,
+    connection: str,
+    driver: Inspectable,
+    ids: Iterable[str],
+    *,
+    by: str | None = None,
+    why: str = "",
+) -> ActionResult:
+    """Let delayed jobs run now. A job that is due already counts as done."""
+    if not isinstance(driver, Promotable):
+        raise CapabilityMissing(f"The connection {connection!r} cannot run delayed jobs at once.")
+    events = ConnectionEvents(state.app, connection)
+    with _noted(driver, "run-now", by, why) as report:
+        for job_id in _valid(ids, report):
+            job = driver.find(job_id)
+            if job is None:
+                report.unknown.append(job_id)
+            elif job.state is State.RESERVED:
+                report.keep(job_id, RUNS)
+            elif job.state is State.WAITING:
+                report.keep(job_id, IN_PARTITION)
+            else:
+                if driver.promote(job_id):
+                    events.promoted(job_id)
+                report.done.append(job_id)
+    return report
+
+
+def cancel_batch(
+    state: AppState, connection: str, driver: RunsBatches, batch_id: str, *, by: str | None = None, why: str = ""
+) -> bool:
+    """Let members of a batch that have not started end without running. False if it is over, or there is none."""
+    is_cancelled = driver.cancel_batch(batch_id)
+    if is_cancelled:
+        ConnectionEvents(state.app, connection).batch_cancelled(batch_id)
+    if by is not None:
+        refused = "" if is_cancelled else "The batch is over, or was cancelled before."
+        note_action(driver, Action(by, "cancel", f"batch {batch_id}", why=why, refused=refused))
+    return is_cancelled
+
+
+def pause_queue(
+    state: AppState,
+    connection: str,
+    driver: Pausable,
+    queue: str,
+    *,
+    seconds: float | None = None,
+    by: str | None = None,
+    why: str = "",
+) -> None:
+    """Let workers take no jobs from a queue, for so many seconds or until it is resumed."""
+    driver.pause(queue, seconds=seconds)
+    ConnectionEvents(state.app, connection).paused(queue, seconds=seconds)
+    if by is not None:
+        span = "" if seconds is None else f" for {duration(seconds)}"
+        note_action(driver, Action(by, "pause", f"queue {queue}{span}", why=why))
+
+
+def resume_queue(
+    state: AppState, connection: str, driver: Pausable, queue: str, *, by: str | None = None, why: str = ""
+) -> bool:
+    """End the pause of a queue, and return whether it was paused."""
+    was_paused = driver.resume(queue)
+    if was_paused:
+        ConnectionEvents(state.app, connection).resumed(queue)
+    if by is not None:
+        refused = "" if was_paused else "The queue was not paused."
+        note_action(driver, Action(by, "resume", f"queue {queue}", why=why, refused=refused))
+    return was_paused
+
+
+@contextmanager
+def _noted(
+    driver: Driver, what: str, by: str | None, why: str, result: ActionResult | None = None
+) -> Iterator[ActionResult]:
+    """Return the result to fill, and note at the end of the block what was done, also if an error ends the block."""
+    report = ActionResult() if result is None else result
+    try:
+        yield report
+    finally:
+        if by is not None and (ids := report.done or report.kept):
+            refused = "" if report.done else report.reasons[ids[0]]
+            action = Action(by, what, subject_of(ids), len(report.done), tuple(ids), why, refused)
+            note_action(driver, replace(action, new_ids=tuple(report.new_ids)))
+
+
+def _valid(ids: Iterable[str], result: ActionResult) -> Iterator[str]:
+    """Yield each id once. What cannot be an id is unknown."""
+    seen: set[str] = set()
+    for given in ids:
+        if given in seen:
+            continue
+        seen.add(given)
+        try:
+            yield validation.job_id(given)
+        except InvalidArgument:
+            result.unknown.append(given)

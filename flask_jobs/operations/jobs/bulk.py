@@ -1,0 +1,439 @@
+"""Actions on all jobs that match, in portions, so that each request of a page or step of a command is short.
+
+A selection names the jobs that were there when it was made, and how far an action has come with them. The next portion
+continues from there, also in another process. An interrupted action leaves each job in exactly one place.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from itertools import compress
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from ... import clock, validation
+from ...app_state import AppState
+from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
+from ...errors import CapabilityMissing, InvalidArgument
+from ...events import ConnectionEvents
+from ...ids import new_id
+from ...operator_capabilities import ListsAllJobs, ListsInOrder, SpreadsRetries
+from ...stored import State, StoredJob
+from ..formatting import duration
+from ..records.audit_log import Action, note_action
+from ..records.notes import store_time
+from .actions import forget_jobs, retry_jobs
+from .browsing import PAGE, failed_jobs, require_causes, stored_jobs, with_cause
+from .lookup import note_retries
+from .search import ReadFields, Search
+
+# How many jobs are read at least in one step to look for words, and how many bytes the jobs of a page may take.
+_READ, _READ_BYTES = 100, 20_000_000
+
+# From so many characters on the body of a job is given up before the job is cancelled and reported.
+_LARGE = 100_000
+
+# A job moves only to a state that is read later, so that none is missed.
+_IN_ORDER = (State.WAITING, State.DELAYED, State.READY)
+_STEPS = tuple(map(str, range(len(_IN_ORDER))))
+
+_UTC = "UTC"
+
+GoOn = Callable[[int], bool]
+"""Called after each step with the number of jobs that the action was done for; says whether to take another step."""
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """All failed or all waiting jobs that match, as they were at the instant `asked_at`.
+
+    - `text`: a search as on the pages, with times of the time zone `zone`.
+    - `queue` and `name`: an exact queue and name; `cause`: that of failures.
+    - `total`: how many matched at that instant; None if only reading them all could tell. A confirmation shows this
+      number, so no more jobs are deleted, even if it comes from an outdated count.
+    - `done`: for how many of them the action was done.
+    - `upto`: the position of the newest failed job that is meant.
+    - `older_than`: the age in seconds that a failed job must have had at that instant; None for any.
+    - `after`: the last job that was looked at, where an action has to read the jobs.
+    - `page`: how many waiting jobs are read at a time, as the size of those before allows.
+    - `spread`: over how many seconds retried jobs are due, at equal distances; 0: at once.
+    - `due`: when the next retried job is due.
+    - `key`: that of the action's entry in the log.
+    """
+
+    asked_at: float
+    text: str = ""
+    queue: str | None = None
+    name: str | None = None
+    cause: str | None = None
+    total: int | None = None
+    done: int = 0
+    upto: int = 0
+    older_than: float | None = None
+    after: str = ""
+    page: int = PAGE
+    spread: float = 0.0
+    due: float = 0.0
+    is_over: bool = False
+    zone: str = _UTC
+    key: str = field(default_factory=new_id)
+
+    def __str__(self) -> str:
+        """Return the selection as text, for a form or an address."""
+        return json.dumps(asdict(self), separators=(",", ":"))
+
+    @classmethod
+    def parse(cls, text: str) -> Selection:
+        """Read the text of a selection. Raises `InvalidArgument` for any other text."""
+        try:
+            values: dict[str, Any] = json.loads(text)
+            queue, name, cause, total = values["queue"], values["name"], values.get("cause"), values["total"]
+            age = values["older_than"]
+            return cls(
+                asked_at=float(values["asked_at"]),
+                text=str(values["text"]),
+                queue=None if queue is None else validation.queue_name(queue),
+                name=None if name is None else str(name),
+                cause=None if cause is None else str(cause),
+                total=None if total is None else int(total),
+                done=int(values["done"]),
+                upto=int(values["upto"]),
+                older_than=None if age is None else validation.seconds(age, what="older_than"),
+                after=str(values["after"]),
+                page=min(max(int(values["page"]), PAGE), PORTION),
+                spread=validation.seconds(values["spread"], what="spread"),
+                due=float(values["due"]),
+                is_over=values["is_over"] is True,
+                zone=str(_zone(values.get("zone", _UTC))),
+                key=validation.job_id(values["key"]),
+            )
+        except (ValueError, KeyError, TypeError, OSError, RecursionError):
+            raise InvalidArgument("This is no selection of jobs. Choose the jobs again.") from None
+
+    @property
+    def search(self) -> Search:
+        """What the text asks for."""
+        return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone))
+
+    @property
+    def is_by_age(self) -> bool:
+        """Whether jobs are selected for being old. Deleting them then skips those that stop a partition."""
+        return self.older_than is not None or self.search.until is not None
+
+    @property
+    def chunk_size(self) -> int:
+        """How many jobs the next step may delete without exceeding `total`."""
+        return PORTION if self.total is None else min(max(self.total - self.done, 0), PORTION)
+
+    def after_deleting(self, count: int) -> Selection:
+        """Return the selection with `count` more jobs done. It is over once `total` is reached."""
+        rest = replace(self, done=self.done + count)
+        return rest if rest.chunk_size else replace(rest, is_over=True)
+
+    def in_words(self, kind: str) -> str:
+        """Return the selection as a phrase, such as ``failed jobs of queue mail``."""
+        parts = [f"{kind} jobs"]
+        parts += [] if self.queue is None else [f"of queue {self.queue}"]
+        parts += [] if self.name is None else [f"with the name {self.name}"]
+        parts += [] if self.cause is None else [f"with the cause {self.cause}"]
+        parts += [f"older than {duration(self.older_than)}"] if self.older_than else []
+        parts += [f"over {duration(self.spread)}"] if self.spread else []
+        parts += [f"that match {self.search.shown!r}"] if self.search.shown else []
+        return " ".join(parts)
+
+
+def _zone(name: str) -> dt.tzinfo:
+    """The time zone with this name. A system without time zones has UTC all the same."""
+    return dt.UTC if name == _UTC else ZoneInfo(name)
+
+
+def for_a_second() -> GoOn:
+    """Return a function that allows further steps for a second: the most that a request of a page should take."""
+    ends = clock.monotonic() + 1.0
+    return lambda done: clock.monotonic() < ends
+
+
+def once(done: int) -> bool:
+    """Allow no step after the first one."""
+    return False
+
+
+def select_failed(
+    driver: StoresFailedJobs,
+    *,
+    text: str = "",
+    queue: str | None = None,
+    name: str | None = None,
+    cause: str | None = None,
+    age: float | None = None,
+    spread: float = 0.0,
+) -> Selection:
+    """Select the failed jobs that match and that failed at least `age` seconds ago.
+
+    With `spread` a retry gives them due times over so many seconds, so that what has just recovered is spared.
+    """
+    now = store_time(driver)
+    search = Search.parse(text, now=now)
+    if spread and search.reads_jobs:
+        raise InvalidArgument("Only all failed jobs of a queue or a name can be spread, not those that match words.")
+    if spread and not isinstance(driver, SpreadsRetries):
+        raise CapabilityMissing("The driver of this connection cannot spread retried jobs over a time.")
+    queue = queue or search.queue
+    require_causes(driver, cause)
+    is_counted = not search.reads_jobs and not age
+    total = with_cause(driver.count_failed, cause)(queue=queue, name=name) if is_counted else None
+    upto = driver.newest_failed()
+    return Selection(now, text, queue, name, cause, total, upto=upto, older_than=age, spread=spread)
+
+
+def select_failed_of_batch(driver: StoresFailedJobs, batch_id: str) -> Selection:
+    """Select the failed members and callbacks of a batch."""
+    return select_failed(driver, text=validation.job_id(batch_id))
+
+
+def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: str | None = None) -> Selection:
+    """Select the waiting jobs that match. Only an `Inspectable` driver can look in all queues."""
+    now = store_time(driver)
+    search = Search.parse(text, now=now)
+    queue = queue or search.queue
+    total = None
+    if not search.reads_jobs:
+        sizes = [driver.size(name) for name in _queues(driver, queue)]
+        total = sum(size.ready + size.delayed + size.waiting for size in sizes)
+    return Selection(now, text, queue, total=total)
+
+
+def retry_selected(
+    state: AppState,
+    connection: str,
+    driver: StoresFailedJobs,
+    selection: Selection,
+    *,
+    go_on: GoOn | None = None,
+    by: str | None = None,
+    why: str = "",
+) -> tuple[Selection, list[tuple[str, str]]]:
+    """Retry the next of the selected jobs, and return the selection for the rest, with old and new ids.
+
+    Without `go_on` this takes about a second. Jobs whose unique key another job holds stay failed.
+    """
+    events, pairs = ConnectionEvents(state.app, connection), list[tuple[str, str]]()
+
+    def step(now: Selection) -> Selection:
+        if now.search.reads_jobs:
+            now, ids = _next_failed(driver, now, state.serializer.open_fields)
+            result = retry_jobs(state, connection, driver, ids)
+            portion = list(zip(result.done, result.new_ids, strict=True))
+        else:
+            now, portion = _retry_portion(driver, now)
+            for old, new in portion:
+                events.retried(new, retried_from=old)
+        pairs.extend(portion)
+        note_retries(driver, portion)
+        return replace(now, done=now.done + len(portion))
+
+    rest = _run(driver, selection, step, go_on, Action(by or "", "retry", selection.in_words("failed"), why=why))
+    return rest, pairs
+
+
+def forget_selected(
+    state: AppState,
+    connection: str,
+    driver: StoresFailedJobs,
+    selection: Selection,
+    *,
+    go_on: GoOn | None = None,
+    by: str | None = None,
+    why: str = "",
+) -> Selection:
+    """Delete the next of the selected failed jobs, and return the selection for the rest."""
+
+    action = Action(by or "", "forget", selection.in_words("failed"), why=why)
+
+    def flush(now: Selection) -> Selection:
+        age = (now.older_than or 0.0) + max(0.0, store_time(driver) - now.asked_at)
+        limit = now.chunk_size
+        count = with_cause(driver.flush, now.cause)(older_than=age, queue=now.queue, limit=limit) if limit else 0
+        if count or now.is_by_age:
+            return replace(now, is_over=not count).after_deleting(count)
+        # The driver was given an age, so it has kept the jobs that stop a partition.
+        now, ids = _next_failed(driver, now, state.serializer.open_fields)
+        return now.after_deleting(sum(map(driver.forget, ids[:limit])))
+
+    def forget(now: Selection) -> Selection:
+        now, ids = _next_failed(driver, now, state.serializer.open_fields, skip_stopping=now.is_by_age)
+        return now.after_deleting(len(forget_jobs(state, connection, driver, ids[: now.chunk_size]).done))
+
+    def report(count: int) -> None:
+        ConnectionEvents(state.app, connection).discarded(count, reason="flushed", queue=selection.queue)
+
+    if selection.search.reads_jobs or selection.name is not None:
+        return _run(driver, selection, forget, go_on, action)
+    return _run(driver, selection, flush, go_on, action, report)
+
+
+def cancel_selected(
+    state: AppState,
+    connection: str,
+    driver: Inspectable | Clearable,
+    selection: Selection,
+    *,
+    go_on: GoOn | None = None,
+    by: str | None = None,
+    why: str = "",
+) -> Selection:
+    """Delete the next of the selected waiting jobs, and return the selection for the rest.
+
+    Jobs that were pushed after the selection stay. Only a queue that was selected without a text is cleared: of as many
+    jobs as waited in it, whichever they are now.
+    """
+    action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), state.events(connection)
+
+    def clear(now: Selection) -> Selection:
+        assert isinstance(driver, Clearable)
+        left = (now.total or 0) - now.done
+        count = driver.clear(now.queue or "", limit=min(left, PORTION)) if left > 0 else 0
+        return replace(now, done=now.done + count, is_over=not count or count >= left)
+
+    def cancel(now: Selection) -> Selection:
+        assert isinstance(driver, Inspectable)
+        now, jobs = _next_waiting(driver, now, state.serializer.open_fields)
+        cancelled = driver.cancel_many([job.envelope.id for job in jobs[: now.chunk_size]])
+        for job in compress(jobs, cancelled):
+            events.removed(job, reason="cancelled")
+        return now.after_deleting(sum(cancelled))
+
+    def report(count: int) -> None:
+        ConnectionEvents(state.app, connection).discarded(count, reason="cleared", queue=selection.queue)
+
+    if isinstance(driver, Clearable) and selection.queue is not None and not selection.text:
+        return _run(driver, selection, clear, go_on, action, report)
+    return _run(driver, selection, cancel, go_on, action)
+
+
+def _run(
+    driver: Driver,
+    selection: Selection,
+    step: Callable[[Selection], Selection],
+    go_on: GoOn | None,
+    action: Action,
+    report: Callable[[int], None] = lambda count: None,
+) -> Selection:
+    """Take steps until the selection is over or `go_on` says no. Report and note what was done, also after an error."""
+    if selection.search.problem:  # the action would reach jobs that are not meant
+        raise InvalidArgument(selection.search.problem)
+    may_go_on, now = go_on or for_a_second(), selection
+    try:
+        while not now.is_over:
+            now = step(now)
+            if now.is_over or not may_go_on(now.done):
+                break
+        return now
+    finally:
+        if now.done > selection.done:
+            report(now.done - selection.done)
+            if action.who:
+                note_action(driver, replace(action, count=now.done, key=selection.key))
+
+
+def _retry_portion(driver: StoresFailedJobs, selection: Selection) -> tuple[Selection, list[tuple[str, str]]]:
+    """Retry the next portion, and return old and new ids."""
+    upto, queue, name = selection.upto, selection.queue, selection.name
+    retry_many = with_cause(driver.retry_many, selection.cause)
+    if not selection.spread or not isinstance(driver, SpreadsRetries):
+        portion = retry_many(new_id, upto=upto, queue=queue, name=name)
+        return replace(selection, is_over=not portion), portion
+    # After a break the jobs go on at the same pace, and not all at once.
+    present, every = store_time(driver), selection.spread / max(selection.total or 0, 1)
+    due = max(selection.due, present)
+    portion = retry_many(new_id, upto=upto, queue=queue, name=name, delay=due - present, every=every)
+    return replace(selection, is_over=not portion, due=due + every * len(portion)), portion
+
+
+def _next_failed(
+    driver: StoresFailedJobs, selection: Selection, read_fields: ReadFields, *, skip_stopping: bool = False
+) -> tuple[Selection, list[str]]:
+    """Read the next failed jobs, the newest first, and return the ids of those that match."""
+    search, since = selection.search, selection.asked_at - (selection.older_than or 0.0)
+    before = int(selection.after) if selection.after else selection.upto + 1
+    rows = failed_jobs(
+        driver,
+        queue=selection.queue,
+        name=selection.name,
+        cause=selection.cause,
+        before=before,
+        limit=_READ,
+        convert=lambda job: (
+            job.position,
+            job.envelope.id,
+            job.failed_at,
+            job.failed_at <= since
+            and not (skip_stopping and job.envelope.stops_partition)
+            and search.matches(job.envelope, job.error.type, at=job.failed_at, read_fields=read_fields),
+        ),
+    )
+    read = list(rows)
+    after = str(read[-1][0]) if read else selection.after
+    is_over = len(read) < _READ or search.is_over(read[-1][2])
+    return replace(selection, after=after, is_over=is_over), [id_ for _, id_, _, matches in read if matches]
+
+
+def _next_waiting(
+    driver: Inspectable, selection: Selection, read_fields: ReadFields
+) -> tuple[Selection, list[StoredJob]]:
+    """Read the next stored jobs, and return those that wait and match."""
+    search = selection.search
+
+    def row(job: StoredJob) -> dict[str, Any]:
+        is_old = job.state is not State.RESERVED and job.pushed_at <= selection.asked_at
+        matches = is_old and search.matches(job.envelope, at=job.pushed_at, read_fields=read_fields)
+        size = len(job.envelope.body)
+        if matches and size > _LARGE:  # a hundred of them would take too much memory
+            job = replace(job, envelope=replace(job.envelope, body=""))
+        return {"id": job.envelope.id, "job": job if matches else None, "size": size}
+
+    if isinstance(driver, ListsInOrder) and not isinstance(driver, ListsAllJobs):
+        return _next_in_order(driver, selection, row)
+    queues = _queues(driver, selection.queue)
+    page, after = selection.page if len(queues) == 1 else PAGE, selection.after or None
+    limit = max(page, _READ)
+    read = list(stored_jobs(driver, queues, state=None, after=after, limit=limit, convert=row, page=page))
+    if not read:
+        return replace(selection, is_over=True), []
+    rest = replace(selection, after=read[-1]["id"], page=_next_page(read), is_over=len(read) < limit)
+    return rest, [each["job"] for each in read if each["job"] is not None]
+
+
+def _next_in_order(
+    driver: ListsInOrder, selection: Selection, row: Callable[[StoredJob], dict[str, Any]]
+) -> tuple[Selection, list[StoredJob]]:
+    """Do the same in a store without an index by id, which would look at whole queues for each page."""
+    step, _, place = selection.after.partition("/")
+    number = int(step) if step in _STEPS else 0
+    found = driver.jobs_in_order(queue=selection.queue, state=_IN_ORDER[number], after=place, limit=selection.page)
+    read = [{**row(job), "place": at} for at, job in found]
+    if len(read) < selection.page:
+        after = f"{number + 1}/"
+    else:
+        # The store finds the next page by the last job of this one, which the caller may delete meanwhile. Without that
+        # job it would return the first page again, so a job that does not match is given to it, if there is one.
+        kept = [each["place"] for each in read if each["job"] is None]
+        after = f"{number}/{kept[-1] if kept else place}"
+    is_over = after == f"{len(_IN_ORDER)}/"
+    rest = replace(selection, after=after, page=_next_page(read), is_over=is_over)
+    return rest, [each["job"] for each in read if each["job"] is not None]
+
+
+def _next_page(read: Sequence[dict[str, Any]]) -> int:
+    """Return how many jobs can be read next, as the size of these allows."""
+    fitting = _READ_BYTES // max(1, max((each["size"] for each in read), default=1))
+    return min(max(fitting, PAGE), PORTION)
+
+
+def _queues(driver: Driver, queue: str | None) -> list[str]:
+    if queue is not None:
+        return [queue]
+    return driver.queues() if isinstance(driver, Inspectable) else []

@@ -1,0 +1,270 @@
+"""Sentences that explain why a job waits, runs or has failed. Pure functions of the stored job and the time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import assert_never
+
+from ...envelope import Counters, Entry, Event, Hook
+from ...errors import MalformedEnvelope
+from ...execution.attempt_log import DONE
+from ...serializer.metadata import tick_of
+from ...stored import FailedJob, State, StoredBatch, StoredJob
+from ..formatting import duration, plain, relative, short
+from ..queues import Pause
+from ..records.finished import EndedJob
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """One sentence about the present state of a job, its earlier failures and releases, oldest first, and its error.
+
+    `error` is the latest one, with its traceback if there is one. Empty for a job without an error.
+    """
+
+    sentence: str
+    transitions: tuple[str, ...]
+    error: str
+
+    def past(self) -> Iterator[str]:
+        """The lines to print after the sentence."""
+        yield from (f"- {line}" for line in self.transitions)
+        if self.error:
+            yield from ("", *self.error.splitlines())
+
+
+def explain(
+    job: StoredJob | FailedJob,
+    *,
+    now: float,
+    pause: Pause | None = None,
+    is_served: bool | None = None,
+    similar: str | None = None,
+    stopped_by: str | None = None,
+) -> Explanation:
+    """Explain the state of the job at `now`.
+
+    `is_served` says whether a living worker serves the job's queue, `similar` which queue with workers has a similar
+    name, and `stopped_by` who has asked to stop the job.
+    """
+    unserved = "no living worker serves this queue" if is_served is False else ""
+    if unserved and similar is not None:
+        unserved += f", but the queue {similar!r} has workers"
+    sentence = _failed(job, now) if isinstance(job, FailedJob) else _stored(job, now, pause, unserved, stopped_by)
+    return Explanation(sentence, tuple(transition(entry, now) for entry in job.history), _error(job))
+
+
+def _error(job: StoredJob | FailedJob) -> str:
+    if isinstance(job, FailedJob):
+        return job.error.traceback or f"{job.error.type}: {job.error.message}"
+    return next((entry.traceback for entry in job.history if entry.traceback), "")
+
+
+def explain_finished(job: EndedJob, now: float) -> str:
+    """Explain in a sentence when, where and how a job has ended without an error."""
+    ended = "was done" if job.outcome == DONE else "ended quietly, without its work being done,"
+    waited = "" if job.waited is None else f" after a wait of {short(job.waited)}"
+    return (
+        f"It {ended} {relative(job.ended_at, now)} on {job.host}; attempt {job.attempts} ran for {short(job.seconds)}"
+        f"{waited}."
+    )
+
+
+def explain_unknown(ended_at: float | None, now: float) -> str:
+    """Say what is known of a job that is not stored: when it ended, or that it may never have existed."""
+    if ended_at is None:
+        return "it has ended, or never existed"
+    return f"it ended {relative(ended_at, now)}, and nothing else is known of it"
+
+
+def transition(entry: Entry, now: float) -> str:
+    """One entry of a job's history in words."""
+    return f"{relative(entry.at, now)}: {happened(entry)}"
+
+
+def happened(entry: Entry) -> str:
+    """What an entry of a job's history says, without its time."""
+    ran = "" if entry.seconds is None else f" after {short(entry.seconds)}"
+    text = f"{_event_with_reason(entry)}{ran}"
+    return text if entry.until is None else f"{text}; delayed by {duration(entry.until - entry.at)}"
+
+
+def batch_state(batch: StoredBatch, now: float) -> str:
+    """The state of a batch with its most important time, such as ``running for 5 min``."""
+    if batch.finished_at is not None:
+        cancelled = "" if batch.cancelled_at is None else "cancelled, "
+        return f"{cancelled}finished {relative(batch.finished_at, now)}"
+    if not batch.is_whole:
+        return "not wholly pushed"
+    if batch.cancelled_at is not None:
+        return f"cancelled {relative(batch.cancelled_at, now)}"
+    return f"running for {duration(now - batch.created_at)}"
+
+
+def explain_batch_state(batch: StoredBatch, now: float) -> str:
+    """Explain how many members of a batch have ended, and how."""
+    ended = batch.total - batch.pending
+    return (
+        f"{ended:,} of {batch.total:,} members of the batch have ended: {batch.done:,} done, {batch.failed:,} failed, "
+        f"{batch.skipped:,} skipped. {_latest_event(batch, now)}"
+    )
+
+
+def _latest_event(batch: StoredBatch, now: float) -> str:
+    if batch.finished_at is not None:
+        return f"It finished {relative(batch.finished_at, now)}."
+    if batch.cancelled_at is not None:
+        return f"It was cancelled {relative(batch.cancelled_at, now)}."
+    return f"It was dispatched {relative(batch.created_at, now)}."
+
+
+def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, stopped_by: str | None) -> str:
+    lease_ends = job.leased_until
+    if lease_ends is not None and (job.state is State.READY or lease_ends <= now):
+        return _sentence(_abandoned(job, lease_ends, pause, now), unserved)
+    match job.state:
+        case State.RESERVED:
+            stopping = "" if stopped_by is None else f"it is stopping, as {_one_line(stopped_by)} has ordered"
+            return _sentence(_reserved(job, now), stopping)
+        case State.READY:
+            return _sentence(_origin(job, now), _ready(job, pause, now), unserved, _deadline(job, now))
+        case State.DELAYED:
+            return _sentence(_origin(job, now), _delayed(job, pause, now), unserved, _deadline(job, now))
+        case State.WAITING:
+            return _sentence(_origin(job, now), _in_line(job), unserved)
+    assert_never(job.state)
+
+
+def _reserved(job: StoredJob, now: float) -> str:
+    running = f"attempt {job.counters.attempts} is running"
+    if job.leased_until is None:
+        return running
+    return f"{running}; its worker holds the lease for another {duration(job.leased_until - now)}"
+
+
+def _abandoned(job: StoredJob, lease_ended: float, pause: Pause | None, now: float) -> str:
+    attempt = f"attempt {job.counters.attempts} was running in a worker that no longer responds"
+    next_step = "the next worker that fetches jobs takes it over" if pause is None else _paused(job, pause, now)
+    return f"{attempt}; its lease expired {relative(lease_ended, now)}, and {next_step}"
+
+
+def _origin(job: StoredJob, now: float) -> str:
+    if job.history:
+        return _event_with_reason(job.history[-1])
+    if job.envelope.retried_from is not None:
+        return f"retried {relative(job.pushed_at, now)}, as failed job {job.envelope.retried_from} before"
+    if (tick := tick_of(job.envelope)) is not None:
+        return f"dispatched {relative(job.pushed_at, now)} by the schedule {tick.schedule}"
+    return f"dispatched {relative(job.pushed_at, now)}"
+
+
+def _ready(job: StoredJob, pause: Pause | None, now: float) -> str:
+    if pause is not None:
+        return f"it waits because {_paused(job, pause, now)}"
+    return f"it is due and waits for a free worker of queue {job.envelope.queue!r}"
+
+
+def _delayed(job: StoredJob, pause: Pause | None, now: float) -> str:
+    paused = "" if pause is None else f", and {_paused(job, pause, now)}"
+    if job.due is None or job.due <= now:
+        return f"its delay is over and it waits for a free worker of queue {job.envelope.queue!r}{paused}"
+    reason = "waits for its next attempt" if job.history else "was delayed"
+    return f"it {reason} and is due {relative(job.due, now)}{paused}"
+
+
+def _in_line(job: StoredJob) -> str:
+    said = "its partition" if job.envelope.partition is None else plain(job.envelope.partition.said)
+    if job.line is None:
+        return f"it waits for its turn in {said}"
+    place = f"of {said}, {_ordinal(job.line.place)} in line"
+    if job.line.has_failed:
+        return f"it waits behind the failed job {job.line.first} {place}, until that one is retried or forgotten"
+    return f"it waits behind job {job.line.first} {place}"
+
+
+def _ordinal(place: int) -> str:
+    """The place in words: "third", "number 21"."""
+    return _ORDINALS[place] if place < len(_ORDINALS) else f"number {place:,}"
+
+
+_ORDINALS = ("", "first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
+
+
+def _paused(job: StoredJob, pause: Pause, now: float) -> str:
+    end = "until it is resumed" if pause.until is None else f"for another {duration(pause.until - now)}"
+    by = f" by {_one_line(pause.by)}" if pause.by else ""
+    return f"queue {job.envelope.queue!r} is paused{by} {end}"
+
+
+def _deadline(job: StoredJob, now: float) -> str:
+    # The first attempt may start even after the deadline.
+    if job.retry_until is None or job.retry_until > now or not job.counters.attempts:
+        return ""
+    return f"its deadline passed {relative(job.retry_until, now)}, so it fails instead of running again"
+
+
+def _failed(job: FailedJob, now: float) -> str:
+    error = _one_line(f"{job.error.type.rpartition('.')[2]}: {job.error.message}")
+    return _sentence(
+        f"failed for good {relative(job.failed_at, now)} {_attempts(job.counters)} with {error.rstrip('.')}",
+        _hook(job.hook),
+    )
+
+
+def _attempts(counters: Counters) -> str:
+    if not counters.attempts:
+        return "without having run"
+    return "after 1 attempt" if counters.attempts == 1 else f"after {counters.attempts} attempts"
+
+
+def _hook(hook: Hook) -> str:
+    match hook:
+        case Hook.PENDING:
+            return "its failed() method has not run yet"
+        case Hook.RAISED:
+            return "its failed() method raised an error"
+        case Hook.RAN | Hook.NONE:
+            return ""
+    assert_never(hook)
+
+
+def _event_with_reason(entry: Entry) -> str:
+    reason = _one_line(entry.reason).rstrip(".")
+    text = _event(entry)
+    return f"{text} ({reason})" if reason else text
+
+
+def _event(entry: Entry) -> str:
+    match entry.event:
+        case Event.RELEASED:
+            return f"attempt {entry.attempt} was put back"
+        case Event.ERROR:
+            return f"attempt {entry.attempt} raised an error"
+        case Event.TIMED_OUT:
+            return f"attempt {entry.attempt} timed out"
+        case Event.LEASE_EXPIRED:
+            return f"attempt {entry.attempt} was lost with its worker"
+        case Event.INTERRUPTED:
+            return f"attempt {entry.attempt} was interrupted"
+        case Event.WORKER_DIED:
+            return f"the worker died during attempt {entry.attempt}"
+        case Event.UNKNOWN_JOB:
+            return "a worker did not know the job's name"
+        case Event.NEWER_VERSION if MalformedEnvelope.__name__ in entry.reason:
+            return "a worker could not verify the job's signature"
+        case Event.NEWER_VERSION:
+            return "a worker's code was older than the job"
+        case Event.RETRIED:
+            return "it had failed and was retried"
+    assert_never(entry.event)
+
+
+def _sentence(*parts: str) -> str:
+    text = "; ".join(part for part in parts if part)
+    return f"{text[:1].upper()}{text[1:]}."
+
+
+def _one_line(text: str) -> str:
+    line = " ".join(text.split())
+    return line if len(line) <= 200 else f"{line[:199]}…"

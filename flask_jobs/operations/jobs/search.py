@@ -1,0 +1,214 @@
+"""What a line of words asks for when jobs are searched."""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+from difflib import get_close_matches
+
+from ... import validation
+from ...app_state import AppState
+from ...config import ConnectionSettings
+from ...driver import Driver, Inspectable, StoresFailedJobs
+from ...envelope import Envelope
+from ...serializer.codec import JSON
+from ...serializer.describing import has_value
+from ...serializer.metadata import display_name, read_metadata
+from ...validation import parse_duration
+from ..queues import served_queues, similar_queue
+from ..records.heartbeats import read_roster
+
+ReadFields = Callable[[Envelope], Mapping[str, JSON]]
+"""Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
+
+QUALIFIERS = ("name", "queue", "error", "tag", "since", "until")
+"""What may stand before a colon."""
+
+_LONGEST = 200
+
+# A quoted part may contain spaces.
+_WORD = re.compile(r'(?:"[^"]*"|\S)+')
+
+# By how much the clock of a store may have been set back, in seconds.
+_CLOCK_STEP = 600.0
+
+_CLOCK = re.compile(r"[0-9]{1,2}:[0-9]{2}")
+
+_QUEUE_ADVICE = "Write the whole name of a queue after queue:, such as queue:default."
+_TIME_ADVICE = (
+    "Write a span, a time or a date after since: and until:, such as since:2h, since:14:30 or since:2026-12-01."
+)
+_FIELD_ADVICE = "Write a field with its whole value, such as order=4711 or address.city=Rome."
+_LENGTH_ADVICE = f"Only the first {_LONGEST} characters of a search are read."
+
+# Minimum similarity of a suggestion, from 0 to 1: "hihg" is 0.75 like "high".
+_MIN_SIMILARITY = 0.7
+
+# How many of the newest failed jobs are asked for the names of their queues.
+_FAILED_JOBS = 20
+
+_STATES = ("ready", "delayed", "running", "waiting", "finished", "failed")
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """What a line of words asks for.
+
+    Each word is part of a name, or the beginning of the id of a job, its chain or its batch. ``queue:mail`` is a queue,
+    and ``tag:customer:7`` a whole tag. ``name:invoice`` looks only at names, and ``error:timeout`` only at the types of
+    errors. ``order=4711`` is a field with its value, and ``address.city=Rome`` a value within a field. ``since:2h`` and
+    ``until:14:30`` are when a job was dispatched, failed or finished.
+
+    `problem` says what could not be understood and was left out. `shown` is the search without the queue and without
+    the values of fields, for people who may not see these.
+    """
+
+    words: tuple[str, ...] = ()
+    queue: str | None = None
+    problem: str = ""
+    fields: tuple[tuple[tuple[str, ...], str], ...] = ()
+    since: float | None = None
+    until: float | None = None
+    shown: str = ""
+
+    @classmethod
+    def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
+        """Read a text of any shape. Spans end at `now`, and times and dates are those of the zone."""
+        search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _LONGEST else "")
+        for quoted in _WORD.findall(text.strip()[:_LONGEST]):
+            if word := quoted.replace('"', ""):
+                search = search._with(word, now, zone)
+        return search
+
+    @property
+    def reads_jobs(self) -> bool:
+        """Whether jobs have to be read to find those that match. A queue alone is found without."""
+        return bool(self.words or self.fields) or self.since is not None or self.until is not None
+
+    @property
+    def reads_bodies(self) -> bool:
+        """Whether the answer depends on fields or tags."""
+        return bool(self.fields) or any(word.startswith("tag:") for word in self.words)
+
+    def is_over(self, at: float) -> bool:
+        """Whether all jobs that are read after one of this instant are too old, where the newest are read first."""
+        return self.since is not None and at < self.since - _CLOCK_STEP
+
+    def without_fields(self, problem: str) -> Search:
+        """Leave the fields out, if there are any, and say why."""
+        return replace(self, fields=(), problem=problem) if self.fields else self
+
+    def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
+        """Whether all of it is true for the job. `error` is the type of a failed job's error.
+
+        `at` is when the job was dispatched, or when it failed or finished.
+        """
+        if (self.since is not None and at < self.since) or (self.until is not None and at > self.until):
+            return False
+        if not all(_is_in(word, envelope, error.lower()) for word in self.words):
+            return False
+        if not self.fields:
+            return True
+        stored = read_fields(envelope)
+        return all(has_value(stored, path, value) for path, value in self.fields)
+
+    def _with(self, word: str, now: float, zone: dt.tzinfo) -> Search:
+        kind, colon, value = word.partition(":")
+        if colon and kind == "queue":
+            return (
+                replace(self, queue=value) if validation.is_queue_name(value) else replace(self, problem=_QUEUE_ADVICE)
+            )
+        shown = f"{self.shown} {word}".strip()
+        if colon and kind in ("since", "until"):
+            at = _instant(value, now, zone, is_end=kind == "until")
+            if at is None:
+                return replace(self, problem=_TIME_ADVICE)
+            return replace(self, since=at, shown=shown) if kind == "since" else replace(self, until=at, shown=shown)
+        if "=" not in word or (colon and kind in ("name", "error", "tag")):
+            return replace(self, words=(*self.words, word.lower()), shown=shown)
+        field, _, value = word.partition("=")
+        path = tuple(field.lower().split("."))
+        if not value or not all(path):
+            return replace(self, problem=_FIELD_ADVICE)
+        return replace(self, fields=(*self.fields, (path, value.lower())), shown=f"{self.shown} {field}=…".strip())
+
+
+def _is_in(word: str, envelope: Envelope, error: str) -> bool:
+    kind, _, value = word.partition(":")
+    name = envelope.name.lower()
+    if kind == "name" and value:
+        return value in name
+    if kind == "error" and value:
+        return value in error
+    if kind == "tag" and value:
+        tags = read_metadata(envelope.body).get("tags")
+        return type(tags) is list and value in [str(tag).lower() for tag in tags]
+    ties = envelope.ties
+    ids = [envelope.id] if ties is None else [envelope.id, ties.chain or "", ties.batch or ""]
+    texts = (name, (display_name(envelope) or "").lower(), error)
+    return any(id_.startswith(word) for id_ in ids) or any(word in text for text in texts)
+
+
+def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float | None:
+    """The instant that a text such as ``2h``, ``14:30`` or ``2026-12-01`` means; None if it means none.
+
+    A time is the latest one that has passed. A date is the beginning of the day, or its end if `is_end`.
+    """
+    # A bare number may be a date, such as 20300301.
+    if text[:1].isdigit() and text[-1].isalpha() and (span := parse_duration(text)) is not None:
+        return now - span
+    try:
+        if _CLOCK.fullmatch(text):
+            present = dt.datetime.fromtimestamp(now, zone)
+            at = dt.datetime.combine(present, dt.time.fromisoformat(text.zfill(5)), zone)
+            return (at if at <= present else at - dt.timedelta(days=1)).timestamp()
+        at = dt.datetime.fromisoformat(text)
+        if is_end and ":" not in text:
+            at += dt.timedelta(days=1)
+        return (at if at.tzinfo is not None else at.replace(tzinfo=zone)).timestamp()
+    except (ValueError, OverflowError):
+        return None
+
+
+def misspelt_queues(
+    state: AppState, settings: ConnectionSettings, driver: Driver, queues: Collection[str]
+) -> dict[str, str]:
+    """The queues that hold no job, have no worker and are named like a known queue, each with that one."""
+    if not queues or not isinstance(driver, Inspectable):
+        return {}
+    known = {settings.queue, *driver.queues(), *served_queues(read_roster(driver))}
+    known |= {cls.queue for cls in state.registry.jobs().values() if isinstance(cls.queue, str)}
+    failed = driver if isinstance(driver, StoresFailedJobs) else None
+    found = {}
+    for queue in queues:
+        if queue in known or (failed is not None and failed.count_failed(queue=queue)):
+            continue
+        of_failed = () if failed is None else (job.envelope.queue for job in failed.failed(limit=_FAILED_JOBS))
+        if (meant := similar_queue(queue, known.union(of_failed))) is not None:
+            found[queue] = meant
+    return found
+
+
+def no_jobs_in(queue: str, meant: str) -> str:
+    """Return the sentence about a queue that is probably misspelt."""
+    return f"There are no jobs in queue {queue!r}. Did you mean {meant!r}?"
+
+
+def misspelt_words(search: Search) -> Iterator[str]:
+    """Yield a sentence for each word that begins like ``nname:``, or asks for a state."""
+    for word in search.words:
+        kind, colon, value = word.partition(":")
+        if not colon or kind in QUALIFIERS:
+            continue
+        match _nearest(kind, (*QUALIFIERS, "state")):
+            case "state":
+                state = _nearest(value, _STATES) or "one"
+                yield f"A search has no {kind!r}: choose the state above the list, such as {state!r}."
+            case str(meant):
+                yield f"A search has no {kind!r}. Did you mean '{meant}:{value}'?"
+
+
+def _nearest(text: str, known: Collection[str]) -> str | None:
+    return next(iter(get_close_matches(text, known, n=1, cutoff=_MIN_SIMILARITY)), None)

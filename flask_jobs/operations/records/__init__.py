@@ -1,0 +1,1 @@
+"""Records that supervisors and operators keep in the store. `notes` lists every kind."""

@@ -1,0 +1,70 @@
+"""Deploys: when workers of each version of the application's code (`JOBS_VERSION`) first started."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from ...driver import Driver, KeepsNotes
+from ...envelope import At
+from ...ids import new_id
+from ...pushes import Note
+from ...stored import FailureCause
+from .heartbeats import SupervisorReport
+from .notes import NoteReader, store_time
+from .stats import HOUR, Figures
+
+DEPLOYS = "deploys"
+"""The kind of the notes about deploys."""
+
+READ_DEPLOYS = 20
+"""How many deploys a page reads."""
+
+# For how many seconds deploys are kept, and how many.
+_KEPT_FOR, _MOST = 90 * 86_400.0, 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class Deploy:
+    """The first start of workers with this version, by the store's clock."""
+
+    version: str
+    at: float
+
+
+class DeployLog:
+    """Notes each new version in the store. Called with the supervisors that are at work, by one of them at a time."""
+
+    def __init__(self, driver: KeepsNotes) -> None:
+        self._driver = driver
+        self._latest: str | None = None
+
+    def note(self, supervisors: Sequence[SupervisorReport]) -> None:
+        """Note the version of the supervisor that was started last, unless it is that of the latest deploy."""
+        known = [report for report in supervisors if report.version is not None and not report.is_silent]
+        newest = min(known, key=lambda report: report.started_ago, default=None)
+        if newest is None or newest.version is None or newest.version == self._latest:
+            return
+        if [deploy.version for deploy in read_deploys(self._driver, limit=1)] != [newest.version]:
+            at = At(store_time(self._driver) - newest.started_ago)
+            self._driver.write_notes([Note(DEPLOYS, new_id(), json.dumps(newest.version), _KEPT_FOR, at)], keep=_MOST)
+        self._latest = newest.version
+
+
+def read_deploys(source: Driver | NoteReader, *, limit: int = READ_DEPLOYS) -> list[Deploy]:
+    """Return the latest deploys, the newest first. Empty if the driver keeps no notes, or the app names no version."""
+    return [Deploy(str(json.loads(note.text)), note.at) for note in NoteReader.of(source).newest(DEPLOYS, limit=limit)]
+
+
+def version_since(cause: FailureCause, deploys: Sequence[Deploy], hours: Mapping[float, Figures]) -> str | None:
+    """Return the version with whose deploy a cause of failures came; None if it was there before, or that is unknown.
+
+    `hours` are the figures by hour of about a day. Nothing is said of earlier deploys.
+    """
+    before = [deploy for deploy in deploys if min(hours, default=cause.first_at) <= deploy.at <= cause.first_at]
+    latest = max(before, key=lambda deploy: deploy.at, default=None)
+    if latest is None:
+        return None
+    was_known = any(cause.key in figures.causes for begins, figures in hours.items() if begins + HOUR <= latest.at)
+    return None if was_known else latest.version

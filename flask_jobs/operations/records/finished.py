@@ -1,0 +1,255 @@
+"""Finished jobs: which of them a supervisor notes in the store, and how commands and pages read them.
+
+A note has up to `_JOBS_PER_NOTE` jobs of one supervisor, so that keeping a job costs far less than storing it did.
+"""
+
+from __future__ import annotations
+
+import heapq
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+
+from ... import clock
+from ...driver import PORTION, Driver, KeepsNotes
+from ...envelope import At
+from ...errors import SchemaMissing
+from ...execution.attempt_log import DONE, SKIPPED, EndedAttempt
+from ...operator_capabilities import RemembersEnds
+from ...pushes import LONGEST_NOTE, Note
+from ...stored import StoredNote
+
+MOST_FINISHED = 10_000
+"""How many finished jobs a connection keeps, all supervisors together."""
+
+_KIND, _BODIES = "finished", "finished-bodies"
+
+_JOBS_PER_NOTE, _SECONDS_PER_NOTE = 150, 60.0
+
+# How many notes are read at once, of jobs and of their bodies.
+_READ_AT_ONCE, _BODIES_AT_ONCE = min(PORTION, 20), min(PORTION, 100)
+
+# By how much the instants of a job and of its body may differ: those of jobs are kept in microseconds.
+_ROUNDING = 0.001
+
+
+@dataclass(frozen=True, slots=True)
+class EndedJob:
+    """A job that has ended without an error. `outcome` is "done" or "skipped".
+
+    Instants are those of the store. `due_at` is from when on a worker could have taken the job, 0 if that is unknown.
+    `host` is where the last attempt ran, for `seconds`.
+    """
+
+    id: str
+    name: str
+    queue: str
+    outcome: str
+    attempts: int
+    due_at: float
+    started_at: float
+    seconds: float
+    host: str
+
+    @property
+    def ended_at(self) -> float:
+        """When the last attempt ended."""
+        return self.started_at + self.seconds
+
+    @property
+    def waited(self) -> float | None:
+        """For how many seconds the job had been due when its last attempt started; None if that is unknown."""
+        return max(0.0, self.started_at - self.due_at) if self.due_at else None
+
+
+class FinishedNotes:
+    """Chooses the finished jobs that one supervisor keeps, and packs them into notes.
+
+    Half of the supervisor's `most` jobs may end at any time. The other half comes back evenly within `keep` seconds, so
+    that there are never more.
+    """
+
+    def __init__(self, source: str, *, host: str, keep: float, keep_fields: bool = False) -> None:
+        self._source = source
+        self._host = host
+        self._keep = keep
+        self._keep_fields = keep_fields
+        self._number = 0
+        # The jobs of the present note as JSON, in some parts, and how many there are.
+        self._parts: list[str] = []
+        self._size = 0
+        self._first = self._last = 0.0
+        self.most = MOST_FINISHED
+        self._room = self.most / 2
+        self._refilled_at = clock.monotonic()
+        # How many jobs of each name the present note has.
+        self._names: Counter[str] = Counter()
+
+    def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
+        """Return the notes to write, if some of these attempts have finished their jobs."""
+        now = clock.monotonic()
+        refill = (now - self._refilled_at) * self.most / 2 / self._keep
+        self._room, self._refilled_at = min(self._room + refill, self.most / 2), now
+        if self._room < 1:
+            return []
+        finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]
+        chosen = chosen_jobs(finished, int(self._room), self._names)
+        self._room -= len(chosen)
+        notes: list[Note] = []
+        while chosen:
+            count = self._add(chosen)
+            notes.append(self._note())
+            notes += self._bodies(chosen[:count])
+            chosen = chosen[count:]
+        return notes
+
+    @property
+    def _key(self) -> str:
+        return f"{self._source}:{self._number}"
+
+    def _add(self, chosen: Sequence[EndedAttempt]) -> int:
+        """Add the first of these jobs to the present note, or to a new one if it is full or old; return how many."""
+        first = _ended_at(chosen[0])
+        if self._size >= _JOBS_PER_NOTE or (self._size and first - self._first > _SECONDS_PER_NOTE):
+            self._number, self._size = self._number + 1, 0
+            self._parts.clear()
+            self._names.clear()
+        if not self._size:
+            self._first = self._last = first
+        fitting = chosen[: _JOBS_PER_NOTE - self._size]
+        self._size += len(fitting)
+        self._last = max(self._last, *map(_ended_at, fitting))
+        self._names.update(attempt.name for attempt in fitting)
+        # One call for all, and whole numbers, because writing a number with a fraction takes longer than all the rest.
+        rows = [
+            (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
+            for attempt in fitting
+        ]
+        self._parts.append(json.dumps(rows)[1:-1])
+        return len(fitting)
+
+    def _note(self) -> Note:
+        text = f'{{"host": {json.dumps(self._host)}, "jobs": [{", ".join(self._parts)}]}}'
+        return Note(_KIND, self._key, text, self._keep, At(self._last))
+
+    def _bodies(self, chosen: Sequence[EndedAttempt]) -> Iterator[Note]:
+        for attempt in chosen if self._keep_fields else ():
+            if len(text := json.dumps(attempt.body)) <= LONGEST_NOTE:
+                yield Note(_BODIES, attempt.id, text, self._keep, At(_ended_at(attempt)))
+
+
+_SECONDS = attrgetter("seconds")
+
+
+def _ended_at(attempt: EndedAttempt) -> float:
+    return attempt.started + attempt.seconds
+
+
+def chosen_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]) -> Sequence[EndedAttempt]:
+    """Return up to `room` of these jobs: the slowest ones of each name, and first those of names that are not known."""
+    if len(finished) <= room:
+        return finished
+    by_name: defaultdict[str, list[EndedAttempt]] = defaultdict(list)
+    for attempt in finished:
+        by_name[attempt.name].append(attempt)
+    ranked = [
+        (known[name] + rank, -attempt.seconds, attempt.id, attempt)
+        for name, attempts in by_name.items()
+        for rank, attempt in enumerate(heapq.nlargest(room, attempts, key=_SECONDS))
+    ]
+    return [attempt for *_, attempt in heapq.nsmallest(room, ranked)]
+
+
+def finished_jobs(
+    driver: Driver, *, queue: str | None = None, name: str | None = None, after: EndedJob | None = None
+) -> Iterator[EndedJob]:
+    """Yield the finished jobs that are kept, the latest first; `after` is the last one of the previous page.
+
+    Reads further only as the jobs are taken. Empty if the driver keeps no notes.
+    """
+    waiting: list[tuple[float, str, EndedJob]] = []
+    # A note's instant is that of its last job.
+    until = None if after is None else after.ended_at + _SECONDS_PER_NOTE + 1.0
+    for note in _notes(driver, until=until):
+        # All jobs of this note and the next ones ended at `note.at` or before.
+        while waiting and -waiting[0][0] >= note.at:
+            yield heapq.heappop(waiting)[-1]
+        for job in _parse(note):
+            is_later = after is None or _order(job) > _order(after)
+            if is_later and queue in (None, job.queue) and name in (None, job.name):
+                heapq.heappush(waiting, (*_order(job), job))
+    while waiting:
+        yield heapq.heappop(waiting)[-1]
+
+
+def _order(job: EndedJob) -> tuple[float, str]:
+    return -job.ended_at, job.id
+
+
+def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
+    """Return the finished job with this id, if it is kept."""
+    found = (job for note in _notes(driver) if job_id in note.text for job in _parse(note) if job.id == job_id)
+    return next(found, None)
+
+
+def ended_at(driver: Driver, job_id: str) -> float | None:
+    """Return when a job ended of which nothing else is kept, as long as the store remembers its id; else None."""
+    return driver.ended_at(job_id) if isinstance(driver, RemembersEnds) else None
+
+
+def finished_body(driver: Driver, job_id: str) -> str | None:
+    """Return the signed body of a finished job, if the connection keeps the fields of jobs (`keep_fields`)."""
+    note = driver.find_note(_BODIES, job_id) if isinstance(driver, KeepsNotes) else None
+    return None if note is None else str(json.loads(note.text))
+
+
+class FinishedBodies:
+    """The signed bodies of finished jobs, if they are kept. To be asked from the latest job on."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._notes: Iterator[StoredNote] | None = None
+        self._read_until = float("inf")
+        # Those that were read and belong to jobs to come, the latest first.
+        self._bodies: dict[str, StoredNote] = {}
+
+    def of(self, job: EndedJob) -> str:
+        """Return the body of the job; an empty text if there is none."""
+        if self._notes is None:
+            self._notes = _notes(self._driver, _BODIES, until=job.ended_at + _ROUNDING, portion=_BODIES_AT_ONCE)
+        while self._read_until >= job.ended_at - _ROUNDING:
+            if (note := next(self._notes, None)) is None:
+                break
+            self._bodies[note.key], self._read_until = note, note.at
+        found = self._bodies.get(job.id)
+        while self._bodies and (first := next(iter(self._bodies.values()))).at > job.ended_at + _ROUNDING:
+            del self._bodies[first.key]
+        return "" if found is None else str(json.loads(found.text))
+
+
+def _notes(
+    driver: Driver, kind: str = _KIND, *, until: float | None = None, portion: int = _READ_AT_ONCE
+) -> Iterator[StoredNote]:
+    """Yield the notes of this kind up to this instant, the latest first."""
+    if not isinstance(driver, KeepsNotes):
+        return
+    last = None if until is None else (until, "")
+    try:
+        while page := driver.notes(kind, before=last, limit=portion):
+            yield from page
+            last = page[-1].at, page[-1].key
+    except SchemaMissing:
+        return
+
+
+def _parse(note: StoredNote) -> Iterator[EndedJob]:
+    """Yield the jobs of a note; none of one that another release has written otherwise."""
+    try:
+        document = json.loads(note.text)
+        for job_id, name, queue, outcome, attempts, *microseconds in document["jobs"]:
+            due_at, started_at, seconds = (number / 1e6 for number in microseconds[:3])
+            yield EndedJob(job_id, name, queue, outcome, attempts, due_at, started_at, seconds, document["host"])
+    except (ValueError, KeyError, TypeError):
+        return

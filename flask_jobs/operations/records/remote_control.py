@@ -1,0 +1,245 @@
+"""Orders of operators to supervisors: pause, resume or leave, and stop a running job.
+
+An order is a note that every supervisor reads within two seconds. One that no supervisor has followed ends after a
+minute.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum
+
+from ... import validation
+from ...app_state import AppState
+from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
+from ...errors import CapabilityMissing, InvalidArgument, SchemaMissing
+from ...pushes import Note
+from ...stored import State, StoredJob, StoredNote
+from ..jobs.actions import ActionResult
+from .audit_log import Action, note_action, subject_of
+from .heartbeats import SupervisorReport, WorkerReport, read_roster
+
+ORDER_SECONDS = 60.0
+"""For how many seconds an order holds."""
+
+_KIND = "orders"
+
+_READ_ORDERS = 1_000
+
+# The key of an order is this and the id of the job, or a supervisor and "all" or the pid of one worker.
+_STOP = "stop/"
+
+EVERY_SUPERVISOR = "*"
+"""In place of the key of one supervisor."""
+
+
+class WorkerOrder(Enum):
+    """What workers can be told to do."""
+
+    PAUSE = "pause"
+    """Take no jobs."""
+    RESUME = "resume"
+    """Take jobs again."""
+    LEAVE = "leave"
+    """End after the present job."""
+    RESTART = "restart"
+    """The same, for all workers that run now (`flask jobs restart`)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReceivedOrder:
+    """An order to a supervisor, or to the one of its workers with this pid.
+
+    `id` tells the order from all earlier ones. `supervisor` is its key in the roster, or `EVERY_SUPERVISOR`. `age` is
+    in seconds.
+    """
+
+    id: tuple[str, float]
+    supervisor: str
+    order: WorkerOrder
+    pid: int | None
+    by: str
+    age: float
+
+
+@dataclass(frozen=True, slots=True)
+class StopOrder:
+    """The order to stop this attempt of a job."""
+
+    job_id: str
+    attempt: int
+    by: str
+
+
+@dataclass(frozen=True, slots=True)
+class Orders:
+    """All orders of the last minute: those to workers, the oldest first, and by id the jobs to stop."""
+
+    workers: Sequence[ReceivedOrder] = ()
+    stops: Mapping[str, StopOrder] = field(default_factory=dict)
+
+    def stop_of(self, job: StoredJob) -> StopOrder | None:
+        """Return the order that the running attempt of this job is about to follow."""
+        stop = self.stops.get(job.envelope.id)
+        is_meant = stop is not None and job.state is State.RESERVED and stop.attempt == job.counters.attempts
+        return stop if is_meant else None
+
+
+@dataclass(frozen=True, slots=True)
+class ChosenWorkers:
+    """All workers of a supervisor, or one of them."""
+
+    supervisor: SupervisorReport
+    worker: WorkerReport | None = None
+
+    def __str__(self) -> str:
+        """Return the workers in words."""
+        if self.worker is None:
+            return f"the workers of supervisor {self.supervisor.pid} on {self.supervisor.host}"
+        return f"worker {self.worker.pid} on {self.supervisor.host}"
+
+
+def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
+    """Return the live workers that the text names.
+
+    That is a host, the `--name` of a `flask jobs work`, or the pid of a supervisor or worker, also as ``host:pid``.
+    Raises `InvalidArgument` if there are none.
+    """
+    live = [report for report in read_roster(driver) if not report.is_silent]
+    host, _, pid = text.rpartition(":")
+    chosen = [ChosenWorkers(report) for report in live if text in (report.host, report.name)]
+    for report in live if not chosen else ():
+        if host in ("", report.host):
+            chosen += [ChosenWorkers(report)] if pid == str(report.pid) else []
+            chosen += [ChosenWorkers(report, worker) for worker in report.workers if pid == str(worker.pid)]
+    if not chosen:
+        raise InvalidArgument(
+            f"No worker is called {text!r}. Give a host, the name of a worker, or a pid, as `flask jobs workers` shows "
+            "them."
+        )
+    if host == "" and pid.isdecimal() and len({each.supervisor.host for each in chosen}) > 1:
+        hosts = ", ".join(f"{each.supervisor.host}:{pid}" for each in chosen)
+        raise InvalidArgument(f"Several hosts have a worker {text}: give one of {hosts}.")
+    return chosen
+
+
+def order_workers(
+    driver: KeepsNotes, chosen: Sequence[ChosenWorkers], order: WorkerOrder, *, by: str, why: str = ""
+) -> None:
+    """Tell these workers to pause, to resume, or to leave after their present jobs.
+
+    A supervisor that is told to leave ends with all its workers. A single worker that leaves is replaced.
+    """
+    text = json.dumps({"order": order.value, "by": by})
+    notes = [Note(_KIND, _address(each), text, ORDER_SECONDS) for each in chosen]
+    driver.write_notes(notes)
+    for each in chosen:
+        note_action(driver, Action(by, order.value, str(each), why=why))
+
+
+def order_restart(driver: Driver, *, by: str) -> None:
+    """Tell all supervisors that run now to end after their present jobs. Nothing is done if the driver keeps no notes.
+
+    They see this at once, and the mark that `worker.stopping.request_restart` makes a little later.
+    """
+    if isinstance(driver, KeepsNotes):
+        text = json.dumps({"order": WorkerOrder.RESTART.value, "by": by})
+        with suppress(SchemaMissing):
+            driver.write_notes([Note(_KIND, f"{EVERY_SUPERVISOR}/all", text, ORDER_SECONDS)])
+
+
+def read_orders(driver: Driver) -> Orders:
+    """Read all orders of the last minute. There are none if the driver keeps no notes, or its tables have none yet."""
+    if not isinstance(driver, KeepsNotes):
+        return Orders()
+    try:
+        notes = driver.notes(_KIND, limit=_READ_ORDERS)
+    except SchemaMissing:
+        return Orders()
+    stops = [stop for note in notes if note.key.startswith(_STOP) and (stop := _stop(note)) is not None]
+    workers = [order for note in notes if (order := _received(note)) is not None]
+    return Orders(workers[::-1], {stop.job_id: stop for stop in stops})
+
+
+def stop_jobs(
+    state: AppState, connection: str, driver: Inspectable, ids: Iterable[str], *, by: str, why: str = ""
+) -> ActionResult:
+    """Ask the supervisors to stop running jobs. Each fails for good, with an error that names `by`.
+
+    A job in `done` is asked for, and may still end by itself. One in `kept` does not run.
+    """
+    if not isinstance(driver, KeepsNotes):
+        raise CapabilityMissing(f"Jobs on the connection {connection!r} cannot be stopped: its driver keeps no notes.")
+    result, notes = ActionResult(), list[Note]()
+    for given in dict.fromkeys(ids):
+        job = driver.find(job_id) if (job_id := _id(given)) is not None else None
+        if job is None:
+            result.unknown.append(given)
+        elif job.state is not State.RESERVED:
+            result.keep(job.envelope.id, "The job is not running.")
+        else:
+            text = json.dumps({"attempt": job.counters.attempts, "by": by})
+            notes.append(Note(_KIND, _STOP + job.envelope.id, text, ORDER_SECONDS))
+            result.done.append(job.envelope.id)
+    if notes:
+        driver.write_notes(notes)
+    if named := result.done or result.kept:
+        refused = "" if result.done else result.reasons[named[0]]
+        note_action(
+            driver, Action(by, "stop", subject_of(named), len(result.done), tuple(named), why=why, refused=refused)
+        )
+    return result
+
+
+class StopOutcome(Enum):
+    """What became of a job that was to be stopped."""
+
+    STOPPED = "stopped"
+    ENDED = "ended"
+    """It has ended by itself, well or not."""
+    RUNNING = "running"
+
+
+def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
+    """Return what has become of a job since `stop_jobs`. An order for an attempt that is over is withdrawn."""
+    job, orders = driver.find(job_id), read_orders(driver)
+    if job is not None and orders.stop_of(job) is not None:
+        return StopOutcome.RUNNING
+    if job_id in orders.stops and isinstance(driver, KeepsNotes):
+        driver.delete_notes(_KIND, [_STOP + job_id])
+    failed = driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else None
+    was_stopped = failed is not None and failed.error.type.endswith(".JobStopped")
+    return StopOutcome.STOPPED if was_stopped else StopOutcome.ENDED
+
+
+def _address(chosen: ChosenWorkers) -> str:
+    pid = "all" if chosen.worker is None else chosen.worker.pid
+    return f"{chosen.supervisor.key}/{pid}"
+
+
+def _received(note: StoredNote) -> ReceivedOrder | None:
+    """Return the order to workers, or None for any other note and for an order that only a newer release knows."""
+    try:
+        values, (supervisor, _, pid) = json.loads(note.text), note.key.rpartition("/")
+        order, pid_ = WorkerOrder(values["order"]), None if pid == "all" else int(pid)
+        return ReceivedOrder((note.key, note.at), supervisor, order, pid_, str(values["by"]), note.age)
+    except (ValueError, KeyError, TypeError):
+        return None
+
+
+def _stop(note: StoredNote) -> StopOrder | None:
+    try:
+        values = json.loads(note.text)
+        return StopOrder(note.key.removeprefix(_STOP), int(values["attempt"]), str(values["by"]))
+    except (ValueError, KeyError, TypeError):
+        return None
+
+
+def _id(text: str) -> str | None:
+    try:
+        return validation.job_id(text)
+    except InvalidArgument:
+        return None

@@ -1,0 +1,293 @@
+"""Figures: how many attempts ended how, how long their jobs had waited, and how long they ran.
+
+Workers tell their supervisor how each attempt ended. Every ten seconds a supervisor writes what it has added up, as a
+note of its own. The supervisor on duty adds these notes up for each minute and each hour (see `fold`), so that reading
+the last hour costs the same however many supervisors there are.
+
+`read_figures` reads a span of time from the store. `Recorder.totals` has the figures of one supervisor since its start.
+"""
+
+from __future__ import annotations
+
+import json
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from operator import mul
+from typing import Any
+
+from ...driver import PORTION, Driver, KeepsNotes
+from ...envelope import At
+from ...execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED, EndedAttempt
+from ...pushes import LONGEST_NOTE, Note
+from ...stored import StoredNote
+from .notes import NoteReader
+
+BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1_800.0, 7_200.0)
+"""The upper bounds, in seconds, of the classes into which wait and run times are counted. A last class has the rest."""
+
+OTHERS = "others"
+"""The queue and name of jobs beyond the first `MOST_JOBS` pairs of queue and name."""
+
+MOST_JOBS = 200
+
+_MOST_CAUSES = 200
+
+MINUTE, HOUR = 60.0, 3_600.0
+
+# The notes of single supervisors, and those of all together with the length of their span, such as ``figures-60``.
+_ROWS, _SUMS = "figures-new", "figures"
+
+_ROWS_KEPT = HOUR
+
+# For how many seconds the sums of each span are kept.
+_KEPT = {MINUTE: 6 * HOUR, HOUR: 14 * 24 * HOUR}
+
+# A sum names the rows that it has just got, so that a fold that ended between its two writes can be repeated. Its size
+# is limited.
+_FOLDED_AT_ONCE = 300
+
+# Skipped and released attempts say nothing about the time that a job takes.
+_TIMED = {DONE, FAILED, RETRIED}
+
+
+@dataclass(slots=True)
+class Histogram:
+    """How many values lie in each class of `BOUNDS`, and their sum in seconds."""
+
+    counts: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS) + 1))
+    seconds: float = 0.0
+
+    @property
+    def total(self) -> int:
+        """The number of values."""
+        return sum(self.counts)
+
+    def add(self, seconds: float) -> None:
+        """Count a value."""
+        self.counts[bisect_left(BOUNDS, seconds)] += 1
+        self.seconds += seconds
+
+    def merge(self, other: Histogram) -> None:
+        """Add the values of another histogram."""
+        self.counts = [mine + others for mine, others in zip(self.counts, other.counts, strict=True)]
+        self.seconds += other.seconds
+
+    def quantile(self, share: float) -> float | None:
+        """Return the value below which this share of all values lies, in seconds; None without values.
+
+        It is estimated within its class. In the last class it is the upper bound of the class before.
+        """
+        # No value can exceed the lower bound of its class by more than all values together do.
+        excess = self.seconds - sum(map(mul, self.counts, (0.0, *BOUNDS)))
+        left = share * self.total
+        if not left:
+            return None
+        low = 0.0
+        for count, high in zip(self.counts, BOUNDS, strict=False):
+            if count >= left:
+                return low + min((high - low) * left / count, excess if excess > 0 else high)
+            left, low = left - count, high
+        return low
+
+
+@dataclass(slots=True)
+class JobFigures:
+    """The figures of the jobs with one name in one queue. `outcomes` are those of `attempt_log`."""
+
+    outcomes: Counter[str] = field(default_factory=Counter)
+    waits: Histogram = field(default_factory=Histogram)
+    runs: Histogram = field(default_factory=Histogram)
+
+    @property
+    def ended(self) -> int:
+        """How many jobs have left their queue for good."""
+        return sum(self.outcomes[outcome] for outcome in (DONE, SKIPPED, FAILED))
+
+    def merge(self, other: JobFigures) -> None:
+        """Add other figures."""
+        self.outcomes.update(other.outcomes)
+        self.waits.merge(other.waits)
+        self.runs.merge(other.runs)
+
+
+class Figures:
+    """Figures by queue and name. `lost` attempts were not recorded, because their workers were too fast.
+
+    `causes` has the number of jobs that have failed for good, by cause.
+    """
+
+    def __init__(self) -> None:
+        self.lost = 0
+        self.causes: Counter[str] = Counter()
+        self._jobs: dict[tuple[str, str], JobFigures] = {}
+
+    def __iter__(self) -> Iterator[tuple[str, str, JobFigures]]:
+        """Yield queue, name and figures."""
+        return iter([(queue, name, figures) for (queue, name), figures in list(self._jobs.items())])
+
+    def add(self, attempts: Iterable[EndedAttempt]) -> None:
+        """Count attempts."""
+        last, outcomes, waits, runs = None, Counter[str](), Histogram(), Histogram()
+        # Without calls of our own, because the supervisor does this for each job of its workers.
+        for _, name, queue, outcome, _, due, started, seconds, cause, _ in attempts:
+            if last != (queue, name):
+                last, figures = (queue, name), self._at(queue, name)
+                outcomes, waits, runs = figures.outcomes, figures.waits, figures.runs
+            outcomes[outcome] += 1
+            if outcome in _TIMED:
+                runs.counts[bisect_left(BOUNDS, seconds)] += 1
+                runs.seconds += seconds
+                if due and started > due:
+                    waits.counts[bisect_left(BOUNDS, started - due)] += 1
+                    waits.seconds += started - due
+                elif due:
+                    waits.counts[0] += 1
+            if cause:
+                self.causes[cause] += 1
+
+    def merge(self, other: Figures) -> None:
+        """Add other figures."""
+        self.lost += other.lost
+        self.causes.update(other.causes)
+        for queue, name, figures in other:
+            self._at(queue, name).merge(figures)
+
+    def total(self, *, queue: str | None = None, name: str | None = None) -> JobFigures:
+        """Return the sum for a queue, a job name, both, or all jobs."""
+        total = JobFigures()
+        for its_queue, its_name, figures in self:
+            if queue in (None, its_queue) and name in (None, its_name):
+                total.merge(figures)
+        return total
+
+    def text(self, *sources: str) -> str:
+        """Return the figures as the text of a note. Too many become `OTHERS`, those with the fewest attempts first.
+
+        `sources` are the keys of notes that are contained.
+        """
+        rows = sorted(self, key=lambda row: -row[2].outcomes.total())
+        most = len(rows)
+        more = {
+            **({"lost": self.lost} if self.lost else {}),
+            **({"causes": dict(self.causes.most_common(_MOST_CAUSES))} if self.causes else {}),
+            **({"sources": sources} if sources else {}),
+        }
+        while len(text := json.dumps({"jobs": _rows(rows, most), **more})) > LONGEST_NOTE and most:
+            most //= 2
+        return text
+
+    def _at(self, queue: str, name: str) -> JobFigures:
+        found = self._jobs.get((queue, name))
+        if found is None:
+            if len(self._jobs) >= MOST_JOBS:
+                queue, name = (queue if len(self._jobs) < 2 * MOST_JOBS else OTHERS), OTHERS
+            found = self._jobs.setdefault((queue, name), JobFigures())
+        return found
+
+
+def _rows(rows: Sequence[tuple[str, str, JobFigures]], most: int) -> list[list[Any]]:
+    kept = [*rows[:most]]
+    if rest := rows[most:]:
+        others = JobFigures()
+        for _, _, figures in rest:
+            others.merge(figures)
+        kept.append((OTHERS, OTHERS, others))
+    return [
+        [
+            queue,
+            name,
+            figures.outcomes,
+            _trimmed(figures.waits.counts),
+            round(figures.waits.seconds, 3),
+            _trimmed(figures.runs.counts),
+            round(figures.runs.seconds, 3),
+        ]
+        for queue, name, figures in kept
+    ]
+
+
+def _trimmed(counts: Sequence[int]) -> Sequence[int]:
+    used = max((place for place, count in enumerate(counts, start=1) if count), default=0)
+    return counts[:used]
+
+
+def _parse(note: StoredNote) -> tuple[Figures, list[str]]:
+    """Return the figures of a note and their sources; none for a note that another release has written otherwise."""
+    figures = Figures()
+    try:
+        document = json.loads(note.text)
+        for queue, name, outcomes, *numbers in document["jobs"]:
+            figures._at(queue, name).merge(
+                JobFigures(Counter(outcomes), _histogram(*numbers[:2]), _histogram(*numbers[2:4]))
+            )
+        figures.lost = int(document.get("lost", 0))
+        figures.causes.update(document.get("causes", {}))
+        return figures, list(document.get("sources", ()))
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return Figures(), []
+
+
+def _histogram(counts: Sequence[int], seconds: float) -> Histogram:
+    return Histogram([*counts, *[0] * (len(BOUNDS) + 1 - len(counts))], seconds)
+
+
+def row(key: str, minute: float, figures: Figures) -> Note:
+    """Return the note with a supervisor's figures of some seconds of this minute. `key` is new each time."""
+    return Note(_ROWS, key, figures.text(), _ROWS_KEPT, At(minute))
+
+
+def fold(driver: KeepsNotes) -> None:
+    """Add the notes of all supervisors to the sums by minute and by hour. Called by one supervisor at a time."""
+    while rows := driver.notes(_ROWS, limit=_FOLDED_AT_ONCE):
+        driver.write_notes([note for span in _KEPT for note in _folded(driver, rows, span)])
+        driver.delete_notes(_ROWS, [note.key for note in rows])
+        if len(rows) < _FOLDED_AT_ONCE:
+            return
+
+
+def _folded(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> Iterator[Note]:
+    """Yield the changed notes of all spans of this length."""
+    figures = _read(NoteReader(driver), span, since=min(note.at for note in rows), rows=rows)
+    sources: defaultdict[float, list[str]] = defaultdict(list)
+    for note in rows:
+        sources[note.at // span * span].append(note.key)
+    for begins, keys in sources.items():
+        yield Note(f"{_SUMS}-{span:.0f}", f"{begins:.0f}", figures[begins].text(*keys), _KEPT[span], At(begins))
+
+
+def ahead(span: float, count: int) -> Mapping[str, int]:
+    """Return what a `NoteReader` reads ahead for the figures of the last `count` spans of this length."""
+    return {_ROWS: PORTION, f"{_SUMS}-{span:.0f}": count + 1}
+
+
+def read_figures(source: Driver | NoteReader, *, since: float, span: float = MINUTE) -> Mapping[float, Figures]:
+    """Return the figures of all supervisors by minute or by hour, from the one on that contains this instant.
+
+    The keys are the instants at which the spans begin. Minutes are kept for six hours, hours for two weeks. Empty if
+    the driver keeps no notes, or nothing has ended.
+    """
+    reader = NoteReader.of(source)
+    # Read first, so that a row that is added up meanwhile is found at least once.
+    rows = reader.newest(_ROWS, since=since // span * span, limit=PORTION)
+    return _read(reader, span, since=since, rows=rows)
+
+
+def _read(reader: NoteReader, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Figures]:
+    """Read the sums for spans of this length, and add to them those rows that they do not contain yet."""
+    notes = reader.newest(f"{_SUMS}-{span:.0f}", since=since // span * span, limit=PORTION)
+    sums = {note.at: _parse(note) for note in notes}
+    for note in rows:
+        figures, contained = sums.setdefault(note.at // span * span, (Figures(), []))
+        if note.key not in contained:
+            figures.merge(_parse(note)[0])
+    return {begins: sums[begins][0] for begins in sorted(sums)}
+
+
+def summed(figures: Iterable[Figures]) -> Figures:
+    """Return the sum of several figures."""
+    total = Figures()
+    for each in figures:
+        total.merge(each)
+    return total

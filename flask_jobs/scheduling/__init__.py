@@ -1,0 +1,1 @@
+"""Periodic jobs: the scheduler, and the stored state of each schedule."""

@@ -1,0 +1,434 @@
+"""Fires schedules: keeps their notes up to date, and pushes the job of each tick in one step with its note."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from .. import clock, history, log
+from ..background import CallThread, PeriodicThread
+from ..driver import PORTION, KeepsSchedules
+from ..envelope import At
+from ..errors import SchemaMissing, StoreRefused
+from ..events import JobEvents
+from ..ids import derived_id
+from ..pushes import Note, Push, Pushed, ScheduleStep
+from ..registry.schedules import Schedule
+from ..stored import StoredNote
+from ..ticks import Timing
+from .state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
+
+logger = logging.getLogger(__name__)
+
+KIND = "schedule"
+"""The kind of the notes that hold schedules. Their keys are the names."""
+
+LOOK_EVERY = 30.0
+"""The most seconds between two looks at the notes."""
+
+CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
+"""The stored problem of a schedule whose job has been under construction for `_HANGS_AFTER` seconds."""
+
+_HANGS_AFTER = 10.0
+
+# Seconds between two checks of a constructor that is still running.
+_POLL_EVERY = 0.25
+
+# Seconds until a note expires. It must outlast any downtime, unless its schedule was removed from the code.
+_LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
+
+# If no supervisor claims the timing in force for so many seconds, another one declares its own.
+_UNCLAIMED = 3 * LOOK_EVERY
+
+# Pauses between two tries to make the job of a tick, in seconds.
+_SHORTEST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
+
+# How often a change is tried again because a supervisor was faster.
+_ATTEMPTS = 20
+
+# Characters that are kept of an error.
+_PROBLEM = 500
+
+# Seconds until the next look after an error of the store, and after another supervisor was faster.
+_AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
+
+# How long the block waits for its first look, and its end for the last one and for receivers of signals, in seconds.
+_FIRST_LOOK, _LAST_LOOK, _LAST_REPORTS = 5.0, 1.0, 1.0
+
+# Seconds by which a slow constructor may delay the other schedules.
+_CONSTRUCTOR_WAIT = 0.25
+
+
+class ScheduleKeeper:
+    """Fires the schedules of one connection.
+
+    `build` makes the job of a schedule for a tick, and its push with the given id. It calls code of the application.
+    `report` is called with each push and its answer. `zone` is the time zone of schedules that name none. `missed`
+    replaces what the schedules say themselves. The notes are read again after `read_every` seconds.
+    """
+
+    def __init__(
+        self,
+        schedules: Sequence[Schedule],
+        driver: KeepsSchedules,
+        *,
+        build: Callable[[Schedule, Timing, int, str], Push],
+        report: Callable[[Push, Pushed], None],
+        zone: str,
+        missed: str | None = None,
+        read_every: float = LOOK_EVERY,
+    ) -> None:
+        self._driver = driver
+        self._build = build
+        self._report = report
+        self._missed = missed
+        self._read_every = read_every
+        self._entries = [_Entry(schedule, schedule.timing(zone)) for schedule in schedules]
+        self._started_at = math.inf
+        self._read_at = -math.inf
+        self._ahead = 0.0
+
+    @property
+    def is_building(self) -> bool:
+        """Whether a due tick is waiting for the constructor of its job."""
+        return any(entry.build is not None for entry in self._entries)
+
+    def fire(self, *, timeout: float | None = None) -> bool:
+        """Fire all due ticks. Return False if another process was faster with one of them: then call this again.
+
+        With a `timeout`, constructors run in threads, and a later call fires the ticks of those that exceed it.
+        """
+        is_done = False
+        try:
+            if must_read := clock.monotonic() - self._read_at >= self._read_every:
+                self._read()
+            now = clock.monotonic() + self._ahead
+            entries = [entry for entry in self._entries if must_read or not entry.is_idle(now)]
+            is_done = self._take([step for entry in entries for step in self._steps(entry, now, timeout)])
+        except Exception:
+            for entry in self._entries:
+                entry.unclaimed = None  # no supervisor can claim a timing while the store is away
+            raise
+        finally:
+            if not is_done:
+                self._read_at = -math.inf
+        return is_done
+
+    def wait(self) -> float:
+        """Return after how many seconds the next tick is due, at most `LOOK_EVERY`."""
+        instants = (max(entry.next_tick - self._ahead, entry.retry_at) for entry in self._entries)
+        return max(0.0, min([LOOK_EVERY, *(instant - clock.monotonic() for instant in instants)]))
+
+    def _read(self) -> None:
+        now, notes = read_notes(self._driver)
+        self._read_at = clock.monotonic()
+        self._ahead = now - self._read_at
+        self._started_at = min(self._started_at, now)
+        for entry in self._entries:
+            note = notes.get(entry.schedule.name)
+            entry.read(None if note is None else note.text, at=self._read_at)
+            entry.expires_soon = note is not None and _expires_soon(note)
+
+    def _steps(self, entry: _Entry, now: float, timeout: float | None) -> Iterator[_Step]:
+        """Yield the steps that the schedule needs now."""
+        if clock.monotonic() < entry.retry_at:
+            return
+        schedule, timing = entry.schedule, entry.timing
+        stored, ticks = next_state(
+            entry.stored,
+            timing,
+            now=now,
+            started_at=self._started_at,
+            is_unclaimed=entry.unclaimed is not None and clock.monotonic() - entry.unclaimed[1] >= _UNCLAIMED,
+            missed=self._missed or schedule.missed,
+            grace=schedule.grace,
+            begun=() if entry.build is None else entry.build.ticks,
+        )
+        if entry.build is not None and entry.build.ended.is_set() and not set(ticks) & set(entry.build.ticks):
+            entry.build = None  # its ticks were fired elsewhere, paused or missed in the meantime
+        if ticks:
+            if entry.build is None:
+                entry.build = _Build(ticks)
+                entry.build.start(lambda at: self._build(schedule, timing, at, _tick_id(schedule.name, at)), timeout)
+            yield from _tick_steps(entry, entry.build, stored, ticks)
+        elif stored != entry.stored or entry.expires_soon:
+            yield _Step(entry, stored)
+
+    def _take(self, steps: Sequence[_Step]) -> bool:
+        """Take the steps. Return False if another process was faster with one of them."""
+        is_done = True
+        for start in range(0, len(steps), PORTION):
+            portion = steps[start : start + PORTION]
+            texts = {step.entry.schedule.name: step.entry.text for step in portion}
+            changes = []
+            for step in portion:
+                name = step.entry.schedule.name
+                changes.append(_schedule_step(name, texts[name], step.stored, step.push))
+                texts[name] = changes[-1].note.text
+            for step, change, answer in zip(portion, changes, self._driver.advance(changes), strict=True):
+                is_done = is_done and answer is not False
+                if answer is not False:
+                    _log_irregularities(step)
+                    step.entry.expires_soon = False
+                    step.entry.read(_written_text(change, answer), at=self._read_at)
+                if step.push is not None and isinstance(answer, Pushed):
+                    self._report(step.push, answer)
+        return is_done
+
+
+class _Build:
+    """Constructs the jobs for some ticks of a schedule. `pushes` and `error` are final once `ended` is set."""
+
+    def __init__(self, ticks: Sequence[int]) -> None:
+        self.ticks = ticks
+        self.pushes: dict[int, Push] = {}
+        self.error: BaseException | None = None
+        self.ended = threading.Event()
+        self.began = clock.monotonic()
+
+    def start(self, make: Callable[[int], Push], timeout: float | None) -> None:
+        """Construct the jobs in a thread and wait up to `timeout` seconds; without one, in the calling thread."""
+        if timeout is None:
+            self._run(make)
+            return
+        try:
+            threading.Thread(target=self._run, args=(make,), name="schedule-constructor", daemon=True).start()
+        except RuntimeError as error:  # the process is out of threads
+            self.error = error
+            self.ended.set()
+        self.ended.wait(timeout)
+
+    def _run(self, make: Callable[[int], Push]) -> None:
+        try:
+            for tick in self.ticks:
+                self.pushes[tick] = make(tick)
+        except (Exception, SystemExit) as error:  # a constructor may raise anything; the tick stays due
+            self.error = error
+        finally:
+            self.ended.set()
+
+
+@dataclass(slots=True)
+class _Entry:
+    """A declared schedule with its note, as it was read or written last.
+
+    `unclaimed` has `unclaimed_since` of the note, and since when this process has seen that, on the monotonic clock.
+    No job is made before `retry_at`, on the same clock; `pause` is the last pause between two tries. There is at most
+    one `build`, so a constructor that hangs occupies one thread.
+    """
+
+    schedule: Schedule
+    timing: Timing
+    text: str | None = None
+    stored: StoredSchedule | None = None
+    unclaimed: tuple[float, float] | None = None
+    retry_at: float = 0.0
+    pause: float = 0.0
+    build: _Build | None = None
+    expires_soon: bool = False
+
+    @property
+    def next_tick(self) -> float:
+        """The next tick that this process may fire."""
+        is_own = self.stored is not None and self.stored.timing == str(self.timing)
+        return self.stored.next if is_own and self.stored is not None else math.inf
+
+    def is_idle(self, now: float) -> bool:
+        """Whether the schedule only waits for its next tick."""
+        return self.build is None and now < self.next_tick < math.inf
+
+    def read(self, text: str | None, *, at: float) -> None:
+        """Take over the text of the note."""
+        if text != self.text:
+            self.text, self.stored = text, None if text is None else StoredSchedule.load(text)
+        since = None if self.stored is None else self.stored.unclaimed_since
+        if since is None:
+            self.unclaimed = None
+        elif self.unclaimed is None or self.unclaimed[0] != since:
+            self.unclaimed = since, at
+
+    def put_off(self, error: BaseException) -> str:
+        """Log that the job of a tick cannot be made, and try again after a pause. Return the error in words."""
+        self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _LONGEST_PAUSE)
+        self.retry_at = clock.monotonic() + self.pause
+        message = "The job of the schedule %s cannot be made; trying again in %.0f s."
+        log.write(logger, logging.ERROR, message, self.schedule.name, self.pause, error=error)
+        return history.summary(error)[:_PROBLEM]
+
+
+@dataclass(frozen=True, slots=True)
+class _Step:
+    """A schedule as it is to be stored, with the job of a tick."""
+
+    entry: _Entry
+    stored: StoredSchedule
+    push: Push | None = None
+
+
+def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Sequence[int]) -> Iterator[_Step]:
+    """Yield a step for each tick whose job is constructed, or one that records why it is not."""
+    if not build.ended.is_set():
+        entry.retry_at = clock.monotonic() + _POLL_EVERY
+        if clock.monotonic() - build.began >= _HANGS_AFTER and stored.problem != CONSTRUCTOR_HANGS:
+            yield _Step(entry, replace(stored, problem=CONSTRUCTOR_HANGS))
+        return
+    entry.build = None
+    for tick in ticks:
+        if (push := build.pushes.get(tick)) is None:
+            error = build.error or RuntimeError("the constructor was interrupted")
+            yield _Step(entry, replace(stored, problem=entry.put_off(error)))
+            return
+        entry.pause = 0.0
+        following = stored.next_unfired(entry.timing, tick)
+        stored = stored.after(Tick(tick, TickResult.PUSHED, push.envelope.id), next_tick=following)
+        yield _Step(entry, stored, push)
+
+
+def _log_irregularities(step: _Step) -> None:
+    """Log a missed tick, a hanging constructor or a clock correction that this step has stored."""
+    before, after = step.entry.stored, step.stored
+    if before is None:
+        return
+    name, local = step.entry.schedule.name, step.entry.timing.local
+    for tick in after.ticks:
+        if tick.result is TickResult.MISSED and tick not in before.ticks:
+            log.write(logger, logging.WARNING, "The schedule %s missed its tick at %s.", name, local(tick.at))
+    if after.problem == CONSTRUCTOR_HANGS != before.problem:
+        log.write(logger, logging.ERROR, "The schedule %s is blocked: its job's constructor has not returned.", name)
+    if after.timing == before.timing and after.next < before.next:
+        message = "The clock was set back; the schedule %s continues at %s."
+        log.write(logger, logging.WARNING, message, name, local(after.next))
+
+
+def report_tick(events: JobEvents, push: Push, answer: Pushed) -> None:
+    """Report the job of a tick, as a dispatch would."""
+    if answer.holder is not None:
+        events.discarded_duplicate(push.envelope, holder=answer.holder, answered=True)
+    elif answer.stored:
+        events.dispatched(push.envelope)
+
+
+def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float, Mapping[str, StoredNote]]:
+    """Return the store's time, which the caller may know already, and the notes of all schedules by name."""
+    notes: dict[str, StoredNote] = {}
+    before: tuple[float, str] | None = None
+    while page := driver.notes(KIND, before=before, limit=PORTION):
+        notes |= {note.key: note for note in page}
+        now, before = page[-1].at + page[-1].age, (page[-1].at, page[-1].key)
+        if len(page) < PORTION:
+            break
+    return driver.write_notes(()) if now is None else now, notes
+
+
+def expire_removed(driver: KeepsSchedules, declared: Collection[str]) -> None:
+    """Let the notes of schedules expire in a week if they are overdue and not declared. Paused schedules are kept.
+
+    A supervisor that declares one of them within the week renews its note.
+    """
+    now, notes = read_notes(driver)
+    for name, note in notes.items():
+        if name in declared or note.age <= ON_TIME or _expires_soon(note):
+            continue
+        stored = StoredSchedule.load(note.text)
+        if stored is None or stored.paused_since is None:
+            expiring = Note(KIND, name, note.text, now + _LIFETIME_IF_REMOVED - note.at, At(note.at))
+            driver.advance([ScheduleStep(expiring, note.text)])
+
+
+def _expires_soon(note: StoredNote) -> bool:
+    """Whether the note was last written by `expire_removed`, or by an earlier release, which keeps it for a week."""
+    return note.until - note.at < _LIFETIME / 2
+
+
+def change_schedule(
+    driver: KeepsSchedules,
+    name: str,
+    change: Callable[[StoredSchedule | None, float], tuple[StoredSchedule, Push | None]],
+) -> Pushed | bool:
+    """Change a schedule, also while supervisors fire it. Return the answer to the push, if there is one.
+
+    `change` gets the stored schedule and the store's time, and returns the next state and a job to push with it.
+    """
+    for _ in range(_ATTEMPTS):
+        note = driver.find_note(KIND, name)
+        now = driver.write_notes(()) if note is None else note.at + note.age
+        stored, push = change(None if note is None else StoredSchedule.load(note.text), now)
+        (answer,) = driver.advance([_schedule_step(name, None if note is None else note.text, stored, push)])
+        if answer is not False:
+            return answer
+    raise StoreRefused(f"The schedule {name!r} was changed by other processes each time; nothing was written.")
+
+
+def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: Push | None = None) -> ScheduleStep:
+    """Return the step from the note with this text to the new state of the schedule."""
+    note = Note(KIND, name, stored.dump(), _LIFETIME, At(stored.next))
+    if push is None:
+        return ScheduleStep(note, before)
+    dropped = replace(stored.ticks[-1], result=TickResult.DROPPED, job_id=None)
+    return ScheduleStep(note, before, push, replace(stored, ticks=(*stored.ticks[:-1], dropped)).dump())
+
+
+def _written_text(step: ScheduleStep, answer: Pushed | bool) -> str:
+    """Return the text that the note has after the step."""
+    is_dropped = isinstance(answer, Pushed) and answer.holder is not None
+    return step.if_held if is_dropped else step.note.text
+
+
+def _tick_id(name: str, tick: int) -> str:
+    """Return the id of the job for this tick: always the same, so that a repeated step stores no second job."""
+    return derived_id(f"{name}\0{tick}", milliseconds=tick * 1_000)
+
+
+class Scheduler:
+    """Within the block, fires the schedules of the keeper that `make` returns for a function that it reports to."""
+
+    def __init__(self, make: Callable[[Callable[[Push, Pushed], None]], ScheduleKeeper], events: JobEvents) -> None:
+        self._events = events
+        self._keeper = make(self._report)
+        self._has_looked = threading.Event()
+        self._lacks_tables = False
+        # Both threads call code of the application, which may start programs, and these would inherit blocked signals.
+        self._thread = PeriodicThread(
+            self._look,
+            every=LOOK_EVERY,
+            pause_after_error=_AFTER_ERROR,
+            at_once=True,
+            name="scheduler",
+            problem="Schedules could not be fired",
+            blocks_signals=False,
+        )
+        # A receiver that never returns must not delay the next tick.
+        self._reports = CallThread("schedule-reports")
+
+    def __enter__(self) -> Scheduler:
+        self._reports.start()
+        self._thread.start()
+        # A worker that ends with the queue must find the jobs that are due by now.
+        self._has_looked.wait(_FIRST_LOOK)
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._thread.stop(patience=_LAST_LOOK)
+        self._reports.wait(_LAST_REPORTS)
+
+    def _look(self) -> float:
+        try:
+            wait = self._keeper.wait() if self._keeper.fire(timeout=_CONSTRUCTOR_WAIT) else _AFTER_CONFLICT
+        except SchemaMissing as error:  # until someone updates the tables, perhaps while this supervisor runs
+            if not self._lacks_tables:
+                log.write(logger, logging.WARNING, "Schedules cannot be fired: %s", error)
+            self._lacks_tables = True
+            return LOOK_EVERY
+        else:
+            self._lacks_tables = False
+            return wait
+        finally:
+            if not self._keeper.is_building:
+                self._has_looked.set()
+
+    def _report(self, push: Push, answer: Pushed) -> None:
+        self._reports.call(partial(report_tick, self._events, push, answer))

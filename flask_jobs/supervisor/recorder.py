@@ -1,0 +1,125 @@
+"""Writes into the store how the jobs of a supervisor have ended: finished jobs each second, figures every ten.
+
+Figures that are the first for a while, or that contain failed jobs, do not wait so long.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict, deque
+from contextlib import suppress
+
+from .. import clock, log
+from ..background import PeriodicThread, RunsPeriodically
+from ..driver import PORTION, KeepsNotes
+from ..errors import SchemaMissing
+from ..execution.attempt_log import EndedAttempt, read_attempts
+from ..ids import new_id
+from ..operations.records.finished import MOST_FINISHED, FinishedNotes
+from ..operations.records.heartbeats import read_roster
+from ..operations.records.stats import MINUTE, Figures, row
+from ..pushes import Note
+
+logger = logging.getLogger(__name__)
+
+_RECORD_EVERY, _FIGURES_EVERY, _COUNT_SUPERVISORS_EVERY = 1.0, 10.0, 60.0
+
+# The same with failed jobs, so that findings and the list of failed jobs agree with the figures.
+_FAILURES_EVERY = 2.0
+
+# For how many messages of workers there is room while the store is slow.
+_MOST_MESSAGES = 2_000
+
+
+class Recorder(RunsPeriodically):
+    """Within the block, records the attempts that it is told of, in a thread of its own.
+
+    Finished jobs are kept for `keep_finished` seconds, with their bodies if `keep_fields` is set; 0 keeps none.
+    """
+
+    def __init__(
+        self, driver: KeepsNotes, *, host: str, keep_finished: float = 3_600.0, keep_fields: bool = False
+    ) -> None:
+        self.totals = Figures()
+        """The figures since the start of this supervisor."""
+        self._driver = driver
+        # Not the process id, which another supervisor may have had an hour ago.
+        self._source = new_id()
+        self._finished = (
+            FinishedNotes(self._source, host=host, keep=keep_finished, keep_fields=keep_fields)
+            if keep_finished
+            else None
+        )
+        self._messages: deque[bytes] = deque()
+        self._minutes: defaultdict[float, Figures] = defaultdict(Figures)
+        self._unwritten: list[Note] = []
+        self._number = 0
+        self._figures_at = float("-inf")
+        self._count_due = clock.monotonic()
+        self._thread = PeriodicThread(
+            self._record,
+            every=_RECORD_EVERY,
+            name="recorder",
+            problem="Could not record how jobs have ended",
+            at_end=self._record_last,
+        )
+
+    def add(self, message: bytes) -> bool:
+        """Take a message of an `AttemptLog`, and say whether there was room for it. Never waits."""
+        has_room = len(self._messages) < _MOST_MESSAGES
+        if has_room:
+            self._messages.append(message)
+        return has_room
+
+    def _record(self) -> None:
+        attempts = self._take()
+        if self._finished is not None and attempts:
+            if clock.monotonic() >= self._count_due:
+                self._finished.most = MOST_FINISHED // max(1, len(read_roster(self._driver)))
+                self._count_due = clock.monotonic() + _COUNT_SUPERVISORS_EVERY
+            self._unwritten += self._finished.add(attempts)
+        if self._minutes:
+            has_failures = any(figures.causes for figures in self._minutes.values())
+            if clock.monotonic() >= self._figures_at + (_FAILURES_EVERY if has_failures else _FIGURES_EVERY):
+                self._add_figures()
+        self._write()
+
+    def _record_last(self) -> None:
+        self._figures_at = float("-inf")
+        self._record()
+
+    def _take(self) -> list[EndedAttempt]:
+        """Count the attempts that have ended since the last call, and return them."""
+        all_attempts: list[EndedAttempt] = []
+        added: defaultdict[float, Figures] = defaultdict(Figures)
+        while self._messages:
+            lost, attempts = read_attempts(self._messages.popleft())
+            # The attempts of a message have ended at about the same time.
+            last = attempts[-1]
+            figures = added[(last.started + last.seconds) // MINUTE * MINUTE]
+            figures.add(attempts)
+            figures.lost += lost
+            all_attempts += attempts
+        for minute, figures in added.items():
+            self._minutes[minute].merge(figures)
+            self.totals.merge(figures)
+        return all_attempts
+
+    def _add_figures(self) -> None:
+        self._figures_at = clock.monotonic()
+        if lost := sum(figures.lost for figures in self._minutes.values()):
+            message = (
+                "%d attempts are missing in the figures: the workers were faster than their supervisor could read."
+            )
+            log.write(logger, logging.WARNING, message, lost)
+        for minute, figures in self._minutes.items():
+            self._number += 1
+            self._unwritten.append(row(f"{self._source}:{self._number}", minute, figures))
+        self._minutes.clear()
+
+    def _write(self) -> None:
+        """Write the notes. After an error the same ones are written again, which changes nothing more."""
+        while self._unwritten:
+            with suppress(SchemaMissing):  # the start of the worker has said what the tables lack
+                self._driver.write_notes(self._unwritten[:PORTION])
+            del self._unwritten[:PORTION]

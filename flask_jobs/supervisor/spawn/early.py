@@ -1,0 +1,128 @@
+"""Forks the first worker process before the application is loaded, so that the library is not imported twice.
+
+The process waits until the supervisor has loaded the application and checked the command. Then it gets its handle, and
+goes on like a worker that was started by a command: it loads the application itself. If the supervisor ends before
+that, the process ends, too, and has written nothing.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import signal
+import socket
+import sys
+from contextlib import suppress
+
+from ...worker.process import VARIABLE, SupervisorHandle
+from ..system import SYSTEMD_VARIABLES
+from .fork_server import ForkedProcess, receive_request, renew_random_state
+
+
+class EarlyWorker:
+    """The waiting process as its supervisor sees it."""
+
+    def __init__(self, pid: int, connection: socket.socket) -> None:
+        self._pid = pid
+        self._connection = connection
+
+    def import_module(self, name: str) -> None:
+        """Let the process import a module that it is going to need, while this one does other things."""
+        with suppress(OSError):  # it is gone, which `begin` notices
+            self._connection.send(name.encode())
+
+    def begin(self, handle: SupervisorHandle) -> ForkedProcess | None:
+        """Let the process go on with this handle. None: it is gone."""
+        process = ForkedProcess(self._pid)
+        with self._connection:
+            try:
+                socket.send_fds(self._connection, [str(handle).encode()], handle.descriptors)
+            except OSError:
+                process.poll()
+                return None
+        return process
+
+    def discard(self) -> None:
+        """End the process, which has not begun."""
+        self._connection.close()
+        with suppress(ChildProcessError):  # other code has waited for any child, and the number may be another's
+            if os.waitpid(self._pid, os.WNOHANG) == (0, 0):
+                os.kill(self._pid, signal.SIGKILL)
+                os.waitpid(self._pid, 0)
+
+
+_waiting: list[EarlyWorker] = []
+
+
+def import_early(name: str) -> None:
+    """Let the waiting process, if there is one, import a module that the application will need."""
+    for worker in _waiting:
+        worker.import_module(name)
+
+
+def take_early_worker() -> EarlyWorker | None:
+    """Return the waiting process of this program, once."""
+    return _waiting.pop() if _waiting else None
+
+
+def discard_early_worker() -> None:
+    """End the waiting process of this program, if there is one."""
+    if (worker := take_early_worker()) is not None:
+        worker.discard()
+
+
+def fork_early_worker() -> None:
+    """Fork the process. In it, this returns when it has got its handle, which is then in the environment.
+
+    The caller makes sure that this process has no thread and no connection that the new one must not share.
+    """
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError, AttributeError):  # otherwise both processes would write what is left in it
+            stream.flush()
+    # Signals to all processes of a service must not end the new one before its supervisor watches it.
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        connection, served = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with served:
+            pid = os.fork()
+            if pid:
+                with suppress(OSError):  # it has done so itself
+                    os.setpgid(pid, pid)
+                _waiting.append(EarlyWorker(pid, connection))
+            else:
+                _wait_for_handle(connection, served)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def _wait_for_handle(connection: socket.socket, served: socket.socket) -> None:
+    """Get what a program gets that is started by a command: a group, files, an environment. Or end the process."""
+    try:
+        connection.close()
+        os.setpgid(0, 0)
+        _close_inherited_files()
+        for name in SYSTEMD_VARIABLES:
+            os.environ.pop(name, None)
+        request, descriptors = receive_request(served)
+        while request and not descriptors:
+            with suppress(Exception):  # the supervisor imports it, too, and reports the error
+                importlib.import_module(request.decode())
+            request, descriptors = receive_request(served)
+        if not request:
+            os._exit(0)
+        renew_random_state()
+        os.environ[VARIABLE] = str(SupervisorHandle.parse(request.decode()).with_descriptors(descriptors))
+    except BaseException:  # never go on as a second supervisor
+        os._exit(1)
+
+
+def _close_inherited_files() -> None:
+    """Close standard input, and the files of the program that has started this one, such as a lock."""
+    nowhere = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(nowhere, 0)
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        with suppress(OSError):  # the one that has listed the folder is closed
+            # Files that Python itself opens are not inheritable.
+            if descriptor > 2 and os.get_inheritable(descriptor):
+                os.close(descriptor)
+    os.close(nowhere)

@@ -1,0 +1,243 @@
+"""Forks workers from a process that has loaded the application, for `flask jobs work --preload`.
+
+A process that has loaded the application and opened nothing calls `leave_template`. That forks the template: a process
+which waits for requests of the supervisor, and forks one worker for each. It ends when the supervisor is gone.
+
+All these processes become children of the supervisor (`adopt_descendants`), which watches a forked worker exactly as it
+watches one that it has started itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import gc
+import logging
+import os
+import signal
+import socket
+import sys
+import traceback
+from collections.abc import Callable, MutableMapping
+from contextlib import suppress
+
+from ... import log
+from ...worker.process import SupervisorHandle
+from ..system import SYSTEMD_VARIABLES
+from .fork_safety import reopen_files
+
+logger = logging.getLogger(__name__)
+
+TEMPLATE_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
+"""The environment variable that names the connection on which a new worker process is to leave a template."""
+
+# How long the supervisor waits for a forked worker, in seconds. A fork takes some milliseconds.
+_PATIENCE = 5.0
+
+# The longest message, in bytes, and the most files in one.
+_LONGEST, _FILES = 1_024, 8
+
+# `PR_SET_CHILD_SUBREAPER` of Linux.
+_SET_SUBREAPER = 36
+
+
+def adopt_descendants() -> None:
+    """Become the parent of each process below this one whose own parent ends. Raises OSError if that is impossible."""
+    system = ctypes.CDLL(None, use_errno=True)
+    if system.prctl(_SET_SUBREAPER, 1, 0, 0, 0) != 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+
+
+class ForkedProcess:
+    """A worker process that the template has forked; a child of this process."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+
+    def poll(self) -> int | None:
+        """Remove the process from the process table if it has ended, and return its wait status; None while it runs."""
+        with suppress(ChildProcessError):
+            pid, status = os.waitpid(self.pid, os.WNOHANG)
+            return status if pid else None
+        return 0
+
+
+class Template:
+    """The template as its supervisor sees it. If there is none, the next worker that loads the app leaves one."""
+
+    def __init__(self) -> None:
+        self.pid = 0
+        """The process; 0 before it is ready."""
+        self._connection: socket.socket | None = None
+
+    def connect(self) -> socket.socket:
+        """Return the end of a new connection that a template is to serve. The caller closes it."""
+        self.discard()
+        self._connection, served = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        return served
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a process that loads the application has yet to leave the template."""
+        return self._connection is not None and not self.is_ready
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the template can fork workers."""
+        if self._connection is not None and not self.pid:
+            with suppress(BlockingIOError):
+                self.pid = _number(self._connection, socket.MSG_DONTWAIT)
+                if not self.pid:  # its process has ended early, or has opened something
+                    self.discard()
+        return self.pid != 0
+
+    def wait(self) -> None:
+        """Wait until the template, which was just forked, is ready."""
+        if self._connection is not None:
+            self.pid = _number(self._connection)
+
+    def fork(self, handle: SupervisorHandle) -> ForkedProcess | None:
+        """Fork a worker process with this handle. None: the template is gone. Raises OSError if the fork has failed."""
+        assert self._connection is not None
+        pid = 0
+        with suppress(OSError):  # also if the time is up
+            self._connection.settimeout(_PATIENCE)
+            socket.send_fds(self._connection, [str(handle).encode()], handle.descriptors)
+            pid = _number(self._connection)
+        if pid < 0:
+            raise OSError(-pid, os.strerror(-pid))
+        if pid == 0:
+            log.write(
+                logger, logging.WARNING, "The process that forks workers is gone; the next worker loads the app again."
+            )
+            self.discard()
+            return None
+        return ForkedProcess(pid)
+
+    def discard(self) -> None:
+        """End the template. Its workers go on."""
+        if self._connection is not None:
+            self._connection.close()
+        self._connection, self.pid = None, 0
+
+
+def requested_connection(environment: MutableMapping[str, str] = os.environ) -> socket.socket | None:
+    """Return the connection on which this worker process is to leave a template; None if it is to leave none."""
+    text = environment.pop(TEMPLATE_VARIABLE, None)
+    return None if text is None else socket.socket(fileno=int(text))
+
+
+def leave_template(connection: socket.socket, *, release: Callable[[], object]) -> SupervisorHandle | None:
+    """Fork a template that serves the connection. Returns None, and in each worker that it forks later its handle.
+
+    `release` is called in the template, to close the files that belong to this process alone.
+    """
+    with connection:
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError, ValueError, AttributeError):  # otherwise each worker would write what is left in it
+                stream.flush()
+        # The collector would write to each object, and the pages would no longer be shared.
+        gc.collect()
+        gc.freeze()
+        if _fork():
+            return None
+        release()
+        return _serve(connection)
+
+
+def _serve(connection: socket.socket) -> SupervisorHandle:
+    """Fork a worker for each request, and end with the connection. Returns in workers only."""
+    # Service managers and terminals signal all processes, and a stopping supervisor may still need a worker.
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        for name in SYSTEMD_VARIABLES:
+            os.environ.pop(name, None)
+        nowhere = os.open(os.devnull, os.O_RDONLY)
+        os.dup2(nowhere, 0)
+        os.close(nowhere)
+        reopen_files()
+        connection.send(str(os.getpid()).encode())
+        while True:
+            request, descriptors = receive_request(connection)
+            if not request:
+                os._exit(0)
+            try:
+                pid = _fork()
+            except OSError as error:  # out of memory or processes, which may pass
+                pid = -(error.errno or errno.EAGAIN)
+            if pid == 0:
+                reopen_files()
+                break
+            for descriptor in descriptors:
+                os.close(descriptor)
+            connection.send(str(pid).encode())
+    except BaseException:  # never return into the code of the process that was forked
+        traceback.print_exc()
+        os._exit(1)
+    signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    renew_random_state()
+    return SupervisorHandle.parse(request.decode()).with_descriptors(descriptors)
+
+
+def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
+    """Receive a handle as text, and its files. Nothing: the other end is closed."""
+    with suppress(ConnectionError):
+        request, descriptors, _, _ = socket.recv_fds(connection, _LONGEST, _FILES, socket.MSG_CMSG_CLOEXEC)
+        return request, descriptors
+    return b"", []
+
+
+def renew_random_state() -> None:
+    """Give this process random numbers of its own. Python does so for `random`, and asks the system for `secrets`."""
+    if (numpy := sys.modules.get("numpy.random")) is not None:
+        numpy.seed()
+
+
+def _fork() -> int:
+    """Fork a process that leads a group of its own. Returns its id, and 0 in the new process.
+
+    Its parent ends at once, so that the supervisor adopts it, and this process has no child that code could wait for.
+    """
+    reading, writing = os.pipe()
+    try:
+        parent = os.fork()
+        if parent == 0:
+            pid = _fork_again(writing)
+            if pid == 0:
+                return 0
+            os._exit(0)
+        os.close(writing)
+        writing = -1
+        answer = os.read(reading, _LONGEST)
+        with suppress(ChildProcessError):  # other code of this process has waited for any child
+            os.waitpid(parent, 0)
+    finally:
+        for descriptor in (reading, writing):
+            with contextlib.suppress(OSError):
+                os.close(descriptor)
+    pid = int(answer or -errno.EAGAIN)
+    if pid < 0:
+        raise OSError(-pid, os.strerror(-pid))
+    return pid
+
+
+def _fork_again(writing: int) -> int:
+    """Fork, and write the id of the new process, or minus the number of the error."""
+    try:
+        pid = os.fork()
+        if pid:
+            os.setpgid(pid, pid)
+    except OSError as error:
+        pid = -(error.errno or errno.EAGAIN)
+    if pid:
+        os.write(writing, str(pid).encode())
+    return pid
+
+
+def _number(connection: socket.socket, flags: int = 0) -> int:
+    """Receive a number; 0 if the other end is closed."""
+    with suppress(ConnectionError):
+        return int(connection.recv(_LONGEST, flags) or 0)
+    return 0

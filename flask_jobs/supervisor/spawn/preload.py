@@ -1,0 +1,58 @@
+"""The option `--preload` of `flask jobs work`: workers are forked from a process that has loaded the application."""
+
+from __future__ import annotations
+
+import logging
+
+import click
+
+from ... import log
+from ...portability import can_fork_workers
+from ...worker.process import SupervisorHandle
+from .fork_safety import close_idle_connections, find_obstacles
+from .fork_server import Template, adopt_descendants, leave_template, requested_connection
+
+logger = logging.getLogger(__name__)
+
+
+def refuse_other_systems(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
+    """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
+    if is_wanted and not can_fork_workers():
+        raise click.BadParameter("Workers can be forked on Linux only. Leave out --preload.", context, parameter)
+    return is_wanted
+
+
+def start_template() -> tuple[Template, SupervisorHandle | None]:
+    """Fork the template of this supervisor. In a worker that is forked from it later, also return the worker's handle.
+
+    Raises a usage error if the application has started threads or opened connections.
+    """
+    close_idle_connections()
+    if obstacles := list(find_obstacles()):
+        raise click.UsageError(
+            f"--preload cannot fork workers, because loading the application has left open: {', '.join(obstacles)}. "
+            "Open them on first use or in a `worker_process_started` receiver, or leave out --preload."
+        )
+    try:
+        adopt_descendants()
+    except (OSError, AttributeError) as error:
+        raise click.UsageError(f"--preload is not possible on this system: {error}") from error
+    template = Template()
+    forked = leave_template(template.connect(), release=template.discard)
+    if forked is None:
+        template.wait()
+    return template, forked
+
+
+def renew_template(handle: SupervisorHandle) -> SupervisorHandle:
+    """Leave a template in this new worker process if its supervisor has none. In workers forked from it, as above."""
+    connection = requested_connection()
+    if connection is None:
+        return handle
+    close_idle_connections()
+    if obstacles := list(find_obstacles(own=handle.descriptors)):
+        connection.close()
+        message = "Workers cannot be forked (--preload) and load the app themselves. Loading it has left open: %s."
+        log.write(logger, logging.WARNING, message, ", ".join(obstacles))
+        return handle
+    return leave_template(connection, release=handle.close) or handle

@@ -1,0 +1,151 @@
+"""A worker process of a supervisor, and what all processes of `flask jobs work` share."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from .. import clock, log
+from ..cli.target import CommandTarget
+from ..driver import KeepsSchedules
+from ..errors import ConfigurationError
+from ..events import ConnectionEvents
+from ..portability import find_green_thread_library
+from ..scheduling.scheduler import Scheduler
+from .context import JobBudget, WorkerContext
+from .fetcher import Fetcher
+from .memory import over_fair_share, over_memory_limit
+from .process import SupervisedProcess, SupervisorHandle
+from .settings import WorkSettings
+from .signals import PauseSignals
+from .statements import StatementCanceller
+from .stopping import StopReason, code_changed
+from .threads import WorkerThreads
+from .worker import build_worker
+
+logger = logging.getLogger(__name__)
+
+WORKER_NAME, SUPERVISOR_NAME = "worker", "supervisor"
+"""The names of processes without a `--name`. Workers of a supervisor have a number as well."""
+
+# Seconds between two checks for maintenance.
+_CHECK_MAINTENANCE_EVERY = 1.0
+
+_MAINTENANCE_BEGINS = "The app is in maintenance (JOBS_MAINTENANCE): workers take no jobs until it is over."
+_MAINTENANCE_ENDS = "The maintenance is over: workers take jobs again."
+
+
+def run_supervised_worker(target: CommandTarget, settings: WorkSettings, handle: SupervisorHandle) -> int:
+    """Run jobs as one worker process of a supervisor, and return the exit code."""
+    set_process_title(f"flask jobs: worker {handle.slot} of {target.name}")
+    process = SupervisedProcess(handle, grace=settings.grace)
+    memory = over_fair_share(settings.processes) if settings.memory is None else memory_limit(settings)
+    changes = code_changed() if settings.reload else lambda: None
+    contexts = process.contexts(
+        stop_reason=lambda: memory() or changes(),
+        is_paused=maintenance_check(target, settings),
+        keep_fields=target.settings.keep_fields,
+    )
+    worker = settings.worker
+    # Shared by the threads, so that one round trip to the store serves them all.
+    fetcher = Fetcher(target.driver, worker.queues, worker.shares)
+    # The supervisor never reloads its code, so with --reload the workers fire the schedules.
+    scheduler = create_scheduler(target) if settings.reload else contextlib.nullcontext()
+    with PauseSignals(), create_threads(target, settings, contexts, fetcher) as threads, scheduler:
+        stop = process.run(threads, settings.name or WORKER_NAME)
+    process.end()
+    return stop.exit_code
+
+
+def create_scheduler(target: CommandTarget) -> contextlib.AbstractContextManager[object]:
+    """Fire the schedules of the connection, if there are any and the driver can keep them."""
+    state, schedules = target.state, target.state.schedules(target.name)
+    if not schedules or not isinstance(target.driver, KeepsSchedules):
+        return contextlib.nullcontext()
+    make = partial(state.schedule_keeper, target.name, target.driver, schedules)
+    return Scheduler(lambda report: make(report=report), state.events(target.name))
+
+
+def create_statement_canceller(target: CommandTarget) -> StatementCanceller:
+    """Return a canceller for the app's engines."""
+    with target.state.job_context():
+        return StatementCanceller(target.state.sessions.engines(), target.state.job_context)
+
+
+@contextlib.contextmanager
+def create_threads(
+    target: CommandTarget, settings: WorkSettings, contexts: Sequence[WorkerContext], fetcher: Fetcher | None = None
+) -> Iterator[WorkerThreads]:
+    """Set up this process for jobs, and yield its workers."""
+    statements = create_statement_canceller(target)
+    events, executor = target.state.events(target.name), target.state.executor(target.name)
+    make = partial(
+        build_worker,
+        target.driver,
+        executor,
+        events=events,
+        settings=settings.worker,
+        budget=JobBudget.of(settings.worker),
+        fetcher=fetcher,
+        statements=statements,
+    )
+    events.of_connection.process_started(settings.worker.queues)
+    with statements.listening():
+        yield WorkerThreads(make, contexts)
+
+
+def refuse_green_threads() -> None:
+    """Raise if gevent or eventlet has replaced the threads that time limits and stops rely on."""
+    if library := find_green_thread_library():
+        raise ConfigurationError(
+            f"{library} has patched the standard library, so a worker could not enforce time limits or stop cleanly. "
+            f"Monkey-patch only the web process, for example with `gunicorn -k {library}`. For I/O-bound jobs, use "
+            "--threads."
+        )
+
+
+def memory_limit(settings: WorkSettings) -> Callable[[], StopReason | None]:
+    return over_memory_limit(settings.memory) if settings.memory else lambda: None
+
+
+def maintenance_check(target: CommandTarget, settings: WorkSettings) -> Callable[[], bool]:
+    """Return a function that says whether workers take no jobs because the app is in maintenance."""
+    is_in_maintenance = target.state.config.maintenance
+    events, queues = ConnectionEvents(target.state.app, target.name), settings.worker.queues
+    if settings.force:
+        return lambda: False
+
+    has_answered, was_on = True, False
+
+    def check() -> bool:
+        nonlocal has_answered, was_on
+        try:
+            is_on, has_answered = bool(is_in_maintenance()), True
+        except Exception as error:  # the application's own function: better no job than one during a maintenance
+            if has_answered:  # logged once, not every second
+                log.write(
+                    logger,
+                    logging.ERROR,
+                    "The function in JOBS_MAINTENANCE failed; workers take no jobs until it returns.",
+                    error=error,
+                )
+            is_on, has_answered = True, False
+        if is_on is not was_on:
+            log.write(logger, logging.INFO, _MAINTENANCE_BEGINS if is_on else _MAINTENANCE_ENDS)
+            if is_on:
+                events.workers_paused(queues, reason="maintenance")
+            else:
+                events.workers_resumed(queues)
+        was_on = is_on
+        return is_on
+
+    return clock.cached_for(check, every=_CHECK_MAINTENANCE_EVERY)
+
+
+def set_process_title(title: str) -> None:
+    with contextlib.suppress(ImportError):
+        import setproctitle
+
+        setproctitle.setproctitle(title)

@@ -1,0 +1,119 @@
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.envelope import ErrorRecord
+from flask_jobs.events import ConnectionEvents, finding_closed, finding_opened
+from flask_jobs.execution.attempt_log import EndedAttempt
+from flask_jobs.operations.findings import Finding
+from flask_jobs.operations.health.anomalies import Habits, check_failures, check_runs, deployed_ago, habits_of
+from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.records.stats import HOUR, Figures
+from flask_jobs.stored import FailureCause
+from flask_jobs.supervisor import leader
+from flask_jobs.supervisor.leader import FindingWatch
+
+NOW = 100 * HOUR
+
+
+def failure(first_ago: float = 3_000.0, count: int = 12) -> FailureCause:
+    error = ErrorRecord("shop.PaymentError", "no answer", 'File "/srv/payments.py", line 41, in charge')
+    return FailureCause("c1", "billing.charge", count, NOW - first_ago, NOW, "id", error)
+
+
+def supervisor(*, up: float = 600.0, version: str | None = "v2", jobs: tuple[RunningJob, ...] = ()) -> SupervisorReport:
+    return SupervisorReport("web-1", 7, ("default",), up, version=version, workers=(WorkerReport(1, 8, jobs=jobs),))
+
+
+@pytest.mark.parametrize(
+    ("recent", "day", "first_ago", "deployed", "known", "expected"),
+    [
+        (12, 12, 300.0, None, False, "rising-failure"),
+        (9, 9, 300.0, None, False, None),
+        (12, 312, 300.0, None, False, "rising-failure"),  # some 2 in ten minutes are usual
+        (12, 1_400, 300.0, None, False, None),  # some 10 are
+        (1, 1, 300.0, 600.0, False, "new-failure"),
+        (1, 1, 900.0, 600.0, False, None),
+        (1, 5, 300.0, 600.0, True, None),  # its older jobs were retried
+        (0, 5, 300.0, 600.0, False, None),
+    ],
+)
+def test_a_failure_needs_attention_if_it_is_new_since_the_deploy_or_rises(
+    recent: int, day: int, first_ago: float, deployed: float | None, known: bool, expected: str | None
+) -> None:
+    habits = Habits({"c1": day}, {"c1": recent}, known_before=frozenset({"c1"} if known else ()))
+
+    found = [finding.kind for finding in check_failures([failure(first_ago)], habits, deployed=deployed, now=NOW)]
+
+    assert found == ([] if expected is None else [expected])
+
+
+def test_the_finding_names_the_job_the_error_and_the_place() -> None:
+    (finding,) = check_failures([failure()], Habits({}, {"c1": 412}), deployed=None, now=NOW)
+
+    assert finding.problem == (
+        "billing.charge has failed 412 times in the last ten minutes with PaymentError in payments.py, charge."
+    )
+    assert "flask jobs retry --cause c1" in finding.advice
+
+
+@pytest.mark.parametrize(
+    ("seconds", "usual", "is_found"),
+    [(61.0, 1.0, True), (59.0, 1.0, False), (200.0, 30.0, False), (301.0, 30.0, True), (9_999.0, None, False)],
+)
+def test_a_job_runs_unusually_long_after_a_minute_and_ten_times_the_usual(
+    seconds: float, usual: float | None, is_found: bool
+) -> None:
+    running = supervisor(jobs=(RunningJob("id", "report", "default", 1, seconds),))
+    habits = Habits(runs_p95={} if usual is None else {"report": usual})
+
+    assert [finding.kind for finding in check_runs([running], habits)] == (["long-job"] if is_found else [])
+
+
+def test_the_deploy_is_when_the_first_supervisor_began_with_the_newest_version() -> None:
+    supervisors = [supervisor(up=90.0), supervisor(up=300.0), supervisor(up=9_000.0, version="v1")]
+
+    assert deployed_ago(supervisors) == 300.0
+    assert deployed_ago([supervisor(version=None)]) is None
+
+
+def test_what_is_usual_is_read_from_the_figures() -> None:
+    def figures(cause: str, seconds: float, count: int) -> Figures:
+        made = Figures()
+        made.add([EndedAttempt("id", "report", "q", "failed", 1, 1.0, 1.0, seconds, cause)] * count)
+        return made
+
+    hours: Mapping[float, Figures] = {NOW - 3 * HOUR: figures("old", 0.02, 30), NOW - HOUR: figures("new", 0.02, 5)}
+
+    habits = habits_of(hours, figures("new", 1.0, 2), deployed_at=NOW - HOUR)
+
+    assert (habits.failures, habits.recent, habits.known_before) == ({"old": 30, "new": 5}, {"new": 2}, {"old"})
+    assert habits.runs_p95["report"] == pytest.approx(0.024, abs=0.002)
+
+
+def test_each_finding_is_told_once_when_it_begins_and_when_it_ends_also_by_another_supervisor(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(leader, "_TIMES_ITS_COST", 0.0)
+    app, heard, driver = SimpleNamespace(), list[tuple[str, Any]](), MemoryDriver()
+    late, silent = (Finding(kind, f"{kind}!", "Act.", "mail") for kind in ("late-queue", "silent-host"))
+
+    def opened(sender: object, kind: str, advice: str, **facts: object) -> None:
+        heard.append((kind, advice))
+
+    def closed(sender: object, kind: str, subject: str, **facts: object) -> None:
+        heard.append((kind, subject))
+
+    with finding_opened.connected_to(opened, app), finding_closed.connected_to(closed, app):
+        for readings in ([[late], [late], [late, silent]], [[late, silent], [silent], []]):
+            following = iter(readings)
+            look = FindingWatch(driver, ConnectionEvents(app, "database"), lambda following=following: next(following))
+            for _ in readings:
+                look()
+
+    assert heard == [("late-queue", "Act."), ("silent-host", "Act."), ("late-queue", "mail"), ("silent-host", "mail")]

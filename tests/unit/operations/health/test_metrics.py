@@ -1,0 +1,117 @@
+"""What `/metrics` tells Prometheus."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from flask_jobs import clock
+from flask_jobs.execution.attempt_log import EndedAttempt
+from flask_jobs.ids import new_id
+from flask_jobs.operations.findings import Finding
+from flask_jobs.operations.health.metrics import LatestStatus, metrics, metrics_of_all_hosts
+from flask_jobs.operations.health.status import StoreStatus
+from flask_jobs.operations.queues import QueueStatus
+from flask_jobs.operations.records.stats import Figures, row
+from flask_jobs.stored import Sizes
+from tests.apps import Note, Shop
+
+Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
+
+
+def samples(text: str) -> Samples:
+    """The values by name and labels, as Prometheus reads them."""
+    return {
+        (sample.name, tuple(sorted(sample.labels.items()))): sample.value
+        for family in text_string_to_metric_families(text)
+        for sample in family.samples
+    }
+
+
+def figures(*outcomes: str) -> Figures:
+    found = Figures()
+    found.add(EndedAttempt(new_id(), "shop.greet", "mail", outcome, 1, 100.0, 100.2, 0.7) for outcome in outcomes)
+    return found
+
+
+STATUS = StoreStatus(
+    findings=[Finding("late-queue", "Queue mail is late.")],
+    queues=[QueueStatus("mail", Sizes(ready=3, delayed=2, reserved=1), waiting=400.0)],
+    failed=0,
+)
+
+
+def test_prometheus_reads_what_a_supervisor_tells() -> None:
+    found = samples(metrics(figures("done", "done", "failed", "released"), {"mail": 2}, STATUS).text)
+
+    job = (("name", "shop.greet"), ("queue", "mail"))
+    assert found["flask_jobs_ended_total", (job[0], ("outcome", "done"), job[1])] == 2
+    assert found["flask_jobs_run_seconds_count", job] == 3
+    assert found["flask_jobs_run_seconds_sum", job] == pytest.approx(2.1)
+    assert found["flask_jobs_run_seconds_bucket", (("le", "0.5"), *job)] == 0
+    assert found["flask_jobs_run_seconds_bucket", (("le", "1.0"), *job)] == 3
+    assert found["flask_jobs_run_seconds_bucket", (("le", "+Inf"), *job)] == 3
+    assert found["flask_jobs_wait_seconds_bucket", (("le", "0.25"), *job)] == 3
+    assert found["flask_jobs_wanted_processes", (("pool", "mail"),)] == 2
+    assert found["flask_jobs_queue_jobs", (("queue", "mail"), ("state", "delayed"))] == 2
+    assert found["flask_jobs_queue_oldest_seconds", (("queue", "mail"),)] == 400
+    assert found["flask_jobs_findings", (("kind", "late-queue"),)] == 1
+    assert found["flask_jobs_findings", (("kind", "old-code"),)] == 0
+
+
+def test_a_supervisor_that_is_not_on_duty_tells_nothing_of_the_store() -> None:
+    names = {name for name, _ in samples(metrics(figures("done"), {"mail": 2}).text)}
+
+    assert "flask_jobs_ended_total" in names
+    assert not any("queue" in name or "findings" in name for name in names)
+
+
+def test_a_hundred_deploys_add_no_time_series(jobs_shop: Shop) -> None:
+    driver, series = jobs_shop.driver(), set()
+
+    for number in range(100):  # each on hosts of its own, as containers have them
+        driver.write_notes([row(f"web-{number}", clock.now(), figures("done", "failed"))])
+        answer = metrics_of_all_hosts(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
+        series.add(frozenset(samples(answer.text)))
+
+    assert len(series) == 1
+
+
+def test_without_the_extra_the_answer_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "flask_jobs.operations.health.exposition", raising=False)
+    monkeypatch.setitem(sys.modules, "prometheus_client", None)
+
+    answer = metrics(Figures(), {})
+
+    assert answer.status == 501
+    assert 'extra "metrics"' in answer.text
+
+
+def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.dispatch(Note("one"))
+    driver = jobs_shop.driver()
+    for host in ("one", "two"):
+        driver.write_notes([row(host, clock.now(), figures("done"))])
+
+    answer = metrics_of_all_hosts(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
+
+    found = samples(answer.text)
+    assert found["flask_jobs_ended_total", (("name", "shop.greet"), ("outcome", "done"), ("queue", "mail"))] == 2
+    assert found["flask_jobs_queue_jobs", (("queue", "default"), ("state", "ready"))] == 1
+    labels = {label for _, pairs in found for label, _ in pairs}
+    assert labels <= {"queue", "name", "outcome", "le", "pool", "state", "kind"}
+
+
+def test_a_supervisor_that_is_no_longer_on_duty_forgets_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 1_000.0
+    monkeypatch.setattr(clock, "monotonic", lambda: now)
+    latest = LatestStatus()
+    assert latest.read() is None
+
+    latest.note(STATUS)
+    now += 29
+    assert latest.read() is STATUS
+    now += 1
+    assert latest.read() is None

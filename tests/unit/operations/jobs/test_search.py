@@ -1,0 +1,124 @@
+from __future__ import annotations
+
+import datetime as dt
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+from hypothesis import given, settings
+
+from flask_jobs.operations.jobs.browsing import first_wanted
+from flask_jobs.operations.jobs.search import Search
+from flask_jobs.validation import is_queue_name
+from tests.searches import any_search
+from tests.unit.support.values import envelope
+
+NOW = dt.datetime(2026, 12, 23, 14, 0, tzinfo=dt.UTC).timestamp()
+
+FIELDS: dict[str, Any] = {
+    "order": {"$model": ["order", [4711]]},
+    "address": {"$data": ["Address", {"city": "Rome", "lines": ["Via Appia 1", "Via Appia 2"]}]},
+    "options": {"paid": True, "due": {"$date": "2026-12-01"}, "note": None},
+    "price": {"$decimal": "1.10"},
+    "state": {"$enum": ["State", "sent"]},
+    "prices": {"$dict": [[7, "seven"]]},
+    "broken": {"$date": 5},
+}
+
+
+def finds(text: str, name: str = "billing.send-invoice", error: str = "", *, at: float = NOW) -> bool:
+    search = Search.parse(text, now=NOW, zone=ZoneInfo("Europe/Rome"))
+    return search.matches(envelope("0190abcd", name=name), error, at=at, read_fields=lambda job: FIELDS)
+
+
+@settings(max_examples=200, derandomize=True, deadline=None)
+@given(any_search())
+def test_any_text_can_be_searched_for(text: str) -> None:
+    search = Search.parse(text, now=NOW)
+
+    assert search.queue is None or is_queue_name(search.queue)
+    assert finds(text) in (True, False)
+
+
+def test_words_are_parts_of_names_or_the_beginning_of_an_id() -> None:
+    found = {text for text in ("SEND", "0190a", "billing send", "abcd", "billing x") if finds(text)}
+
+    assert found == {"SEND", "0190a", "billing send"}
+
+
+def test_a_word_can_be_meant_for_the_name_or_the_error_alone() -> None:
+    searches = ("error:send", "error:invoice", "name:invoice", "name:error")
+
+    assert [finds(text, error="shop.SendError") for text in searches] == [True, False, True, False]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "order=4711",
+        "Order=order#4711",
+        "address.city=rome",
+        'address.lines="Via Appia 2"',
+        "options.paid=true options.due=2026-12-01 options.note=none",
+        "price=1.10",
+        "state=sent",
+        "prices.7=seven",
+    ],
+)
+def test_a_field_is_found_by_its_value(text: str) -> None:
+    assert finds(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["order=471", "address=Rome", "city=Rome", "order.city=4711", "broken=5", "other=4711"]
+)
+def test_a_field_with_another_value_is_not_found(text: str) -> None:
+    assert not finds(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "begins"),
+    [
+        ("2h", "2026-12-23T12:00Z"),
+        ("30m", "2026-12-23T13:30Z"),
+        ("14:30", "2026-12-23T13:30Z"),
+        ("9:05", "2026-12-23T08:05Z"),
+        ("15:30", "2026-12-22T14:30Z"),  # today this is still to come
+        ("2026-12-01", "2026-11-30T23:00Z"),
+        ("2026-12-01T08:00Z", "2026-12-01T08:00Z"),
+    ],
+)
+def test_since_takes_a_span_a_time_or_a_date_of_the_zone(text: str, begins: str) -> None:
+    at = dt.datetime.fromisoformat(begins).timestamp()
+
+    assert [finds(f"since:{text}", at=at - 1), finds(f"since:{text}", at=at)] == [False, True]
+
+
+def test_until_a_date_includes_the_day() -> None:
+    ends = dt.datetime(2026, 12, 1, 23, tzinfo=dt.UTC).timestamp()
+
+    assert [finds("until:2026-12-01", at=at) for at in (ends - 1, ends + 1)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    "text", ["since:", "until:soon", "since:25:00", "order=", "=4711", "a..b=1", "queue:", "x" * 201]
+)
+def test_what_cannot_be_understood_is_left_out_with_advice(text: str) -> None:
+    search = Search.parse(text, now=NOW)
+
+    assert search.problem
+    assert not search.fields
+
+
+def test_a_search_is_shown_without_the_values_of_fields() -> None:
+    assert Search.parse("charge card=4111 since:2h queue:mail", now=NOW).shown == "charge card=… since:2h"
+
+
+def test_a_search_goes_on_after_the_last_job_that_it_has_read() -> None:
+    rows = [{"id": n, "is_wanted": n % 2 == 0} for n in range(10)]
+
+    first = first_wanted(iter(rows), limit=2)
+    rest = first_wanted(iter(rows[3:]), limit=9)
+
+    assert ([row["id"] for row in first.rows], first.last, first.read) == ([0, 2], rows[2], 3)
+    assert ([row["id"] for row in rest.rows], rest.last) == ([4, 6, 8], None)

@@ -1,0 +1,119 @@
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.operations.queues import read_queues
+from flask_jobs.operations.records.heartbeats import (
+    RosterEntry,
+    RunningJob,
+    SupervisorReport,
+    WorkerDeath,
+    WorkerReport,
+    check_roster,
+    read_roster,
+)
+from flask_jobs.pushes import Note
+from tests.processes import wait_until
+
+
+def report(host: str = "web-1", pid: int = 7, up: float = 3_000.0, ago: float = 5.0, **facts: Any) -> SupervisorReport:
+    return SupervisorReport(host, pid, ("default",), up, seconds_ago=ago, **facts)
+
+
+def found(*reports: SupervisorReport) -> list[str]:
+    return [str(finding) for finding in check_roster(reports, retry_after=90)]
+
+
+def test_a_report_is_read_as_it_was_written_and_goes_with_its_supervisor() -> None:
+    driver = MemoryDriver()
+    job = RunningJob("0199e7a1-4d2c-7b1e-9a53-0c6f1f1c2b7d", "shop.note", "mail", 2, 1.5, limit=30.0)
+    worker = WorkerReport(1, 8, True, (job,), memory=50_000_000, done=7)
+    written = report("wärter " * 40, ago=0.0, version="4f2c1e", workers=(worker,))
+
+    with RosterEntry(driver, lambda: written):
+        wait_until(lambda: read_roster(driver), what="the report")
+        (read,) = read_roster(driver)
+    gone = read_roster(driver)
+
+    assert read.seconds_ago < 10
+    assert (read.host, read.version, read.workers) == (written.host, "4f2c1e", written.workers)
+    assert gone == []
+
+
+def test_a_report_that_is_too_long_leaves_out_the_jobs() -> None:
+    driver = MemoryDriver()
+    jobs = tuple(RunningJob(str(number), "x" * 120, "default", 1, 0.0) for number in range(1_000))
+
+    with RosterEntry(driver, lambda: report(workers=(WorkerReport(1, 8, True, jobs),))):
+        wait_until(lambda: read_roster(driver), what="the report")
+        (read,) = read_roster(driver)
+
+    assert read.workers == (WorkerReport(1, 8),)
+
+
+@pytest.mark.parametrize("text", ["[]", "{}", "broken", json.dumps({"host": "a", "pid": "b", "queues": 1})])
+def test_a_report_that_this_release_cannot_read_is_left_out(text: str) -> None:
+    driver = MemoryDriver()
+    driver.write_notes([Note("roster", "web-1:7", text, 60.0)])
+
+    assert read_roster(driver) == []
+
+
+def test_workers_in_order_give_no_finding() -> None:
+    deaths = (WorkerDeath("exited with code 1", 10.0), WorkerDeath("exited with code 1", 20.0))
+
+    assert found(report(ago=44, deaths=deaths), report("web-2", version="a")) == []
+
+
+def test_a_silent_host_is_named_and_when_its_jobs_come_back() -> None:
+    (lately,), (long_ago,) = found(report(ago=60)), found(report(ago=300))
+
+    assert lately.startswith(
+        "The workers on web-1 (supervisor 7) have not reported for 60 s. "
+        "The jobs that they ran return to their queues within 30 s."
+    )
+    assert "have returned to their queues" in long_ago
+
+
+def test_a_host_whose_command_was_started_again_is_not_silent() -> None:
+    assert found(report(ago=300), report(pid=8, up=200)) == []
+    assert len(found(report(ago=300), report(pid=8, up=400))) == 1
+
+
+def test_workers_that_keep_dying_are_named_with_the_latest_cause() -> None:
+    deaths = tuple(WorkerDeath(f"exited with code {code}", code * 100.0) for code in (4, 3, 2, 9))
+
+    (finding,) = found(report(deaths=deaths))
+
+    assert finding.startswith("Workers on web-1 keep dying: 3 in ten minutes. The last one exited with code 2.")
+
+
+@pytest.mark.parametrize(("new_since", "count"), [(590, 0), (700, 1)])
+def test_workers_with_old_code_are_a_finding_some_time_after_a_deploy(new_since: float, count: int) -> None:
+    reports = [report("web-1", version="old"), report("web-2", up=new_since, version="new"), report("web-3")]
+
+    findings = found(*reports)
+
+    assert len(findings) == count
+    assert all("Workers on web-1 run version old, while others have run new for 12 min." in text for text in findings)
+
+
+def test_the_version_to_which_an_app_was_set_back_is_the_present_one() -> None:
+    first, back = report(up=9_000, version="a"), report("web-3", up=700, version="a")
+
+    (finding,) = found(first, report("web-2", up=5_000, version="b"), back)
+
+    assert finding.startswith("Workers on web-2 run version b")
+
+
+def test_workers_that_were_paused_by_a_signal_serve_no_queue() -> None:
+    driver = MemoryDriver()
+
+    (queue,) = read_queues(driver, also=["default"], supervisors=[report(is_paused=True), report(ago=60)])
+    (other,) = read_queues(driver, also=["default"], supervisors=[report(is_paused=True), report(pid=8)])
+
+    assert (queue.has_paused_workers, other.has_paused_workers) == (True, False)

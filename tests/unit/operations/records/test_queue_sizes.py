@@ -1,0 +1,99 @@
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import pytest
+
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.envelope import Envelope
+from flask_jobs.execution.attempt_log import EndedAttempt
+from flask_jobs.ids import new_id
+from flask_jobs.operations.records import queue_sizes
+from flask_jobs.operations.records.heartbeats import SupervisorReport
+from flask_jobs.operations.records.notes import store_time
+from flask_jobs.operations.records.queue_sizes import (
+    LevelKeeper,
+    QueueRates,
+    bounded_levels,
+    count_failed,
+    rates,
+    read_levels,
+    read_rates,
+)
+from flask_jobs.operations.records.stats import Figures
+from flask_jobs.pushes import Push
+from flask_jobs.stored import Sizes
+from flask_jobs.testing.contract.failed_jobs import failed_jobs
+
+
+def ended(queue: str, count: int, outcome: str = "done") -> Figures:
+    figures = Figures()
+    figures.add([EndedAttempt("id", "mail", queue, outcome, 1, 0.0, 0.0, 0.1)] * count)
+    return figures
+
+
+def test_what_comes_in_is_what_has_ended_and_what_the_level_has_grown_by() -> None:
+    before, after = (
+        {"mail": Sizes(ready=100), "old": Sizes(ready=50)},
+        {"mail": Sizes(ready=400), "new": Sizes(delayed=6)},
+    )
+
+    found = rates(ended("mail", 500), {0.0: before, 300.0: after}, seconds=300.0)
+
+    assert found["mail"] == QueueRates(ended=100.0, added=160.0)
+    assert found["new"] == QueueRates(ended=0.0, added=1.2)
+    assert found["old"] == QueueRates(ended=0.0, added=0.0)
+
+
+def test_the_time_before_the_first_worker_does_not_make_the_rate_smaller() -> None:
+    driver, now = MemoryDriver(), 1_000_000 * 60.0 + 30.0
+    minutes = {now - 30.0: ended("mail", 100)}
+
+    def rate(up: float, minutes: Mapping[float, Figures] = minutes) -> float:
+        started = SupervisorReport("web-1", 7, ("mail",), up)
+        return read_rates(driver, now=now, supervisors=[started], minutes=minutes)["mail"].ended
+
+    assert rate(up=20.0) == 300.0
+    assert rate(up=3_600.0) == pytest.approx(100 * 60 / 330)
+    # Others have worked before this supervisor was started.
+    assert rate(up=20.0, minutes={now - 150.0: ended("mail", 50), **minutes}) == 60.0
+
+
+def test_a_few_jobs_in_some_seconds_are_not_taken_for_many_in_a_minute() -> None:
+    assert rates(ended("mail", 2), {}, seconds=10.0) == {"mail": QueueRates(ended=2.0)}
+    assert rates(ended("mail", 50), {}, seconds=10.0) == {"mail": QueueRates(ended=300.0)}
+
+
+def test_without_earlier_levels_only_what_has_ended_is_known() -> None:
+    assert rates(ended("mail", 5), {}, seconds=60.0) == {"mail": QueueRates(ended=5.0, added=None)}
+    assert rates(ended("mail", 5), {7.0: {"mail": Sizes(1)}}, seconds=60.0) == {"mail": QueueRates(ended=5.0)}
+    assert rates(ended("mail", 5, "retried"), {}, seconds=60.0) == {"mail": QueueRates(ended=0.0)}
+
+
+def test_a_long_queue_is_shown_as_it_was_counted_last(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    driver = MemoryDriver()
+    driver.push([Push(Envelope(new_id(), "mail", "long", "{}")) for _ in range(5)])
+    monkeypatch.setattr(queue_sizes, "COUNTED", 4)
+    counted_now = bounded_levels(driver, ["long"])["long"]
+    LevelKeeper(driver)()
+    driver.clear("long", limit=1)
+
+    noted = bounded_levels(driver, ["long", "other"])
+
+    assert counted_now is not None
+    assert noted["long"] is not None
+    assert noted["other"] is not None
+    assert (counted_now.sizes.ready, noted["long"].sizes.ready, noted["other"].sizes) == (5, 5, Sizes())
+    assert list(read_levels(driver, since=0.0).values()) == [{"long": Sizes(ready=5)}]
+
+
+def test_very_many_failed_jobs_are_as_many_as_were_counted_last(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    driver = MemoryDriver()
+    monkeypatch.setattr(queue_sizes, "COUNTED", 4)
+    failed_jobs(driver, 5)
+    counted_now = count_failed(driver)
+    LevelKeeper(driver)()
+    failed_jobs(driver, 1)
+
+    assert (counted_now, count_failed(driver), driver.count_failed()) == (5, 5, 6)
+    assert "" not in read_rates(driver, now=store_time(driver))

@@ -1,0 +1,156 @@
+from __future__ import annotations
+
+import marshal
+
+import pytest
+
+from flask_jobs import clock
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.execution.attempt_log import EndedAttempt
+from flask_jobs.operations.records.stats import (
+    BOUNDS,
+    HOUR,
+    MOST_JOBS,
+    OTHERS,
+    Figures,
+    Histogram,
+    fold,
+    read_figures,
+    row,
+    summed,
+)
+from flask_jobs.pushes import LONGEST_NOTE
+from flask_jobs.supervisor.recorder import Recorder
+from tests.processes import wait_until
+
+
+def attempt(
+    outcome: str = "done", *, name: str = "mail", queue: str = "default", wait: float = 1.0, seconds: float = 0.02
+) -> EndedAttempt:
+    return EndedAttempt("id", name, queue, outcome, 1, 1_000.0, 1_000.0 + wait, seconds)
+
+
+def figures(*attempts: EndedAttempt) -> Figures:
+    made = Figures()
+    made.add(attempts)
+    return made
+
+
+@pytest.mark.parametrize(
+    ("values", "share", "expected"),
+    [
+        ([], 0.95, None),
+        ([0.02] * 100, 0.95, 0.024),
+        ([0.02] * 90 + [3.0] * 10, 0.5, 0.018),
+        ([0.02] * 90 + [3.0] * 10, 0.95, 3.75),
+        ([0.001], 1.0, 0.001),
+        ([14.0], 0.95, 14.0),
+        ([8.0, 14.0], 0.95, 17.0),
+        ([1e6], 0.95, BOUNDS[-1]),
+    ],
+)
+def test_a_quantile_is_estimated_within_its_class(values: list[float], share: float, expected: float | None) -> None:
+    histogram = Histogram()
+    for value in values:
+        histogram.add(value)
+
+    assert histogram.quantile(share) == (None if expected is None else pytest.approx(expected, rel=0.1))
+
+
+def test_figures_are_summed_by_queue_by_name_and_in_all() -> None:
+    made = figures(
+        attempt(),
+        attempt("failed", queue="high"),
+        attempt("retried", name="report"),
+        attempt("released", name="report"),
+    )
+
+    assert made.total().outcomes == {"done": 1, "failed": 1, "retried": 1, "released": 1}
+    assert made.total(queue="high").outcomes == {"failed": 1}
+    assert made.total(name="report").outcomes == {"retried": 1, "released": 1}
+    assert (made.total().ended, made.total(name="report").ended) == (2, 0)
+    assert made.total().runs.total == made.total().waits.total == 3
+
+
+def test_names_beyond_the_limit_are_counted_as_others() -> None:
+    made = figures(*(attempt(name=f"job-{number}") for number in range(MOST_JOBS + 50)))
+
+    assert made.total().outcomes["done"] == MOST_JOBS + 50
+    assert made.total(name=OTHERS).outcomes["done"] == 50
+
+
+def test_the_rows_of_all_supervisors_are_added_up_once_by_minute_and_by_hour() -> None:
+    driver, minute = MemoryDriver(), driver_minute()
+    driver.write_notes([row("a:1", minute, figures(attempt(), attempt())), row("b:1", minute, figures(attempt()))])
+    driver.write_notes([row("a:2", minute + 60, figures(attempt("failed")))])
+    before = read_figures(driver, since=minute)
+    fold(driver)
+    driver.write_notes([row("a:3", minute, figures(attempt()))])
+
+    after = read_figures(driver, since=minute)
+    fold(driver)
+
+    assert {at: each.total().outcomes for at, each in before.items()} == {
+        minute: {"done": 3},
+        minute + 60: {"failed": 1},
+    }
+    assert {at: each.total().outcomes for at, each in after.items()} == {
+        minute: {"done": 4},
+        minute + 60: {"failed": 1},
+    }
+    assert read_figures(driver, since=minute).keys() == after.keys()
+    hours = read_figures(driver, since=minute, span=HOUR)
+    assert sum(each.total().outcomes["done"] for each in hours.values()) == 4
+
+
+def test_rows_whose_deletion_has_failed_are_not_added_again() -> None:
+    class Interrupted(MemoryDriver):
+        def delete_notes(self, kind: str, keys: object) -> int:
+            raise InterruptedError
+
+    driver, minute = Interrupted(), driver_minute()
+    driver.write_notes([row("a:1", minute, figures(attempt()))])
+    for _ in range(2):
+        with pytest.raises(InterruptedError):
+            fold(driver)
+
+    assert read_figures(driver, since=minute)[minute].total().outcomes == {"done": 1}
+
+
+def test_figures_of_any_size_fit_into_a_note() -> None:
+    driver, minute = MemoryDriver(), driver_minute()
+    made = figures(*(attempt(name=f"{'x' * 110}-{number}", queue="q" * 80) for number in range(MOST_JOBS)))
+
+    driver.write_notes([row("a:1", minute, made)])
+
+    assert len(made.text()) <= LONGEST_NOTE
+    assert read_figures(driver, since=minute)[minute].total().outcomes == {"done": MOST_JOBS}
+
+
+def driver_minute() -> float:
+    """The beginning of the minute before the last one."""
+    return MemoryDriver().write_notes([]) // 60 * 60 - 120
+
+
+def test_the_log_says_how_many_attempts_are_missing(caplog: pytest.LogCaptureFixture) -> None:
+    driver = MemoryDriver()
+    with Recorder(driver, host="web-1") as recorder:
+        recorder.add(marshal.dumps((7, [tuple(attempt())]), 2))
+
+    assert "7 attempts are missing in the figures" in caplog.text
+    assert recorder.totals.total().outcomes == {"done": 1}
+    assert recorder.totals.lost == 7
+
+
+def test_the_first_figures_and_failed_jobs_do_not_wait_for_others() -> None:
+    driver = MemoryDriver()
+
+    def outcomes() -> dict[str, int]:
+        return dict(summed(read_figures(driver, since=0.0).values()).total().outcomes)
+
+    present = attempt()._replace(started=clock.now())
+    with Recorder(driver, host="web-1") as recorder:
+        recorder.add(marshal.dumps((0, [tuple(present)]), 2))
+        wait_until(lambda: outcomes() == {"done": 1}, what="the first figures", within=5)
+        recorder.add(marshal.dumps((0, [tuple(present._replace(outcome="failed", cause="c1"))]), 2))
+        wait_until(lambda: outcomes() == {"done": 1, "failed": 1}, what="the failed job", within=7)

@@ -1,0 +1,120 @@
+from __future__ import annotations
+
+import datetime as dt
+from dataclasses import replace
+
+import pytest
+
+from flask_jobs.scheduling.state import KEPT_TICKS, StoredSchedule, Tick, TickResult, next_state
+from flask_jobs.ticks import Cron, Interval
+
+AT_7, AT_8 = Cron("0 7 * * *"), Cron("0 8 * * *")
+
+
+def at(text: str) -> int:
+    """An instant of March 2026 in UTC: day, hour and minute."""
+    return int(dt.datetime.strptime(f"2026-03-{text}", "%Y-%m-%d %H:%M").replace(tzinfo=dt.UTC).timestamp())
+
+
+def stored(timing: Cron | Interval = AT_7, next_tick: str = "02 07:00", **parts: object) -> StoredSchedule:
+    return replace(StoredSchedule(str(timing), at(next_tick), declared_at=at("01 00:00")), **parts)  # type: ignore[arg-type]
+
+
+def test_a_new_schedule_never_fires_for_the_past() -> None:
+    schedule, ticks = next_state(None, AT_7, now=at("02 07:00"), started_at=at("02 07:00"))
+
+    assert (schedule.next, ticks) == (at("03 07:00"), ())
+
+
+@pytest.mark.parametrize(
+    ("missed", "grace", "now", "expected"),
+    [
+        ("latest", None, "02 07:00", ["02 07:00"]),
+        ("latest", None, "05 06:59", ["04 07:00"]),
+        ("latest", 3_600.0, "05 07:59", ["05 07:00"]),
+        ("latest", 3_600.0, "05 08:01", []),
+        ("all", None, "04 12:00", ["02 07:00", "03 07:00", "04 07:00"]),
+        ("all", 86_400.0, "04 06:00", ["03 07:00"]),
+        ("none", None, "02 07:01", ["02 07:00"]),
+        ("none", None, "02 07:02", []),
+    ],
+)
+def test_missed_ticks_are_made_up_for_by_a_stated_rule(
+    missed: str, grace: float | None, now: str, expected: list[str]
+) -> None:
+    schedule, ticks = next_state(stored(), AT_7, now=at(now), started_at=at("05 12:00"), missed=missed, grace=grace)
+
+    assert ticks == [at(tick) for tick in expected]
+    assert schedule.next == (ticks[0] if ticks else AT_7.after(at(now)))
+    assert [tick.result for tick in schedule.ticks] == ([] if at("02 07:00") in ticks else [TickResult.MISSED])
+
+
+def test_a_night_without_workers_ends_in_no_flood() -> None:
+    often = Interval(1)
+    night = stored(often, "02 20:00")
+
+    assert len(next_state(night, often, now=at("03 08:00"), started_at=0, missed="all")[1]) == 100
+    assert next_state(night, often, now=at("03 08:00"), started_at=0)[1] == [at("03 08:00")]
+
+
+def test_ticks_during_a_pause_are_noted_and_not_made_up_for() -> None:
+    paused, ticks = next_state(stored(paused_since=at("01 12:00")), AT_7, now=at("04 12:00"), started_at=0)
+
+    assert (ticks, paused.ticks) == ((), (Tick(at("02 07:00"), TickResult.PAUSED),))
+    assert next_state(replace(paused, paused_since=None), AT_7, now=at("04 12:01"), started_at=0)[1] == ()
+
+
+def test_newer_code_replaces_the_timing_and_older_code_does_not_fire_it_any_more() -> None:
+    new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
+
+    seen, ticks = next_state(new, AT_7, now=at("02 07:00"), started_at=at("01 00:00"))
+
+    assert (new.timing, new.next) == (str(AT_8), at("02 08:00"))
+    assert (seen.timing, seen.next, ticks) == (new.timing, new.next, ())
+
+
+def test_a_rollback_makes_up_for_the_tick_that_came_meanwhile() -> None:
+    new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
+
+    back, _ = next_state(new, AT_7, now=at("02 07:05"), started_at=at("02 07:05"))
+
+    assert next_state(back, AT_7, now=at("02 07:05"), started_at=at("02 07:05"))[1] == [at("02 07:00")]
+
+
+def test_a_rollback_makes_up_for_nothing_if_the_other_time_has_fired() -> None:
+    new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
+    fired = new.after(Tick(at("02 08:00"), TickResult.PUSHED, "id"), next_tick=at("03 08:00"))
+
+    back, _ = next_state(fired, AT_7, now=at("02 08:05"), started_at=at("02 08:05"))
+
+    assert back.next == at("03 07:00")
+
+
+def test_a_timing_whose_code_is_gone_is_marked_until_a_supervisor_confirms_it_or_another_declares_its_own() -> None:
+    newer = stored(AT_8, "02 08:00", declared_at=at("01 12:00"))
+
+    marked, _ = next_state(newer, AT_7, now=at("01 13:00"), started_at=0)
+    confirmed, _ = next_state(marked, AT_8, now=at("01 13:01"), started_at=0)
+    replaced, _ = next_state(marked, AT_7, now=at("01 13:02"), started_at=0, is_unclaimed=True)
+
+    assert marked.unclaimed_since == at("01 13:00")
+    assert next_state(marked, AT_7, now=at("01 13:01"), started_at=0) == (marked, ())
+    assert confirmed == newer
+    assert (replaced.timing, replaced.next) == (str(AT_7), at("02 07:00"))
+
+
+def test_what_is_stored_is_read_back_with_the_parts_of_a_newer_release() -> None:
+    schedule = stored(replaced=(str(AT_8), at("02 08:00")), problem="ValueError: ä", rest={"later": [1]})
+    for number in range(30):
+        schedule = schedule.after(Tick(number, TickResult.PUSHED, f"id {number}"), next_tick=number + 1)
+
+    text = schedule.dump()
+
+    assert StoredSchedule.load(text) == schedule
+    assert len(schedule.ticks) == KEPT_TICKS
+    assert text.isascii()
+
+
+@pytest.mark.parametrize("text", ["", "7", "[]", "{}", '{"timing":"x"}', '{"timing":"x","next":"soon"}'])
+def test_a_damaged_note_counts_as_none(text: str) -> None:
+    assert StoredSchedule.load(text) is None

@@ -1,0 +1,36 @@
+from __future__ import annotations
+
+import pytest
+
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.supervisor import leader
+from flask_jobs.supervisor.leader import Duty
+from tests.processes import wait_until
+
+
+def test_one_supervisor_is_on_duty_and_another_one_follows_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader, "ROUND_EVERY", 0.001)
+    driver, done = MemoryDriver(), list[str]()
+    second = Duty(driver, [lambda: done.append("second")], last=lambda: done.append("last of second"))
+
+    with Duty(driver, [lambda: done.append("first")], last=lambda: done.append("last of first")):
+        wait_until(lambda: done, what="the first round")
+        second.__enter__()
+        seen = len(done)
+        wait_until(lambda: len(done) > seen + 20, what="further rounds")
+        by_first = {*done}
+    wait_until(lambda: "second" in done, what="the next supervisor")
+    second.__exit__()
+
+    assert by_first == {"first"}
+    assert done.index("last of first") < done.index("second")
+    assert done[-1] == "last of second"
+
+
+def test_a_command_that_ends_before_the_first_round_still_does_the_last_task() -> None:
+    done = list[str]()
+
+    with Duty(MemoryDriver(), [lambda: done.append("round")], last=lambda: done.append("last")):
+        pass
+
+    assert done == ["last"]
