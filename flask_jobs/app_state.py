@@ -6,10 +6,10 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
 from flask import Flask, current_app, has_app_context, request_started
@@ -18,13 +18,14 @@ from . import config, drivers, log
 from .config import ConnectionSettings
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
-from .dispatch.sessions import NoSessions, Sessions, sessions_of, watch_from_first_context
+from .dispatch.session_discovery import sessions_of, watch_from_first_context
+from .dispatch.sessions import NoSessions, Sessions
 from .dispatch.workflows import WorkflowDispatcher
-from .driver import Driver, KeepsSchedules
+from .driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
 from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
 from .envelope import Reservation, Settled
-from .errors import ConfigurationError, InvalidArgument
+from .errors import CapabilityMissing, ConfigurationError, InvalidArgument, JobsError
 from .events import JobEvents
 from .execution.executor import Executor
 from .execution.inline import run_inline
@@ -53,6 +54,18 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 EXTENSION = "flask_jobs"
+
+D = TypeVar("D", bound=Driver)
+
+# What a connection cannot do if its driver lacks the capability.
+_PURPOSES: Mapping[type[Driver], str] = {
+    Clearable: "clear queues",
+    Inspectable: "show jobs",
+    KeepsSchedules: "keep schedules",
+    Pausable: "pause queues",
+    RunsBatches: "run batches",
+    StoresFailedJobs: "keep failed jobs",
+}
 
 
 class AppState:
@@ -375,6 +388,35 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     # At the first request and not for each command, of which many have nothing to do with jobs.
     state.on_first_request = log_warnings
     request_started.connect(log_warnings, app)
+
+
+@dataclass(frozen=True)
+class BoundConnection:
+    """One connection of an app with its driver, as commands, pages and workers use it."""
+
+    state: AppState
+    settings: ConnectionSettings
+    driver: Driver
+
+    @property
+    def name(self) -> str:
+        """The name of the connection."""
+        return self.settings.name
+
+    @property
+    def events(self) -> JobEvents:
+        """Sends the connection's signals and log lines."""
+        return self.state.events(self.name)
+
+    def require(self, capability: type[D], purpose: str = "") -> D:
+        """Return the driver if it has the capability. Otherwise raise an error: the connection "cannot `purpose`"."""
+        if isinstance(self.driver, capability):
+            return self.driver
+        purpose = purpose or _PURPOSES.get(capability, f"be used as {capability.__name__}")
+        raise self._unsupported(f"The connection {self.name!r} (driver {self.settings.driver!r}) cannot {purpose}.")
+
+    def _unsupported(self, message: str) -> JobsError:
+        return CapabilityMissing(message)
 
 
 def current_state() -> AppState:

@@ -36,7 +36,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from .pushes import Package
+    from .packages import Package
 
 
 class JobsError(Exception):

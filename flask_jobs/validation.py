@@ -149,3 +149,11 @@ def did_you_mean(word: object, known: Iterable[str], *, kind: str = "") -> str:
     """Return a question for the end of an error message, if one of the known words is similar to this one; else ""."""
     near = get_close_matches(str(word), [*known], n=1)
     return f" Did you mean {kind}{near[0]!r}?" if near else ""
+
+
+def normalized_id(text: str) -> str | None:
+    """Return the job id in its stored form, or None if the text is not a valid id."""
+    try:
+        return job_id(text)
+    except InvalidArgument:
+        return None

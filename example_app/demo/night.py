@@ -125,7 +125,7 @@ def _live_host() -> SupervisorReport:
 def _deploy() -> None:
     driver = jobs.driver()
     assert isinstance(driver, KeepsNotes)
-    DeployLog(driver).note([SupervisorReport("worker-1", 811, QUEUES, 0, version=VERSION)])
+    DeployLog(driver).record([SupervisorReport("worker-1", 811, QUEUES, 0, version=VERSION)])
 
 
 def _report(report: SupervisorReport) -> None:

@@ -10,7 +10,7 @@ import click
 
 from ..app_state import current_state
 from ..dispatch.results import Options
-from ..driver import KeepsTables
+from ..driver import KeepsLocks, KeepsTables
 from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..operations.jobs.browsing import group_new
 from ..operations.jobs.fields import job_class, load_model, make_job
@@ -109,7 +109,7 @@ def _ask_to_restart(names: Sequence[str]) -> dict[str, bool]:
     for name in names:
         try:
             target = CommandTarget.of(name)
-            stopping.request_restart(target.store())
+            stopping.request_restart(target.require(KeepsLocks, "tell workers to restart").store)
             order_restart(target.driver, by=target.operator)
             note_action(target.driver, Action(target.operator, "restart", "all workers"))
             asked[name] = True

@@ -25,6 +25,7 @@ from ..operations.jobs.edit import retry_changed
 from ..operations.jobs.fields import load_model
 from ..serializer.metadata import named
 from ..stored import FailedJob, FailureCause
+from ..validation import normalized_id
 from . import lookup, output, parameters
 from .fields import read_fields
 from .group import jobs_cli
@@ -78,7 +79,7 @@ def failed(
     if by_cause and (queue, name, cause, before) != (None, None, None, None):
         raise click.UsageError("--by-cause lists the causes of all failed jobs: give only --limit with it.")
     target = CommandTarget.of(connection)
-    store = target.failed_store()
+    store = target.require(StoresFailedJobs)
     if by_cause:
         _show_causes(target, limit, as_json=as_json)
         return
@@ -165,7 +166,7 @@ def retry(
     if has_changes and (is_bulk or len(ids) != 1):
         raise click.UsageError("--field changes one job: give a single id with it.")
     target = CommandTarget.of(connection)
-    store = target.failed_store()
+    store = target.require(StoresFailedJobs)
     target.warn_of_misspelling(queue)
     ids = lookup.expand_ids(target, ids, lookup.failed_ids)
     with Interruption() as interruption:
@@ -179,7 +180,7 @@ def retry(
     for reason in run.result.reasons.values():
         complain(reason)
     for given in run.result.unknown:
-        note = lookup.retry_note(target, parameters.normalized_id(given))
+        note = lookup.retry_note(target, normalized_id(given))
         complain(f"No failed job has the id {given!r} on connection {target.name!r}{note}.")
     end_with(run.exit_code)
 
@@ -192,11 +193,11 @@ def retry(
 def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: bool) -> None:
     """Delete failed jobs by their ids."""
     target = CommandTarget.of(connection)
-    store = target.failed_store()
+    store = target.require(StoresFailedJobs)
     report = RemovalReport()
     known: list[str] = []
     for given in lookup.expand_ids(target, ids, lookup.failed_ids):
-        job_id = parameters.normalized_id(given)
+        job_id = normalized_id(given)
         if job_id is not None and store.find_failed(job_id) is not None:
             known.append(job_id)
         else:
@@ -205,7 +206,7 @@ def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
         f"{counted_jobs(len(known), 'failed')} from connection {target.name!r}", force=force
     ):
         known = []
-    report.add(forget_jobs(target.state, target.name, store, known, by=target.operator))
+    report.add(forget_jobs(target, known, by=target.operator))
     report.show(target.name, "forgotten", "No failed job has the id", as_json=as_json)
 
 
@@ -232,7 +233,7 @@ def flush(
     With --hours or --older-than, a failed job that stops its partition is kept.
     """
     target = CommandTarget.of(connection)
-    store = target.failed_store()
+    store = target.require(StoresFailedJobs)
     if hours is not None and older_than is not None:
         raise click.UsageError("--hours and --older-than mean the same: give only one of them.")
     target.warn_of_misspelling(queue)
@@ -250,13 +251,12 @@ def flush(
 
 def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
     """Delete the selected failed jobs in chunks, and return their number. Jobs that have failed since are kept."""
-    store = target.failed_store()
 
     def go_on(done: int) -> bool:
         progress(f"{counted_jobs(done, 'failed')} deleted")
         return interruption.allows_next_step()
 
-    return forget_selected(target.state, target.name, store, selection, go_on=go_on, by=target.operator).done
+    return forget_selected(target, selection, go_on=go_on, by=target.operator).done
 
 
 @dataclass(slots=True)
@@ -274,20 +274,20 @@ class RetryRun:
         target, result = self.target, self.result
         wanted = takewhile(lambda given: not self.interruption.requested, ids)
         try:
-            retry_jobs(target.state, target.name, self.store, wanted, by=target.operator, why=self.why, result=result)
+            retry_jobs(target, wanted, by=target.operator, why=self.why, result=result)
         finally:  # an error ends the command after its output says what was done
             yield from zip(result.done, result.new_ids, strict=True)
 
     def retry_changed(self, given: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
         """Retry the job with other values in these fields."""
-        target, job_id = self.target, parameters.normalized_id(given)
+        target, job_id = self.target, normalized_id(given)
         job = None if job_id is None else self.store.find_failed(job_id)
         if job is None:
             self.result.unknown.append(given)
             return
         by, why = target.operator, self.why
         try:
-            new_id = retry_changed(target.state, target.name, self.store, job, fields, by=by, why=why)
+            new_id = retry_changed(target, job, fields, by=by, why=why)
         except KeyHeld as error:
             self.result.keep(job.envelope.id, str(error))
         else:
@@ -301,9 +301,7 @@ class RetryRun:
         """Retry the selected jobs in portions."""
         target = self.target
         while not selection.is_over and self.interruption.allows_next_step():
-            selection, portion = retry_selected(
-                target.state, target.name, self.store, selection, go_on=once, by=target.operator, why=self.why
-            )
+            selection, portion = retry_selected(target, selection, go_on=once, by=target.operator, why=self.why)
             yield from portion
             if portion and selection.done < (selection.total or 0):
                 progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")

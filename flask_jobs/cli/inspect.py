@@ -9,18 +9,20 @@ from typing import Any, assert_never
 import click
 
 from .. import clock
+from ..driver import Inspectable
 from ..envelope import Hook, Ties
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.browsing import AnyJob, stored_jobs
 from ..operations.jobs.explain import explain
-from ..operations.queues import similar_served_queue
-from ..operations.records.audit_log import Action, actions_on
+from ..operations.jobs.lookup import chain_of, find_stop_request, report_on
+from ..operations.records.audit_log import Action
 from ..operations.records.finished import EndedJob
-from ..operations.records.remote_control import Orders, StopOrder, read_orders
+from ..operations.records.remote_control import Orders, read_orders
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
 from ..stored import FailedJob, State, StoredBatch, StoredChain, StoredJob
+from ..validation import normalized_id
 from . import lookup, parameters, workflows
 from .finished import explain_finished_job, list_finished, show_finished
 from .group import jobs_cli
@@ -60,7 +62,7 @@ def list_jobs(
 ) -> None:
     """List waiting and running jobs, sorted by id, oldest first; with --state finished those that ended last."""
     target = CommandTarget.of(connection)
-    driver = target.inspectable()
+    driver = target.require(Inspectable)
     target.warn_of_misspelling(queue)
     if state == documents.FINISHED:
         list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
@@ -138,7 +140,7 @@ def _expand_id(target: CommandTarget, given: str) -> str:
 
 def _retried_id(given: str, job: AnyJob) -> str | None:
     """Return the id of the failed job that the command was asked for, if `job` has replaced it."""
-    id_ = parameters.normalized_id(given)
+    id_ = normalized_id(given)
     return None if id_ == job.envelope.id else id_
 
 
@@ -158,7 +160,7 @@ def _row(job: StoredJob, orders: Orders) -> dict[str, Any]:
 def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_json: bool) -> None:
     description = target.state.serializer.describe(job.envelope)
     if as_json:
-        stopping = documents.stopping(_stop_of(target, job))
+        stopping = documents.stopping(find_stop_request(target.driver, job))
         show_json({"connection": target.name, **documents.job_details(job, description), **stopping})
         return
     now = clock.now()
@@ -179,28 +181,13 @@ def _action(action: Action) -> str:
 
 
 def _explain_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_json: bool) -> None:
-    queue = job.envelope.queue
-    served = target.is_served(queue)
-    stop = _stop_of(target, job)
-    by = None if stop is None else stop.by
-    actions = actions_on(target.driver, *filter(None, (job.envelope.id, job.envelope.retried_from)))
-    similar = similar_served_queue(target.driver, queue) if served is False else None
-    explanation = explain(
-        job, now=clock.now(), pause=target.pause_of(queue), is_served=served, similar=similar, stopped_by=by
-    )
+    report = report_on(target.driver, job)
     if as_json:
-        document = documents.job_explanation(job, explanation.sentence)
-        done = {"actions": [documents.action(action) for action in actions]}
-        show_json({"connection": target.name, **document, "served": served, **documents.stopping(stop), **done})
+        document = documents.job_explanation(job, report.explanation.sentence)
+        show_json({"connection": target.name, **document, **documents.job_report(report)})
         return
     _say_retried(retry_of, job)
-    show_lines((explanation.sentence, *map(_action, reversed(actions)), *explanation.past()))
-
-
-def _stop_of(target: CommandTarget, job: AnyJob) -> StopOrder | None:
-    """Return the order to stop the job, if it runs."""
-    is_running = isinstance(job, StoredJob) and job.state is State.RESERVED
-    return read_orders(target.driver).stop_of(job) if is_running and isinstance(job, StoredJob) else None
+    show_lines((report.explanation.sentence, *map(_action, reversed(report.actions)), *report.explanation.past()))
 
 
 def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple[str, object]]:
@@ -209,7 +196,7 @@ def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple
     yield "queue", job.envelope.queue
     if (tick := tick_of(job.envelope)) is not None:
         yield "schedule", f"{tick.schedule}, for {iso(tick.at)}"
-    yield "state", documents.state_text(job, now, _stop_of(target, job))
+    yield "state", documents.state_text(job, now, find_stop_request(target.driver, job))
     yield from documents.counters(job.counters).items()
     for name, instant in documents.instants(job).items():
         if instant is not None:
@@ -219,7 +206,7 @@ def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple
     if (trace := trace_id(job.envelope)) is not None:
         yield "trace", target.state.config.address_of_trace(trace) or trace
     if job.envelope.ties is not None:
-        yield from _tie_facts(job.envelope.ties, lookup.chain_of(target, job))
+        yield from _tie_facts(job.envelope.ties, chain_of(target.driver, job))
     yield from _result_facts(job)
 
 

@@ -40,8 +40,8 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
     Without --connection it shows those of JOBS_STORE. The command below frees a lock.
     """
     target = _target(connection)
-    held = read_locks(target.state, target.name, target.driver, limit=limit)
-    waiting = read_turns(target.state, target.name, target.driver, limit=limit)
+    held = read_locks(target, limit=limit)
+    waiting = read_turns(target, limit=limit)
     if as_json:
         document = {"connection": target.name, "locks": [_lock(lock) for lock in held]}
         show_json({**document, "waiting": [_turn(turn) for turn in waiting]})
@@ -72,13 +72,13 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
     A lock ends by itself when its job ends, or soon after its worker was killed.
     """
     target = _target(connection)
-    found = find_locks(target.state, target.name, target.driver, key)
+    found = find_locks(target, key)
     if not found:
         complain(f"No job holds the lock {key!r} on connection {target.name!r}.")
         end_with(output.ERROR)
     if not confirm(f"free the lock {key!r} of {_holders(found)}", force=force):
         found = []
-    freed = free_locks(target.name, target.driver, found, by=target.operator, why=why)
+    freed = free_locks(target, found, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "key": key, "freed": [lock.hold.job_id for lock in freed]})
     for lock in freed if not as_json else ():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from .. import clock
+from ..driver import KeepsNotes
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.records.audit_log import Action, read_actions
@@ -22,7 +23,7 @@ from .target import CommandTarget, connection_option
 def show_log(*, limit: int, before: str | None, connection: str | None, as_json: bool) -> None:
     """Show what operators have done in commands and on the dashboard, the latest first."""
     target = CommandTarget.of(connection)
-    actions = read_actions(target.notes("keep a log of actions"), before=before, limit=limit)
+    actions = read_actions(target.require(KeepsNotes, "keep an audit log"), before=before, limit=limit)
     if as_json:
         show_json({"connection": target.name, "actions": [documents.action(action) for action in actions]})
         return

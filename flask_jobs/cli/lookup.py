@@ -10,14 +10,14 @@ import click
 
 from .. import clock
 from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
-from ..operations.jobs.browsing import AnyJob, failed_jobs, find_stored_job
+from ..operations.jobs.browsing import AnyJob, failed_jobs
 from ..operations.jobs.explain import explain_unknown
-from ..operations.jobs.lookup import first_newer, id_of_retry
+from ..operations.jobs.lookup import find_stored_job, first_newer, id_of_retry, trace_job
 from ..operations.records.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
 from ..stored import State, StoredBatch, StoredChain
-from ..validation import did_you_mean
-from . import output, parameters
+from ..validation import did_you_mean, normalized_id
+from . import output
 from .output import complain
 from .target import CommandTarget
 
@@ -42,27 +42,24 @@ def find(target: CommandTarget, given: str) -> Found:
 
     A finished job is found as long as the connection keeps it. If there is none, the command ends with an error.
     """
-    id_ = parameters.normalized_id(given)
-    found = _find(target, id_) or (None if id_ is None else find_finished(target.driver, id_))
-    if found is None and id_ is not None and (new_id := id_of_retry(target.inspectable(), id_)) is not None:
-        found = find_job(target, new_id) or find_finished(target.driver, new_id)
+    id_ = normalized_id(given)
+    if id_ is None:
+        _end_with_unknown(target, given, None)
+    driver = target.require(Inspectable)
+    found = find_job(target, id_) or _find_chain(target, id_) or _find_batch(target, id_) or trace_job(driver, id_)
+    if isinstance(found, str):
+        found = find_job(target, found) or find_finished(driver, found)
     return found or _end_with_unknown(target, given, id_)
 
 
 def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
     """Return the waiting, running or failed job with this id."""
-    return find_stored_job(target.inspectable(), job_id)
-
-
-def chain_of(target: CommandTarget, job: AnyJob) -> StoredChain | None:
-    """Return the chain in which the job is a link."""
-    ties = job.envelope.ties
-    return None if ties is None or ties.chain is None or ties.is_callback else _find_chain(target, ties.chain)
+    return find_stored_job(target.require(Inspectable), job_id)
 
 
 def catch_of(target: CommandTarget, chain: StoredChain) -> AnyJob | None:
     """Return the `catch` job that the failure of the chain has pushed, unless that job has ended."""
-    found = first_newer(target.inspectable(), chain.id, lambda job: _is_catch_of(job, chain.id))
+    found = first_newer(target.require(Inspectable), chain.id, lambda job: _is_catch_of(job, chain.id))
     return None if found is None else find_job(target, found)
 
 
@@ -70,7 +67,7 @@ def retry_note(target: CommandTarget, id_: str | None) -> str:
     """Return the end of an error message about a job that has not failed: what became of it, if that is known."""
     if id_ is None:
         return ""
-    driver = target.inspectable()
+    driver = target.require(Inspectable)
     if (new_id := id_of_retry(driver, id_)) is not None:
         return f": it had failed and was retried as {new_id}"
     job = driver.find(id_)
@@ -121,12 +118,6 @@ def batch_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
         yield from (batch.id for batch in target.driver.batches(before=f"{beginning}g", limit=2))
 
 
-def _find(target: CommandTarget, id_: str | None) -> Found | None:
-    if id_ is None:
-        return None
-    return find_job(target, id_) or _find_chain(target, id_) or _find_batch(target, id_)
-
-
 def _find_chain(target: CommandTarget, id_: str) -> StoredChain | None:
     return target.driver.chain(id_) if isinstance(target.driver, RunsChains) else None
 
@@ -148,7 +139,7 @@ def _end_with_unknown(target: CommandTarget, given: str, id_: str | None) -> NoR
 
 
 def _nearest_schedule(target: CommandTarget, given: str) -> str:
-    names = [schedule.name for schedule in read_schedules(target.state, target.name, target.driver)]
+    names = [schedule.name for schedule in read_schedules(target)]
     return did_you_mean(given, names, kind="the schedule ")
 
 
@@ -158,7 +149,7 @@ def _is_catch_of(job: AnyJob, chain_id: str) -> bool:
 
 
 def _expand_id(target: CommandTarget, given: str, sources: Sequence[IdSource]) -> str:
-    if parameters.normalized_id(given) is not None or not _SHORTENED_ID.fullmatch(given):
+    if normalized_id(given) is not None or not _SHORTENED_ID.fullmatch(given):
         return given
     beginning = given.lower()
     found = sorted({id_ for source in sources for id_ in source(target, beginning) if id_.startswith(beginning)})

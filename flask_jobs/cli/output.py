@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from ..operations.jobs.actions import ActionResult
-from ..operations.jobs.explain import iso as iso
-from ..operations.jobs.explain import plain as plain
+from ..operations.formatting import iso as iso
+from ..operations.formatting import plain as plain
 from ..worker.stopping import StopReason
 
 if TYPE_CHECKING:

@@ -106,14 +106,6 @@ def seconds_list(text: str) -> tuple[float, ...]:
     return tuple(seconds(part.strip()) for part in text.split(","))
 
 
-def normalized_id(given: str) -> str | None:
-    """Return the job id in its stored form; None if the text cannot be a job id."""
-    try:
-        return validation.job_id(given)
-    except InvalidArgument:
-        return None
-
-
 def _validated(check: Callable[[V], T], value: V) -> T:
     try:
         return check(value)

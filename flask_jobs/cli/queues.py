@@ -6,11 +6,12 @@ from collections.abc import Sequence
 
 import click
 
-from ..driver import Inspectable
+from ..driver import Clearable, Inspectable
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
 from ..operations.jobs.bulk import Selection, cancel_selected, select_waiting
 from ..operations.jobs.search import no_jobs_in
 from ..stored import State, StoredJob
+from ..validation import normalized_id
 from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import (
@@ -46,7 +47,7 @@ def clear(
     if queues is not None and option is not None:
         raise click.UsageError("QUEUE and --queue mean the same: give only one of them.")
     target = CommandTarget.of(connection)
-    driver = target.clearable()
+    driver = target.require(Clearable)
     names = queues or option or [target.settings.queue]
     target.warn_of_misspelling(*names)
     selections = [select_waiting(driver, queue=queue) for queue in names]
@@ -77,9 +78,8 @@ def clear(
 def pause(*, queue: str, span: float | None, why: str, connection: str | None, as_json: bool) -> None:
     """Pause a queue: workers take no jobs from it until it is resumed."""
     target = CommandTarget.of(connection)
-    pausable = target.pausable()
     meant = target.misspelt(queue).get(queue)  # asked before the pause, which makes the queue a known one
-    pause_queue(target.state, target.name, pausable, queue, seconds=span, by=target.operator, why=why)
+    pause_queue(target, queue, seconds=span, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "queue": queue, "paused": True, "seconds": span})
     else:
@@ -95,7 +95,7 @@ def pause(*, queue: str, span: float | None, why: str, connection: str | None, a
 def resume(*, queue: str, connection: str | None, as_json: bool) -> None:
     """Resume a paused queue."""
     target = CommandTarget.of(connection)
-    was_paused = resume_queue(target.state, target.name, target.pausable(), queue, by=target.operator)
+    was_paused = resume_queue(target, queue, by=target.operator)
     if not was_paused:
         target.warn_of_misspelling(queue)
     if as_json:
@@ -112,14 +112,14 @@ def resume(*, queue: str, connection: str | None, as_json: bool) -> None:
 def cancel(*, ids: Sequence[str], force: bool, connection: str | None, as_json: bool) -> None:
     """Delete waiting jobs by their ids. Running jobs are not affected."""
     target = CommandTarget.of(connection)
-    driver = target.inspectable()
+    driver = target.require(Inspectable)
     report = RemovalReport()
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     waiting = [job.envelope.id for given in whole_ids if (job := _waiting_job(driver, given, report)) is not None]
     jobs = counted_jobs(len(waiting), "waiting")
     if waiting and not confirm_deletion(f"{jobs} from connection {target.name!r}", force=force):
         waiting = []
-    report.add(cancel_jobs(target.state, target.name, driver, waiting, by=target.operator))
+    report.add(cancel_jobs(target, waiting, by=target.operator))
     report.show(target.name, "cancelled", "No waiting job has the id", as_json=as_json)
 
 
@@ -130,10 +130,8 @@ def cancel(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
 def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> None:
     """Let delayed jobs run now, also those that wait for their next attempt."""
     target = CommandTarget.of(connection)
-    driver = target.inspectable()
-    target.promotable()  # raises if the driver cannot do this
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
-    report = promote_jobs(target.state, target.name, driver, whole_ids, by=target.operator)
+    report = promote_jobs(target, whole_ids, by=target.operator)
     waiting = [job_id for job_id in report.kept if report.reasons[job_id] == IN_PARTITION]
     running = [job_id for job_id in report.kept if job_id not in waiting]
     if as_json:
@@ -153,7 +151,7 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
 
 def _waiting_job(driver: Inspectable, given: str, report: RemovalReport) -> StoredJob | None:
     """Return the waiting job with this id. Unknown and running jobs are added to the report, and return None."""
-    job_id = parameters.normalized_id(given)
+    job_id = normalized_id(given)
     job = None if job_id is None else driver.find(job_id)
     if job is None:
         report.unknown.append(given)
@@ -177,5 +175,4 @@ def _clear(target: CommandTarget, selection: Selection, interruption: Interrupti
 
     if interruption.requested:
         return 0
-    driver, by = target.clearable(), target.operator
-    return cancel_selected(target.state, target.name, driver, selection, go_on=go_on, by=by).done
+    return cancel_selected(target, selection, go_on=go_on, by=target.operator).done

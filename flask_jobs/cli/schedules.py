@@ -17,7 +17,7 @@ from ..operations.schedules import (
     run_schedule,
 )
 from ..scheduling.state import KEPT_TICKS
-from . import parameters
+from ..validation import normalized_id
 from .group import jobs_cli, without_command
 from .output import json_option, say, show_json, show_lines, why_option
 from .target import CommandTarget, connection_option
@@ -36,7 +36,7 @@ def schedules(*, connection: str | None, as_json: bool) -> None:
     The commands below run a schedule now, and pause and resume it.
     """
     target = CommandTarget.of(connection)
-    found = read_schedules(target.state, target.name, target.driver)
+    found = read_schedules(target)
     findings = [
         *check_schedules(found),
         *check_declared_schedules(target.state),
@@ -60,7 +60,7 @@ def schedules(*, connection: str | None, as_json: bool) -> None:
 def run(*, name: str, connection: str | None, as_json: bool) -> None:
     """Dispatch the job of a schedule now. Its next tick stays."""
     target = CommandTarget.of(connection)
-    pushed = run_schedule(target.state, target.name, target.schedules(), name, by=target.operator)
+    pushed = run_schedule(target, name, by=target.operator)
     if as_json:
         show_json({"connection": target.name, "schedule": name, "id": pushed.id, "holder": pushed.holder})
     elif pushed.holder is None:
@@ -90,8 +90,7 @@ def resume(*, name: str, connection: str | None, as_json: bool) -> None:
 
 def _pause(name: str, connection: str | None, *, as_json: bool, paused: bool, why: str = "") -> None:
     target = CommandTarget.of(connection)
-    driver, by = target.schedules(), target.operator
-    has_changed = pause_schedule(target.state, target.name, driver, name, paused=paused, by=by, why=why)
+    has_changed = pause_schedule(target, name, paused=paused, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "schedule": name, "paused": paused, "changed": has_changed})
     elif has_changed:
@@ -102,9 +101,9 @@ def _pause(name: str, connection: str | None, *, as_json: bool, paused: bool, wh
 
 def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool:
     """Show a schedule with all that is known of its last ticks. Return False if there is none with this name."""
-    if parameters.normalized_id(name) is not None:
+    if normalized_id(name) is not None:
         return False
-    found = next((each for each in read_schedules(target.state, target.name, target.driver) if each.name == name), None)
+    found = next((each for each in read_schedules(target) if each.name == name), None)
     if found is None:
         return False
     if as_json:

@@ -42,7 +42,7 @@ def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -
         _watch(target)
         return
     of_store = check_server(target.name, target.driver)
-    read = read_status(target.state, target.settings, target.inspectable(), of_store)
+    read = read_status(target, of_store)
     if as_json:
         show_json(read.document(target.settings))
     else:
@@ -100,7 +100,7 @@ def _watch(target: CommandTarget) -> None:
     try:
         while True:
             try:
-                read = read_status(target.state, target.settings, target.inspectable(), check())
+                read = read_status(target, check())
             except (ConnectionLost, StoreRefused) as error:
                 click.clear()
                 output.complain(str(error))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import socket
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -17,25 +18,26 @@ from flask.cli import ScriptInfo
 from .. import drivers
 from ..app_state import current_state
 from ..driver import KeepsNotes, Renewable
-from ..errors import ConfigurationError, JobsError
+from ..errors import ConfigurationError, ConnectionLost, JobsError, StoreRefused
 from ..portability import can_fork_workers, can_supervise, read_peak_memory
 from ..registry.options import WorkerDefaults
 from ..supervisor.spawn.command import own_command_line
 from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early
 from ..supervisor.spawn.fork_safety import find_obstacles
-from ..supervisor.spawn.preload import refuse_other_systems, renew_template, start_template
+from ..supervisor.spawn.fork_server import Template
+from ..supervisor.spawn.preload import renew_template, start_template
+from ..worker import main as worker_main
 from ..worker.main import (
     SUPERVISOR_NAME,
     WORKER_NAME,
     refuse_green_threads,
-    run_supervised_worker,
 )
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
-from .output import end_with
+from .output import end_with, say
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
@@ -69,6 +71,13 @@ def _import_driver_early(connection: str | None) -> None:
     """Let the first worker import the driver at the same time as this process."""
     with suppress(JobsError):  # the command itself raises it
         import_early(f"{drivers.__name__}.{current_state().connections.settings(connection).driver}.driver")
+
+
+def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
+    """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
+    if is_wanted and not can_fork_workers():
+        raise click.BadParameter("Workers can be forked on Linux only. Leave out --preload.", context, parameter)
+    return is_wanted
 
 
 @jobs_cli.command(cls=WorkCommand)
@@ -112,7 +121,7 @@ def _import_driver_early(connection: str | None) -> None:
 @click.option(
     "--preload",
     is_flag=True,
-    callback=refuse_other_systems,
+    callback=_check_preload,
     help="Load the app once, and fork the worker processes (Linux).",
 )
 @click.option("--once", is_flag=True, help="Fetch jobs once, run them, and end.")
@@ -273,7 +282,10 @@ def work(
     template = None
     if preload:
         if command is not None:
-            template, handle = start_template()
+            try:
+                template, handle = start_template()
+            except ConfigurationError as error:
+                raise click.UsageError(str(error)) from None
         elif handle is not None:
             handle = renew_template(handle)
         # A forked process has drivers of its own, and its jobs use the same one as its worker.
@@ -287,22 +299,9 @@ def work(
             stack.enter_context(json_events(target.state.app, process_name))
         if handle is not None:
             gc.freeze()  # the app stays as long as the process, so the collector need not look through it again
-            end_with(run_supervised_worker(target, replace(settings, name=process_name), handle))
+            end_with(worker_main.run(target, replace(settings, name=process_name), handle))
         else:
-            # Imported here, because the worker processes of a supervisor do not need it and should start fast.
-            from ..supervisor.main import supervise
-
-            gc.freeze()
-            code = supervise(
-                target,
-                settings,
-                command,
-                template,
-                in_process=in_process,
-                health_port=health_port,
-                heartbeat=heartbeat,
-            )
-            end_with(code)
+            end_with(_supervise(target, settings, command, template))
 
 
 def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
@@ -373,3 +372,73 @@ def _process_name(settings: WorkSettings, handle: SupervisorHandle | None, *, is
     if settings.name and settings.processes == 1:
         return settings.name
     return f"{settings.name or WORKER_NAME}-{handle.slot}"
+
+
+def _supervise(
+    target: CommandTarget, settings: WorkSettings, command: Sequence[str] | None, template: Template | None
+) -> int:
+    """Run the supervisor, or a standalone worker if there is no `command`, and return the exit code."""
+    from ..supervisor import main  # not at the top: worker processes start faster without it
+
+    options = click.get_current_context().params
+    if command is None:
+        _refuse_supervisor_options(options)
+
+    def on_ready() -> None:
+        _announce(target, settings)
+        with suppress(ConnectionLost, StoreRefused):  # the workers log outages
+            target.warn_of_misspelling(*settings.worker.queues)
+        main.log_findings(target, settings, grace=None if parameters.is_given("grace") else settings.grace)
+        if not can_supervise():
+            say("Development worker: this system has no supervision, hard time limits or reloading.", err=True)
+        elif command is None and not options["in_process"]:
+            reason = "the command was not started by a command line"
+            say(f"Running jobs in this process, without a supervisor: {reason}.", err=True)
+
+    gc.freeze()
+    return main.run(
+        target,
+        settings,
+        command=command,
+        template=template,
+        health_socket=options["health_port"] and _listen(options["health_port"]),
+        heartbeat=options["heartbeat"],
+        on_ready=on_ready,
+    )
+
+
+def _refuse_supervisor_options(options: Mapping[str, Any]) -> None:
+    """Raise a usage error for options that a standalone worker cannot honor."""
+    if options["health_port"] or options["heartbeat"]:
+        raise click.UsageError("--health-port and --heartbeat need a supervisor: leave out --in-process.")
+    if options["in_process"] and parameters.is_given("preload"):
+        raise click.UsageError("--preload needs a supervisor, which forks workers: leave out --in-process.")
+    if options["in_process"] and options["reload"] and parameters.is_given("reload"):
+        raise click.UsageError("--reload needs a supervisor, which replaces workers: leave out --in-process.")
+    if options["processes"][1] > 1:
+        raise click.UsageError(
+            "More than one of --processes needs a supervisor: leave out --in-process, and start the command from a "
+            "command line."
+        )
+
+
+def _listen(port: tuple[str, int]) -> socket.socket:
+    try:
+        return socket.create_server(port, family=socket.AF_INET6 if ":" in port[0] else socket.AF_INET)
+    except OSError as error:
+        reason = str(error.strerror or error).partition(" (while")[0]
+        problem = f"Cannot listen on port {port[1]} of {port[0]}: {reason}."
+        raise click.BadParameter(problem, param_hint="--health-port") from None
+
+
+def _announce(target: CommandTarget, settings: WorkSettings) -> None:
+    name = "" if settings.name is None else f" {settings.name!r}"
+    worker = settings.worker
+    shares = [f":{share}" for share in worker.shares] or [""] * len(worker.queues)
+    queues = ", ".join(f"{queue}{share}" for queue, share in zip(worker.queues, shares, strict=True))
+    processes, threads, pool = settings.processes, settings.threads, settings.pool
+    sizes = [f"{processes} processes"] if processes > 1 else []
+    sizes = sizes if pool is None else [f"{pool.least} to {pool.most} processes"]
+    sizes += [f"{threads} threads each" if sizes else f"{threads} threads"] if threads > 1 else []
+    size = f", {' of '.join(sizes)}" if sizes else ""
+    click.echo(f"Worker{name} (pid {os.getpid()}) on connection {target.name}, queues {queues}{size}.", err=True)

@@ -9,16 +9,11 @@ from dataclasses import asdict
 import click
 
 from .. import clock
+from ..driver import Inspectable, KeepsNotes
 from ..operations.formatting import duration
-from ..operations.records.heartbeats import SupervisorReport, WorkerReport
-from ..operations.records.remote_control import (
-    StopOutcome,
-    WorkerOrder,
-    choose_workers,
-    order_workers,
-    outcome_of_stop,
-    stop_jobs,
-)
+from ..operations.jobs.actions import stop_jobs
+from ..operations.records.heartbeats import SupervisorReport, WorkerReport, read_roster
+from ..operations.records.remote_control import StopOutcome, WorkerOrder, choose_workers, order_workers, outcome_of_stop
 from . import lookup, output
 from .group import jobs_cli, without_command
 from .output import complain, end_with, json_option, say, show_json, show_table, why_option
@@ -45,7 +40,7 @@ def workers(*, connection: str | None, as_json: bool) -> None:
     The commands below pause, resume and end them. ID is a host, the --name of a worker, or a pid.
     """
     target = CommandTarget.of(connection)
-    supervisors = target.supervisors()
+    supervisors = read_roster(target.require(KeepsNotes, "list workers"))
     if as_json:
         show_json({"connection": target.name, "supervisors": [asdict(report) for report in supervisors]})
         return
@@ -112,7 +107,7 @@ def leave(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
 
 def _order(id_: str, order: WorkerOrder, connection: str | None, *, as_json: bool, why: str = "") -> None:
     target = CommandTarget.of(connection)
-    driver = target.notes("tell workers anything")
+    driver = target.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, id_)
     order_workers(driver, chosen, order, by=target.operator, why=why)
     if as_json:
@@ -134,10 +129,9 @@ def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool)
     The command waits until the jobs have ended, which takes some seconds. A stopped job can be retried.
     """
     target = CommandTarget.of(connection)
-    driver = target.inspectable()
-    target.notes("tell workers to stop a job")  # raises if the driver cannot do this
+    driver = target.require(Inspectable)
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
-    asked = stop_jobs(target.state, target.name, driver, whole_ids, by=target.operator, why=why)
+    asked = stop_jobs(target, whole_ids, by=target.operator, why=why)
     outcomes, ends = dict.fromkeys(asked.done, StopOutcome.RUNNING), clock.monotonic() + _WAIT_SECONDS
     while StopOutcome.RUNNING in outcomes.values() and clock.monotonic() < ends:
         time.sleep(_LOOK_EVERY)

@@ -7,13 +7,14 @@ from collections.abc import Iterator
 import click
 
 from .. import clock
-from ..driver import PORTION, RunsBatches
+from ..driver import PORTION, RunsBatches, StoresFailedJobs
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import cancel_batch
 from ..operations.jobs.browsing import AnyJob
 from ..operations.jobs.bulk import select_failed, select_failed_of_batch
-from ..operations.jobs.explain import batch_state, explain, explain_batch_state
+from ..operations.jobs.explain import batch_state, explain_batch_state
+from ..operations.jobs.lookup import report_on
 from ..operations.records.audit_log import Action, note_action
 from ..stored import FailedJob, StoredBatch, StoredChain
 from . import output, parameters
@@ -52,7 +53,7 @@ def batches(*, limit: int, before: str | None, connection: str | None, as_json: 
     The commands below cancel a batch, and retry its failed jobs.
     """
     target = CommandTarget.of(connection)
-    found = target.batches().batches(before=before, limit=limit)
+    found = target.require(RunsBatches).batches(before=before, limit=limit)
     if as_json:
         show_json({"connection": target.name, "batches": [documents.batch(batch) for batch in found]})
         return
@@ -75,14 +76,14 @@ def batches(*, limit: int, before: str | None, connection: str | None, as_json: 
 def cancel_one(*, id_: str, why: str, force: bool, connection: str | None, as_json: bool) -> None:
     """Cancel a batch: members that have not started end without running."""
     target = CommandTarget.of(connection)
-    driver = target.batches()
+    driver = target.require(RunsBatches)
     batch = driver.batch(id_)
     is_open = batch is not None and batch.finished_at is None and batch.cancelled_at is None
     if is_open and not confirm(f"cancel the batch {id_}", force=force):
         if as_json:
             show_json({"connection": target.name, "batch": id_, "cancelled": False})
         return
-    is_cancelled = cancel_batch(target.state, target.name, driver, id_, by=target.operator, why=why)
+    is_cancelled = cancel_batch(target, id_, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "batch": id_, "cancelled": is_cancelled})
     elif is_cancelled:
@@ -101,7 +102,7 @@ def retry_one(*, id_: str, why: str, connection: str | None, as_json: bool) -> N
     """Retry the failed jobs of a batch."""
     target = CommandTarget.of(connection)
     with Interruption() as interruption:
-        run = RetryRun(target, target.failed_store(), interruption, why)
+        run = RetryRun(target, target.require(StoresFailedJobs), interruption, why)
         retried = run.retry_selection(select_failed_of_batch(run.store, id_))
         show_retried(run, retried, is_bulk=True, as_json=as_json)
     end_with(run.exit_code)
@@ -124,8 +125,8 @@ def prune(
     """
     target = CommandTarget.of(connection)
     age = hours * 3600
-    failed = None if only_batches and not only_failed else select_failed(target.failed_store(), age=age)
-    driver = None if only_failed and not only_batches else target.batches()
+    failed = None if only_batches and not only_failed else select_failed(target.require(StoresFailedJobs), age=age)
+    driver = None if only_failed and not only_batches else target.require(RunsBatches)
     what = " and ".join(word for word, part in (("failed jobs", failed), ("finished batches", driver)) if part)
     cutoff = clock.monotonic() - age
     if not confirm_deletion(f"the {what} older than {hours:g} h from connection {target.name!r}", force=force):
@@ -178,8 +179,7 @@ def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -
     sentence = f"The chain {verb} at link {chain.link} of {chain.total}, the job {chain.job_id}."
     past: Iterator[str] = iter(())
     if job is not None:
-        queue = job.envelope.queue
-        explanation = explain(job, now=clock.now(), pause=target.pause_of(queue), is_served=target.is_served(queue))
+        explanation = report_on(target.driver, job).explanation
         sentence, past = f"{sentence} {explanation.sentence}", explanation.past()
     if as_json:
         show_json({"connection": target.name, **documents.chain(chain, job), "explanation": sentence})

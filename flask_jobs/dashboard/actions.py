@@ -10,7 +10,7 @@ from functools import partial
 from flask import Response, request
 
 from .. import log, validation
-from ..driver import KeepsNotes, KeepsSchedules, Pausable, RunsBatches
+from ..driver import Inspectable, KeepsNotes, RunsBatches, StoresFailedJobs
 from ..operations import schedules
 from ..operations.formatting import duration, plain
 from ..operations.jobs import actions
@@ -22,12 +22,13 @@ from ..operations.jobs.actions import (
     promote_jobs,
     resume_queue,
     retry_jobs,
+    stop_jobs,
 )
 from ..operations.jobs.bulk import Selection, cancel_selected, forget_selected, retry_selected
 from ..operations.jobs.edit import EditedText, retry_changed
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.locks import find_locks, free_locks
-from ..operations.records.remote_control import WorkerOrder, choose_workers, order_workers, stop_jobs
+from ..operations.records.remote_control import WorkerOrder, choose_workers, order_workers
 from .answers import Visit, page, wants_json
 from .commands import editable, edited
 
@@ -51,13 +52,13 @@ _ORDERED = {
 
 def retry(visit: Visit) -> Response:
     """Return failed jobs to their queues. After the retry of one job its page is shown."""
-    store = visit.failed_store()
+    visit.bound.require(StoresFailedJobs)
     if (selection := _selection()) is not None:
-        rest, _ = retry_selected(visit.state, visit.connection, store, selection, by=visit.access.who)
+        rest, _ = retry_selected(visit.bound, selection, by=visit.access.who)
         return _portion(visit, rest, "retried", "retry", "failures")
     if not (ids := _ids()):
         return _nothing_named(visit, "failures")
-    result = retry_jobs(visit.state, visit.connection, store, ids, by=visit.access.who)
+    result = retry_jobs(visit.bound, ids, by=visit.access.who)
     pairs = [{"id": old, "new_id": new} for old, new in zip(result.done, result.new_ids, strict=True)]
     document = {"retried": pairs, "unknown": result.unknown, "held": result.kept}
     message = _report(visit, "retried", result, kept="not retried: another job holds the unique key")
@@ -68,7 +69,7 @@ def retry(visit: Visit) -> Response:
 
 def retry_with_changes(visit: Visit) -> Response:
     """Retry a failed job with other values in the fields that were filled in. The others keep theirs."""
-    store, job_id = visit.failed_store(), request.form.get("id", "")
+    store, job_id = visit.bound.require(StoresFailedJobs), request.form.get("id", "")
     job = store.find_failed(validation.job_id(job_id))
     if job is None:
         return visit.done(
@@ -80,37 +81,39 @@ def retry_with_changes(visit: Visit) -> Response:
         name: load(text) if text.startswith("@") else FieldText(text) for name, text in _fields(_FIELD).items() if text
     }
     fields |= {name: EditedText(text, load) for name, text in edited(_fields(_EDITED), shown).items()}
-    new_id = retry_changed(visit.state, visit.connection, store, job, fields, by=visit.access.who)
+    new_id = retry_changed(visit.bound, job, fields, by=visit.access.who)
     _log(visit, f"retried {job_id} with changed {', '.join(fields) or 'nothing'}")
     return visit.done({"id": job_id, "new_id": new_id}, "1 job retried.", "job", job_id=new_id)
 
 
 def forget(visit: Visit) -> Response:
     """Delete failed jobs, after a question on a page of its own."""
-    selection, store = _selection(), visit.failed_store()
+    visit.bound.require(StoresFailedJobs)
+    selection = _selection()
     if selection is None and not _ids():
         return _nothing_named(visit, "failures")
     if _has_to_ask():
         return _question(visit, selection, what="failed", action="forget", verb="Delete", back="failures")
     if selection is not None:
-        rest = forget_selected(visit.state, visit.connection, store, selection, by=visit.access.who)
+        rest = forget_selected(visit.bound, selection, by=visit.access.who)
         return _portion(visit, rest, "deleted", "forget", "failures")
-    result = forget_jobs(visit.state, visit.connection, store, _ids(), by=visit.access.who)
+    result = forget_jobs(visit.bound, _ids(), by=visit.access.who)
     document = {"forgotten": result.done, "unknown": result.unknown}
     return visit.done(document, _report(visit, "deleted", result), "failures", q=_search())
 
 
 def cancel(visit: Visit) -> Response:
     """Delete waiting jobs, after a question on a page of its own."""
-    selection, driver = _selection(), visit.inspectable()
+    visit.bound.require(Inspectable)
+    selection = _selection()
     if selection is None and not _ids():
         return _nothing_named(visit, "jobs")
     if _has_to_ask():
         return _question(visit, selection, what="waiting", action="cancel", verb="Cancel", back="jobs")
     if selection is not None:
-        rest = cancel_selected(visit.state, visit.connection, driver, selection, by=visit.access.who)
+        rest = cancel_selected(visit.bound, selection, by=visit.access.who)
         return _portion(visit, rest, "cancelled", "cancel", "jobs")
-    result = cancel_jobs(visit.state, visit.connection, driver, _ids(), by=visit.access.who)
+    result = cancel_jobs(visit.bound, _ids(), by=visit.access.who)
     document = {"cancelled": result.done, "unknown": result.unknown, "running": result.kept}
     message = _report(visit, "cancelled", result, kept="not cancelled: already running")
     return visit.done(document, message, "jobs", q=_search())
@@ -118,13 +121,11 @@ def cancel(visit: Visit) -> Response:
 
 def cancel_batch(visit: Visit) -> Response:
     """Let members of a batch that have not started end without running, after a question on a page of its own."""
-    driver, batch_id = visit.driver, validation.job_id(request.form.get("batch", ""))
-    if not isinstance(driver, RunsBatches):
-        raise visit.cannot("run batches")
+    driver, batch_id = visit.bound.require(RunsBatches), validation.job_id(request.form.get("batch", ""))
     batch = driver.batch(batch_id)
     if batch is not None and _has_to_ask():
         return page("cancel_batch.html", {"batch": batch}, visit=visit)
-    is_cancelled = actions.cancel_batch(visit.state, visit.connection, driver, batch_id, by=visit.access.who)
+    is_cancelled = actions.cancel_batch(visit.bound, batch_id, by=visit.access.who)
     if is_cancelled:
         _log(visit, f"cancelled batch {batch_id}")
     message = "The batch is cancelled." if is_cancelled else "Nothing was cancelled: the batch is over."
@@ -137,7 +138,7 @@ def stop(visit: Visit) -> Response:
         return _nothing_named(visit, "jobs")
     if _has_to_ask():
         return _question(visit, None, what="running", action="stop", verb="Stop", back="jobs")
-    result = stop_jobs(visit.state, visit.connection, visit.inspectable(), ids, by=visit.access.who)
+    result = stop_jobs(visit.bound, ids, by=visit.access.who)
     document = {"stopping": result.done, "unknown": result.unknown, "not_running": result.kept}
     message = _report(visit, "told to stop", result, kept="not stopped: no longer running")
     return _back_to(visit, document, message, ids)
@@ -147,18 +148,18 @@ def promote(visit: Visit) -> Response:
     """Let delayed jobs run now."""
     if not (ids := _ids()):
         return _nothing_named(visit, "jobs")
-    result = promote_jobs(visit.state, visit.connection, visit.inspectable(), ids, by=visit.access.who)
+    result = promote_jobs(visit.bound, ids, by=visit.access.who)
     document = {"due": result.done, "unknown": result.unknown, "running": result.kept}
     return _back_to(visit, document, _report(visit, "made due", result, kept="already running"), ids)
 
 
 def pause(visit: Visit) -> Response:
     """Pause a queue, for some seconds or until it is resumed."""
-    driver, queue = _pausable(visit), validation.queue_name(request.form.get("queue"))
+    queue = validation.queue_name(request.form.get("queue"))
     given = request.form.get("seconds")
     seconds = validation.seconds(_number(given), what="seconds") if given else None
     why = request.form.get("why", "").strip()
-    pause_queue(visit.state, visit.connection, driver, queue, seconds=seconds, by=visit.access.who, why=why)
+    pause_queue(visit.bound, queue, seconds=seconds, by=visit.access.who, why=why)
     span = "until it is resumed" if seconds is None else f"for {duration(seconds)}"
     _log(visit, f"paused queue {queue} {span}")
     document = {"queue": queue, "paused": True, "seconds": seconds}
@@ -167,8 +168,8 @@ def pause(visit: Visit) -> Response:
 
 def resume(visit: Visit) -> Response:
     """Resume a paused queue."""
-    driver, queue = _pausable(visit), validation.queue_name(request.form.get("queue"))
-    was_paused = resume_queue(visit.state, visit.connection, driver, queue, by=visit.access.who)
+    queue = validation.queue_name(request.form.get("queue"))
+    was_paused = resume_queue(visit.bound, queue, by=visit.access.who)
     if was_paused:
         _log(visit, f"resumed queue {queue}")
     message = f"Queue {queue} is resumed." if was_paused else f"Queue {queue} was not paused."
@@ -178,7 +179,7 @@ def resume(visit: Visit) -> Response:
 def free_lock(visit: Visit) -> Response:
     """Free a lock in the name of its holder, after a question on a page of its own."""
     key = request.form.get("key", "")
-    found = find_locks(visit.state, visit.connection, visit.driver, key)
+    found = find_locks(visit.bound, key)
     if found and _has_to_ask():
         return page("free.html", {"key": key, "locks": found}, visit=visit)
     if holders := _ids():  # another job may have taken the lock since the confirmation page was shown
@@ -186,7 +187,7 @@ def free_lock(visit: Visit) -> Response:
         if found and not named:
             return visit.done({"key": key, "freed": []}, f"Nothing was freed: another job now holds {key}.", "locks")
         found = named
-    freed = free_locks(visit.connection, visit.driver, found, by=visit.access.who)
+    freed = free_locks(visit.bound, found, by=visit.access.who)
     if freed:
         _log(visit, f"freed lock {key}")
     document = {"key": key, "freed": [lock.hold.job_id for lock in freed]}
@@ -209,9 +210,7 @@ def leave_workers(visit: Visit) -> Response:
 
 
 def _order(visit: Visit, order: WorkerOrder) -> Response:
-    driver = visit.driver
-    if not isinstance(driver, KeepsNotes):
-        raise visit.cannot("give orders to workers")
+    driver = visit.bound.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, request.form.get("worker", ""))
     order_workers(driver, chosen, order, by=visit.access.who)
     named = ", ".join(map(str, chosen))
@@ -222,8 +221,8 @@ def _order(visit: Visit, order: WorkerOrder) -> Response:
 
 def run_schedule(visit: Visit) -> Response:
     """Dispatch the job of a schedule now."""
-    driver, name = _keeper(visit), request.form.get("name", "")
-    pushed = schedules.run_schedule(visit.state, visit.connection, driver, name, by=visit.access.who)
+    name = request.form.get("name", "")
+    pushed = schedules.run_schedule(visit.bound, name, by=visit.access.who)
     document = {"schedule": name, "id": pushed.id, "holder": pushed.holder}
     if pushed.holder is not None:
         message = f"Nothing was dispatched: the job {pushed.holder} holds the unique key."
@@ -243,29 +242,13 @@ def resume_schedule(visit: Visit) -> Response:
 
 
 def _set_pause(visit: Visit, *, paused: bool) -> Response:
-    driver, name = _keeper(visit), request.form.get("name", "")
-    has_changed = schedules.pause_schedule(
-        visit.state, visit.connection, driver, name, paused=paused, by=visit.access.who
-    )
+    name = request.form.get("name", "")
+    has_changed = schedules.pause_schedule(visit.bound, name, paused=paused, by=visit.access.who)
     state = "paused" if paused else "resumed"
     if has_changed:
         _log(visit, f"{state} schedule {name}")
     document = {"schedule": name, "paused": paused, "changed": has_changed}
     return visit.done(document, f"The schedule {name} is {state}.", "schedules")
-
-
-def _keeper(visit: Visit) -> KeepsSchedules:
-    driver = visit.driver
-    if isinstance(driver, KeepsSchedules):
-        return driver
-    raise visit.cannot("keep schedules")
-
-
-def _pausable(visit: Visit) -> Pausable:
-    driver = visit.driver
-    if isinstance(driver, Pausable):
-        return driver
-    raise visit.cannot("pause queues")
 
 
 def _number(text: str) -> float | str:

@@ -14,9 +14,9 @@ from flask import Response, current_app, request
 from itsdangerous import BadData
 
 from .. import clock
-from ..app_state import AppState
+from ..app_state import AppState, BoundConnection
 from ..config import ConnectionSettings
-from ..driver import Driver, Inspectable, StoresFailedJobs
+from ..driver import Driver
 from ..envelope import Envelope
 from ..errors import InvalidArgument, JobsError, StoreError
 from ..operations import documents
@@ -57,6 +57,11 @@ class Refusal(JobsError):
         self.status = status
 
 
+class _PageConnection(BoundConnection):
+    def _unsupported(self, message: str) -> Refusal:
+        return Refusal(message, 404)
+
+
 @dataclass(frozen=True, slots=True)
 class Visit:
     """A request that was let in, and the connection that it is about."""
@@ -87,23 +92,10 @@ class Visit:
         connections = self.state.connections
         return connections.driver(self.connection) if request.method == "POST" else connections.reader(self.connection)
 
-    def inspectable(self) -> Inspectable:
-        """Return the driver, if it lists its jobs."""
-        driver = self.driver
-        if isinstance(driver, Inspectable):
-            return driver
-        raise self.cannot("list jobs")
-
-    def failed_store(self) -> StoresFailedJobs:
-        """Return the driver, if it keeps failed jobs."""
-        driver = self.driver
-        if isinstance(driver, StoresFailedJobs):
-            return driver
-        raise self.cannot("keep failed jobs")
-
-    def cannot(self, what: str) -> Refusal:
-        """Return the error for a capability that the driver lacks."""
-        return Refusal(f"The connection {self.connection} (driver {self.settings.driver}) cannot {what}.", 404)
+    @property
+    def bound(self) -> BoundConnection:
+        """The connection with `driver`. A missing capability results in a 404 response."""
+        return _PageConnection(self.state, self.settings, self.driver)
 
     def search(self, text: str) -> Search:
         """Read a search. Only a person who may see fields can search by them."""
@@ -113,7 +105,7 @@ class Visit:
     def with_hint(self, search: Search) -> Search:
         """Add to a search that has found nothing what was probably meant."""
         queues = [] if search.queue is None else [search.queue]
-        of_queues = misspelt_queues(self.state, self.settings, self.driver, queues).items()
+        of_queues = misspelt_queues(self.bound, queues).items()
         hints = [*misspelt_words(search), *starmap(no_jobs_in, of_queues)]
         return search if search.problem or not hints else replace(search, problem=hints[0])
 

@@ -32,7 +32,7 @@ _DAY = 24 * HOUR
 
 def failures(visit: Visit) -> Response:
     """Show the causes of failures, or the failed jobs that match, the newest first."""
-    store = visit.failed_store()
+    store = visit.bound.require(StoresFailedJobs)
     by = request.args.get("by") or ("job" if wants_json() or {"q", "cause", "before"} & {*request.args} else "cause")
     return _causes(visit, store) if by == "cause" and isinstance(store, GroupsFailedJobs) else _jobs(visit, store)
 

@@ -9,33 +9,30 @@ from typing import Any
 
 from flask import Response, request
 
-from .. import clock, validation
+from .. import clock
 from ..causes import cause_of, place_of
-from ..driver import Inspectable, KeepsLocks, Pausable, RunsBatches, RunsChains, StoresFailedJobs
+from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
 from ..envelope import Entry, Envelope, Event
 from ..errors import InvalidArgument
 from ..operations import documents
 from ..operations.formatting import iso
-from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, find_stored_job, first_wanted, listed_jobs
+from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_wanted, listed_jobs
 from ..operations.jobs.bulk import Selection, select_failed_of_batch
-from ..operations.jobs.explain import batch_state, explain, explain_batch_state, explain_finished, happened
-from ..operations.jobs.lookup import id_of_retry
-from ..operations.queues import Pause, similar_served_queue
+from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
+from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
 from ..operations.records.audit_log import Action, actions_on
 from ..operations.records.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
-from ..operations.records.heartbeats import is_served
 from ..operations.records.notes import store_time
 from ..operations.records.queue_sizes import bounded_levels, count_failed, recent_levels
 from ..operations.records.remote_control import read_orders
 from ..operator_capabilities import ListsInOrder, Promotable, RemembersEnds
 from ..redaction import HIDDEN
 from ..serializer.metadata import display_name
-from ..stored import FailedJob, State, StoredChain, StoredJob
+from ..stored import FailedJob, State, StoredJob
+from ..validation import normalized_id
 from .answers import Refusal, Visit
 from .commands import dispatch_command, editable
 from .rendering import PAGE_ROWS, browser_zone, link
-
-"""Rows of a list."""
 
 _KEEPS_NO_FIELDS = "Finished jobs are found by fields and tags only if the connection has the setting keep_fields."
 
@@ -47,7 +44,7 @@ _STATES = {name: state for state, name in documents.STATES.items()}
 
 def jobs(visit: Visit) -> Response:
     """List waiting and running jobs. A search for a whole id leads to what has this id."""
-    driver, text = visit.inspectable(), request.args.get("q", "").strip()
+    driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
     if (place := _place_of(visit, driver, text)) is not None:
         return Response(status=303, headers={"Location": place})
     if request.args.get("state") == documents.FINISHED:
@@ -85,7 +82,7 @@ def jobs(visit: Visit) -> Response:
 
     from_end, after = search.queue is not None and request.args.get("from") == "end", request.args.get("after", "")
     try:
-        found = page(after if ":" in after else _id(after))
+        found = page(after if ":" in after else normalized_id(after))
     except InvalidArgument:
         found = page(None)
     search = search if found.rows else visit.with_hint(search)
@@ -124,7 +121,7 @@ def _finished(visit: Visit, text: str) -> Response:
         search = replace(search, problem=_KEEPS_NO_FIELDS)
     # Without a search every job that is read is also shown.
     reads_bodies = visit.settings.keep_fields and (search.reads_bodies or not search.reads_jobs)
-    after, bodies = _id(request.args.get("after", "")), FinishedBodies(driver)
+    after, bodies = normalized_id(request.args.get("after", "")), FinishedBodies(driver)
     last = None if after is None else find_finished(driver, after)
 
     def row(job: EndedJob) -> dict[str, Any]:
@@ -146,37 +143,21 @@ def _finished(visit: Visit, text: str) -> Response:
 
 def job(visit: Visit, job_id: str) -> Response:
     """Show a job: why it is where it is, what happened before, its error, its fields, its chain and its batch."""
-    driver, id_ = visit.inspectable(), _id(job_id)
+    driver, id_ = visit.bound.require(Inspectable), normalized_id(job_id)
     found = None if id_ is None else find_stored_job(driver, id_)
     if found is None:
         return _gone_job(visit, driver, job_id, id_)
     found = found if visit.access.may_act else _hide_partition_key(found)
-    now, queue = clock.now(), found.envelope.queue
-    paused = driver.paused() if isinstance(driver, Pausable) else {}
-    served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
-    pause = Pause(paused[queue]) if queue in paused else None
-    is_running = isinstance(found, StoredJob) and found.state is State.RESERVED
-    stopping = read_orders(driver).stop_of(found) if isinstance(found, StoredJob) and is_running else None
-    stopped_by = None if stopping is None else stopping.by
-    similar = similar_served_queue(driver, queue) if served is False else None
-    explanation = explain(found, now=now, pause=pause, is_served=served, similar=similar, stopped_by=stopped_by)
-    began = min([found.pushed_at, *(entry.at for entry in found.history)])
-    ids = [id_ for id_ in (found.envelope.id, found.envelope.retried_from) if id_ is not None]
-    actions = actions_on(driver, *ids, since=began)
+    report, queue = report_on(driver, found), found.envelope.queue
     details = documents.job_details(found, visit.state.serializer.describe(found.envelope))
-    document = {
-        **visit.permitted(details),
-        "explanation": explanation.sentence,
-        "served": served,
-        **documents.stopping(stopping),
-    }
+    document = visit.permitted({**details, **documents.job_report(report)})
     return visit.show(
         "job.html",
         document,
         job=document,
         title=display_name(found.envelope),
-        explanation=explanation,
-        history=sorted([*_folded(found.history), *(_done(action, found) for action in actions)]),
+        explanation=report.explanation,
+        history=sorted([*_folded(found.history), *(_done(action, found) for action in report.actions)]),
         instants=documents.instants(found),
         has_failed=isinstance(found, FailedJob),
         cause=cause_of(found.name, found.error) if isinstance(found, FailedJob) else None,
@@ -184,10 +165,10 @@ def job(visit: Visit, job_id: str) -> Response:
         editable=editable(visit.state.serializer.open_fields(found.envelope)) if visit.access.may_act else {},
         command=dispatch_command(found.name, queue, document["fields"]) if visit.access.may_act else None,
         trace_url=visit.state.config.address_of_trace(details["trace"]) if details["trace"] else None,
-        is_running=is_running,
-        is_stopping=stopping is not None,
+        is_running=isinstance(found, StoredJob) and found.state is State.RESERVED,
+        is_stopping=report.stop_request is not None,
         can_promote=isinstance(found, StoredJob) and found.state is State.DELAYED and isinstance(driver, Promotable),
-        chain=_chain_of(driver, found),
+        chain=chain_of(driver, found),
     )
 
 
@@ -205,10 +186,11 @@ def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) ->
     unknown = f"There is no job {given} on connection {visit.connection}: it has ended, or never existed."
     if id_ is None:
         raise Refusal(unknown, 404)
-    if (ended := find_finished(driver, id_)) is not None:
-        return _finished_job(visit, ended)
-    if (new_id := id_of_retry(driver, id_)) is not None:
-        return Response(status=303, headers={"Location": link("job", job_id=new_id, json=request.args.get("json"))})
+    match trace_job(driver, id_):
+        case EndedJob() as ended:
+            return _finished_job(visit, ended)
+        case str(new_id):
+            return Response(status=303, headers={"Location": link("job", job_id=new_id, json=request.args.get("json"))})
     done = next((action for action in actions_on(driver, id_) if action.what in _REMOVED and not action.refused), None)
     # Supervisors note finished jobs in portions, and so a little after their end.
     ended_at = driver.ended_at(id_) if isinstance(driver, RemembersEnds) else None
@@ -237,10 +219,8 @@ def _finished_job(visit: Visit, job: EndedJob) -> Response:
 
 def batches(visit: Visit) -> Response:
     """List the batches, the newest first."""
-    driver = visit.driver
-    if not isinstance(driver, RunsBatches):
-        raise visit.cannot("run batches")
-    found = driver.batches(before=_id(request.args.get("before", "")), limit=PAGE_ROWS)
+    driver = visit.bound.require(RunsBatches)
+    found = driver.batches(before=normalized_id(request.args.get("before", "")), limit=PAGE_ROWS)
     document = {"batches": [documents.batch(batch) for batch in found]}
     now = clock.now()
     rows = [(batch, batch_state(batch, now)) for batch in found]
@@ -249,7 +229,7 @@ def batches(visit: Visit) -> Response:
 
 def batch(visit: Visit, batch_id: str) -> Response:
     """Show how far a batch is."""
-    driver, id_ = visit.driver, _id(batch_id)
+    driver, id_ = visit.driver, normalized_id(batch_id)
     found = driver.batch(id_) if isinstance(driver, RunsBatches) and id_ is not None else None
     if found is None:
         raise Refusal(f"There is no batch {batch_id} on connection {visit.connection}.", 404)
@@ -264,7 +244,7 @@ def batch(visit: Visit, batch_id: str) -> Response:
         sentence=sentence,
         is_open=is_open,
         left=found.pending * (now - found.created_at) / ended if is_open and ended and found.pending else None,
-        selection=select_failed_of_batch(visit.failed_store(), found.id) if has_failed else None,
+        selection=select_failed_of_batch(visit.bound.require(StoresFailedJobs), found.id) if has_failed else None,
     )
 
 
@@ -291,7 +271,7 @@ def _done(action: Action, job: AnyJob) -> tuple[float, str]:
 
 def _place_of(visit: Visit, driver: Inspectable, text: str) -> str | None:
     """The page of the job, chain or batch with this id; None if the text is no id."""
-    if (id_ := _id(text)) is None:
+    if (id_ := normalized_id(text)) is None:
         return None
     as_json = request.args.get("json")
     if find_stored_job(driver, id_) is None:
@@ -300,17 +280,3 @@ def _place_of(visit: Visit, driver: Inspectable, text: str) -> str | None:
         if isinstance(driver, RunsBatches) and driver.batch(id_) is not None:
             return link("batch", batch_id=id_, json=as_json)
     return link("job", job_id=id_, json=as_json)  # which also says that there is none
-
-
-def _chain_of(driver: Inspectable, job: AnyJob) -> StoredChain | None:
-    ties = job.envelope.ties
-    if ties is None or ties.chain is None or ties.is_callback or not isinstance(driver, RunsChains):
-        return None
-    return driver.chain(ties.chain)
-
-
-def _id(text: str) -> str | None:
-    try:
-        return validation.job_id(text)
-    except InvalidArgument:
-        return None

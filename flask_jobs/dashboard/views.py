@@ -11,7 +11,7 @@ from typing import Any
 from flask import Response, request
 
 from .. import clock, validation
-from ..driver import KeepsNotes, Pausable, StoresFailedJobs
+from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs
 from ..operations import documents
 from ..operations.formatting import iso
 from ..operations.health.checks import check_server
@@ -22,9 +22,9 @@ from ..operations.jobs.bulk import Selection
 from ..operations.locks import read_locks, read_turns
 from ..operations.queues import QueueStatus, check_queues, read_queue, read_queues
 from ..operations.records.audit_log import read_actions
-from ..operations.records.deploys import DEPLOYS, READ_DEPLOYS, read_deploys
+from ..operations.records.deploys import READ_DEPLOYS, read_deploys
 from ..operations.records.heartbeats import SupervisorReport, read_roster
-from ..operations.records.notes import NoteReader, store_time
+from ..operations.records.notes import DEPLOYS, NoteReader, store_time
 from ..operations.records.queue_sizes import last_counted, read_rates
 from ..operations.records.stats import HOUR, read_figures, summed
 from ..operations.schedules import outcome, read_schedules
@@ -48,10 +48,10 @@ _ACTIONS = 50
 
 def overview(visit: Visit) -> Response:
     """Show what needs attention, then the queues."""
-    driver = visit.inspectable()
+    driver = visit.bound.require(Inspectable)
     of_store = check_server(visit.connection, driver)
     notes = NoteReader(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
-    status = read_status(visit.state, visit.settings, driver, of_store, notes=notes)
+    status = read_status(visit.bound, of_store, notes=notes)
     visit.last_known.keep(status.queues)
     now, supervisors, minutes = clock.now(), status.supervisors, status.minutes
     is_empty = not (minutes or status.findings or status.failed or supervisors or any(map(_has_jobs, status.queues)))
@@ -73,7 +73,7 @@ def overview(visit: Visit) -> Response:
 
 def queues(visit: Visit) -> Response:
     """Show the queues, with buttons that pause and resume them."""
-    driver = visit.inspectable()
+    driver = visit.bound.require(Inspectable)
     supervisors = read_roster(driver)
     found = read_queues(driver, also=[visit.settings.queue], supervisors=supervisors)
     visit.last_known.keep(found)
@@ -94,7 +94,7 @@ def queues(visit: Visit) -> Response:
 
 def queue(visit: Visit, queue: str) -> Response:
     """Show one queue: what runs, what comes next, and who works for it."""
-    driver, name = visit.inspectable(), validation.queue_name(queue)
+    driver, name = visit.bound.require(Inspectable), validation.queue_name(queue)
     supervisors = read_roster(driver)
     status = read_queue(driver, name, supervisors)
     now, upto = clock.now(), store_time(driver)
@@ -149,7 +149,7 @@ def workers(visit: Visit) -> Response:
 def schedules(visit: Visit) -> Response:
     """List the schedules, with their next ticks and what came of the last ones."""
     driver = visit.driver
-    found = read_schedules(visit.state, visit.connection, driver, now=store_time(driver))
+    found = read_schedules(visit.bound, now=store_time(driver))
     document = {"schedules": [documents.schedule(driver, status) for status in found]}
     rows = [(status, [(tick, outcome(driver, tick)) for tick in status.last[:_TICKS]]) for status in found]
     return visit.show("schedules.html", document, schedules=rows)
@@ -157,8 +157,8 @@ def schedules(visit: Visit) -> Response:
 
 def locks(visit: Visit) -> Response:
     """Show which locks and rate limits hold jobs back."""
-    held = read_locks(visit.state, visit.connection, visit.driver, limit=_LOCKS)
-    waiting = read_turns(visit.state, visit.connection, visit.driver, limit=_LOCKS)
+    held = read_locks(visit.bound, limit=_LOCKS)
+    waiting = read_turns(visit.bound, limit=_LOCKS)
     document = {
         "locks": [_held(lock.key, lock.hold, lock.job) for lock in held],
         "waiting": [_held(turn.key, turn.turn, turn.job) for turn in waiting],
@@ -176,7 +176,7 @@ def log(visit: Visit) -> Response:
 
 def metrics(visit: Visit) -> Response:
     """Answer Prometheus with the metrics of all hosts."""
-    answer = metrics_of_all_hosts(visit.state, visit.settings, visit.inspectable())
+    answer = metrics_of_all_hosts(visit.bound)
     return Response(answer.text, answer.status, content_type=answer.content_type)
 
 

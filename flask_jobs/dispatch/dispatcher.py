@@ -45,7 +45,8 @@ from .pusher import (
 )
 from .recovery import Failure, add_lost, combine_failures, is_in_log, log_for_recovery
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
-from .sessions import Sessions, named_session
+from .session_discovery import named_session
+from .sessions import Sessions
 
 if TYPE_CHECKING:
     import sqlalchemy as sa

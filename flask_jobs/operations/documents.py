@@ -14,6 +14,7 @@ from ..serializer.serializer import Description
 from ..stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
 from .findings import Finding
 from .formatting import duration, iso, relative
+from .jobs.lookup import JobReport
 from .queues import QueueStatus
 from .records.audit_log import Action
 from .records.finished import EndedJob
@@ -116,6 +117,16 @@ def job_explanation(job: StoredJob | FailedJob, sentence: str) -> dict[str, Any]
         "retried_from": job.envelope.retried_from,
         "explanation": sentence,
         "history": [_entry(entry) for entry in job.history],
+    }
+
+
+def job_report(report: JobReport) -> dict[str, Any]:
+    """The keys that `flask jobs explain` and the job's page add to a job."""
+    return {
+        "explanation": report.explanation.sentence,
+        "served": report.is_served,
+        **stopping(report.stop_request),
+        "actions": [action(each) for each in report.actions],
     }
 
 

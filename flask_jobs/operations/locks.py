@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from ..app_state import AppState
+from ..app_state import AppState, BoundConnection
 from ..config import MEMORY
-from ..driver import Driver, Inspectable, KeepsLocks
+from ..driver import Inspectable, KeepsLocks
 from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.locks import ConcurrencyLimit
@@ -47,76 +47,77 @@ def lock_connection(state: AppState) -> str:
     return state.config.default if store is None or store == MEMORY else store
 
 
-def inspectable_store(connection: str, driver: Driver) -> InspectableStore:
+def inspectable_store(bound: BoundConnection) -> InspectableStore:
     """Return the store of the driver, or raise `CapabilityMissing`."""
+    driver = bound.driver
     if isinstance(driver, KeepsLocks) and isinstance(driver.store, InspectableStore):
         return driver.store
-    raise CapabilityMissing(f"The connection {connection!r} cannot show locks and limits.")
+    raise CapabilityMissing(f"The connection {bound.name!r} cannot show locks and limits.")
 
 
-def read_locks(
-    state: AppState, connection: str, driver: Driver, *, after: tuple[str, int] = ("", -1), limit: int = 50
-) -> list[LockStatus]:
+def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
     """Return a page of the held locks; `after` has `key` and `place` of the last `hold` on the previous page."""
     # One more, for the lock by which supervisors agree who is on duty. No job holds that one.
-    holds = inspectable_store(connection, driver).holds(after=after, limit=limit + 1)
+    holds = inspectable_store(bound).holds(after=after, limit=limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
-    found = [(hold, _find(state, connection, driver, hold.job_id)) for hold in held_by_jobs]
-    return [LockStatus(_display_key(state, hold.key, job), hold, job) for hold, job in found]
+    found = [(hold, _find(bound, hold.job_id)) for hold in held_by_jobs]
+    return [LockStatus(_display_key(bound.state, hold.key, job), hold, job) for hold, job in found]
 
 
-def read_turns(state: AppState, connection: str, driver: Driver, *, limit: int = 50) -> list[TurnStatus]:
+def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[TurnStatus]:
     """Return the jobs that wait for their turn with a rate limit, the earliest first."""
-    turns = inspectable_store(connection, driver).turns(limit=limit)
-    found = [(turn, _find(state, connection, driver, turn.job_id)) for turn in turns]
-    return [TurnStatus(_display_key(state, turn.key, job), turn, job) for turn, job in found]
+    turns = inspectable_store(bound).turns(limit=limit)
+    found = [(turn, _find(bound, turn.job_id)) for turn in turns]
+    return [TurnStatus(_display_key(bound.state, turn.key, job), turn, job) for turn, job in found]
 
 
-def find_locks(state: AppState, connection: str, driver: Driver, key: str) -> list[LockStatus]:
+def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
     """Return the held places of the lock with this key, in its readable or its stored form."""
     if HIDDEN in key:
-        return list(_find_redacted(state, connection, driver, key))
+        return list(_find_redacted(bound, key))
     places: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
         # The places of a key follow each other.
-        page = inspectable_store(connection, driver).holds(after=(stored, -1), limit=_PAGE)
+        page = inspectable_store(bound).holds(after=(stored, -1), limit=_PAGE)
         holds = [hold for hold in page if hold.key == stored]
-        jobs = [_find(state, connection, driver, hold.job_id) for hold in holds]
-        places += [LockStatus(_redact_key(state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)]
+        jobs = [_find(bound, hold.job_id) for hold in holds]
+        places += [
+            LockStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
+        ]
     return places
 
 
 def free_locks(
-    connection: str, driver: Driver, locks: Sequence[LockStatus], *, by: str | None = None, why: str = ""
+    bound: BoundConnection, locks: Sequence[LockStatus], *, by: str | None = None, why: str = ""
 ) -> list[LockStatus]:
     """Release these places in the name of their holders, and return those that were still held.
 
     The holder of a lock may still run: another job can then run beside it.
     """
-    store = inspectable_store(connection, driver)
+    store = inspectable_store(bound)
     freed = [lock for lock in locks if store.free(lock.hold)]
     if by is not None and locks:
         ids, refused = tuple(lock.hold.job_id for lock in freed), "" if freed else "The lock was free already."
-        note_action(driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
+        note_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
     return freed
 
 
-def _find(state: AppState, connection: str, driver: Driver, job_id: str) -> StoredJob | None:
+def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
     """Find the job on the connection of its locks, or on the default one."""
-    default = state.config.default
-    for each in (driver,) if connection == default else (driver, state.connections.reader(default)):
+    default = bound.state.config.default
+    for each in (bound.driver,) if bound.name == default else (bound.driver, bound.state.connections.reader(default)):
         if isinstance(each, Inspectable) and (job := each.find(job_id)) is not None:
             return job
     return None
 
 
-def _find_redacted(state: AppState, connection: str, driver: Driver, key: str) -> Iterator[LockStatus]:
+def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
     """Yield the locks that are displayed under this redacted key, which ends with the id of their holder."""
-    store, after = inspectable_store(connection, driver), ("", -1)
+    store, after = inspectable_store(bound), ("", -1)
     while page := store.holds(after=after, limit=_PAGE):
         for hold in page:
-            job = _find(state, connection, driver, hold.job_id) if key.endswith(hold.job_id) else None
-            if _display_key(state, hold.key, job) == key:
+            job = _find(bound, hold.job_id) if key.endswith(hold.job_id) else None
+            if _display_key(bound.state, hold.key, job) == key:
                 yield LockStatus(key, hold, job)
         after = page[-1].key, page[-1].place
 

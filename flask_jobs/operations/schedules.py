@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from .. import clock
-from ..app_state import AppState
+from ..app_state import AppState, BoundConnection
 from ..driver import Driver, Inspectable, KeepsSchedules, StoresFailedJobs
 from ..errors import InvalidArgument, SchemaMissing
 from ..ids import new_id
@@ -78,17 +78,15 @@ class ScheduleStatus:
         return f"{time:%a} {time.day} {time:%b} {time:%H:%M:%S}".removesuffix(":00")
 
 
-def read_schedules(
-    state: AppState, connection: str, driver: Driver, *, now: float | None = None
-) -> list[ScheduleStatus]:
+def read_schedules(bound: BoundConnection, *, now: float | None = None) -> list[ScheduleStatus]:
     """Read the schedules of a connection, sorted by name. `now` is the store's time, if the caller knows it."""
-    declared = {schedule.name: schedule for schedule in state.schedules(connection)}
-    now, notes = _read_notes(driver, now)
+    declared = {schedule.name: schedule for schedule in bound.state.schedules(bound.name)}
+    now, notes = _read_notes(bound.driver, now)
     stored = {name: found for name, note in notes.items() if (found := StoredSchedule.load(note.text)) is not None}
     return [
         ScheduleStatus(name, timing, declared.get(name), stored.get(name), now)
         for name in sorted({*declared, *stored})
-        if (timing := _timing(declared.get(name), stored.get(name), state.config.timezone)) is not None
+        if (timing := _timing(declared.get(name), stored.get(name), bound.state.config.timezone)) is not None
     ]
 
 
@@ -161,59 +159,54 @@ def outcome(driver: Driver, tick: Tick) -> str:
             return _state_of_job(driver, tick.job_id or "")
 
 
-def run_schedule(
-    state: AppState, connection: str, driver: KeepsSchedules, name: str, *, by: str | None = None
-) -> Pushed:
+def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) -> Pushed:
     """Dispatch the job of a schedule now. The next tick stays as it is.
 
     `by` is the operator, for the log of actions.
     """
-    schedule = _declared(state, connection, name)
-    timing, job_id = schedule.timing(state.config.timezone), new_id()
+    driver = bound.require(KeepsSchedules)
+    schedule = _declared(bound.state, bound.name, name)
+    timing, job_id = schedule.timing(bound.state.config.timezone), new_id()
     pushes: list[Push] = []
 
     def push_now(stored: StoredSchedule | None, now: float) -> tuple[StoredSchedule, Push]:
-        pushes.append(state.build_scheduled(connection, schedule, timing, int(now), job_id))
+        pushes.append(bound.state.build_scheduled(bound.name, schedule, timing, int(now), job_id))
         known = stored or next_state(None, timing, now=now, started_at=now)[0]
         return known.noting(Tick(int(now), TickResult.RUN_NOW, job_id)), pushes[-1]
 
     answer = change_schedule(driver, name, push_now)
     assert isinstance(answer, Pushed)
-    report_tick(state.events(connection), pushes[-1], answer)
+    report_tick(bound.events, pushes[-1], answer)
     if by is not None:
         refused = "" if answer.holder is None else f"The job {answer.holder} holds the unique key."
         note_action(driver, Action(by, "run", f"schedule {name}", int(not refused), (answer.id,), refused=refused))
     return answer
 
 
-def pause_schedule(
-    state: AppState,
-    connection: str,
-    driver: KeepsSchedules,
-    name: str,
-    *,
-    paused: bool,
-    by: str | None = None,
-    why: str = "",
-) -> bool:
+def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str | None = None, why: str = "") -> bool:
     """Pause or resume a schedule, and return whether that has changed it. Ticks during a pause are not made up for.
 
     Resuming also restarts a schedule that is waiting because the clock was set back.
 
     `by` is the operator, for the log of actions.
     """
+    driver = bound.require(KeepsSchedules)
     has_changed = False
 
     def change(stored: StoredSchedule | None, now: float) -> tuple[StoredSchedule, None]:
         nonlocal has_changed
         if stored is None:
-            timing = _declared(state, connection, name).timing(state.config.timezone)
+            timing = _declared(bound.state, bound.name, name).timing(bound.state.config.timezone)
             stored, _ = next_state(None, timing, now=now, started_at=now)
         has_changed = (stored.paused_since is not None) is not paused
         if has_changed and not paused:
             # Until now, for no supervisor may have been there to note it.
             stored, _ = next_state(stored, Timing.parse(stored.timing), now=now, started_at=now)
-        elif not paused and (current := _timing(None, stored, state.config.timezone)) and stored.is_ahead(current, now):
+        elif (
+            not paused
+            and (current := _timing(None, stored, bound.state.config.timezone))
+            and stored.is_ahead(current, now)
+        ):
             stored, has_changed = stored.restarted(current, now), True
         return replace(stored, paused_since=(stored.paused_since or now) if paused else None), None
 

@@ -4,17 +4,26 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 
 from .. import clock
+from ..app_state import BoundConnection
 from ..background import PeriodicThread, RunsPeriodically
-from ..driver import KeepsLocks, KeepsNotes
+from ..driver import Inspectable, KeepsLocks, KeepsNotes, KeepsSchedules
 from ..errors import SchemaMissing
 from ..events import ConnectionEvents
 from ..ids import new_id
 from ..operations.findings import Finding
+from ..operations.health.checks import check_server
+from ..operations.health.status import StoreStatus, read_findings
+from ..operations.jobs.browsing import group_new
 from ..operations.locks import SUPERVISOR
-from ..pushes import Note
+from ..operations.records.deploys import DeployLog
+from ..operations.records.notes import OPEN_FINDINGS
+from ..operations.records.queue_sizes import LevelKeeper
+from ..operations.records.stats import fold
+from ..scheduling.scheduler import expire_removed
 from ..store import Held, Holder
 
 ROUND_EVERY = 10.0
@@ -27,15 +36,23 @@ A finding is told within 15 seconds, and what it is about may reach the store th
 # For how long the supervisor on duty may be silent before another one takes over, in seconds.
 _LOCK, _LOCK_SECONDS = "supervisor/duty", 20.0
 
-_KIND, _KEY = "findings", "open"
+_KEY = "open"
 
-# For how many seconds the open findings are remembered.
-_KEPT = 30 * 86_400.0
 
 # After a look that took long, the next one waits for so many times as long.
 _TIMES_ITS_COST = 10.0
 
 _MOST = 100
+
+
+# Seconds between two checks of a database, which compare all its tables. Redis is asked one question in each round.
+_CHECK_TABLES_EVERY = 300.0
+
+# Seconds between two searches for schedules that were removed from the code.
+_EXPIRE_SCHEDULES_EVERY = 3_600.0
+
+# Seconds for which the leader serves a status in its metrics.
+_STATUS_VALID_FOR = 3 * ROUND_EVERY
 
 
 class Duty(RunsPeriodically):
@@ -52,13 +69,13 @@ class Duty(RunsPeriodically):
         self._tasks = tasks
         self._last = last
         self._holder = Holder(SUPERVISOR, new_id())
-        self._is_on_duty = False
+        self._is_leader = False
         self._thread = PeriodicThread(
             self._round,
             every=ROUND_EVERY,
-            name="duty",
-            problem="Could not do what one supervisor does for all",
-            at_end=self._leave,
+            name="leader",
+            problem="Leader maintenance task failed",
+            at_end=self._resign,
             # Receivers of signals may start programs, and these would inherit blocked signals.
             blocks_signals=False,
         )
@@ -71,16 +88,64 @@ class Duty(RunsPeriodically):
 
     def _has_lock(self) -> bool:
         store = self._driver.store
-        self._is_on_duty = self._is_on_duty and store.extend(_LOCK, self._holder, seconds=_LOCK_SECONDS)
-        if not self._is_on_duty:
-            self._is_on_duty = isinstance(store.acquire(_LOCK, self._holder, seconds=_LOCK_SECONDS), Held)
-        return self._is_on_duty
+        self._is_leader = self._is_leader and store.extend(_LOCK, self._holder, seconds=_LOCK_SECONDS)
+        if not self._is_leader:
+            self._is_leader = isinstance(store.acquire(_LOCK, self._holder, seconds=_LOCK_SECONDS), Held)
+        return self._is_leader
 
-    def _leave(self) -> None:
+    def _resign(self) -> None:
         with suppress(SchemaMissing):
             if self._has_lock():
                 self._last()
                 self._driver.store.release(_LOCK, self._holder)
+
+
+class LeaderTasks:
+    """The maintenance that the leader performs for all supervisors of a connection."""
+
+    def __init__(self, bound: BoundConnection) -> None:
+        self._bound = bound
+        self._deploys = DeployLog(bound.driver)
+        self._store_findings: list[Finding] = []
+        self._status: StoreStatus | None = None
+        self._status_expires = self._check_store_at = float("-inf")
+
+    @property
+    def status(self) -> StoreStatus | None:
+        """The latest status of the store, or None unless this supervisor is the leader."""
+        return self._status if clock.monotonic() < self._status_expires else None
+
+    def join_election(self) -> AbstractContextManager[object]:
+        """Within the block, run the tasks that the driver supports whenever this supervisor is the leader."""
+        bound, driver = self._bound, self._bound.driver
+        if not (isinstance(driver, KeepsNotes) and isinstance(driver, KeepsLocks)):
+            return nullcontext()
+        tasks: list[Callable[[], object]] = [self._aggregate]
+        if isinstance(driver, Inspectable):
+            watch = FindingWatch(driver, bound.events.of_connection, self._read_findings)
+            tasks += [LevelKeeper(driver), partial(self._send_alerts, watch)]
+        if isinstance(driver, KeepsSchedules):
+            declared = {schedule.name for schedule in bound.state.schedules(bound.name)}
+            tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
+        return Duty(driver, tasks, last=self._aggregate)
+
+    def _aggregate(self) -> None:
+        fold(self._bound.require(KeepsNotes))
+        group_new(self._bound.driver)
+
+    def _send_alerts(self, watch: FindingWatch) -> None:
+        with self._bound.state.isolated_context():  # signal receivers may need an app context
+            watch()
+
+    def _read_findings(self) -> Sequence[Finding]:
+        bound = self._bound
+        if self._store_findings or clock.monotonic() >= self._check_store_at:  # report a recovery without delay
+            self._store_findings = check_server(bound.name, bound.driver)
+            self._check_store_at = clock.monotonic() + (0 if bound.settings.driver == "redis" else _CHECK_TABLES_EVERY)
+        status = read_findings(bound, self._store_findings)
+        self._status, self._status_expires = status, clock.monotonic() + _STATUS_VALID_FOR
+        self._deploys.record(status.supervisors)
+        return status.findings
 
 
 class FindingWatch:
@@ -112,7 +177,7 @@ class FindingWatch:
                 self._events.finding_closed(kind, subject, problem)
 
     def _open(self) -> Mapping[str, tuple[str, str | None, str]]:
-        note = self._driver.find_note(_KIND, _KEY)
+        note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
             return {name: (kind, subject, problem) for name, (kind, subject, problem, *_) in rows.items()}
@@ -121,7 +186,7 @@ class FindingWatch:
 
     def _remember(self, found: Mapping[str, Finding]) -> None:
         rows = {name: [finding.kind, finding.subject, finding.problem[:200]] for name, finding in found.items()}
-        self._driver.write_notes([Note(_KIND, _KEY, json.dumps(rows), _KEPT)])
+        self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(rows))])
 
 
 def _name(finding: Finding) -> str:

@@ -13,8 +13,6 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
-import click
-
 from .. import log
 from ..background import PeriodicThread, start_with_signals_blocked
 from ..operations.health.metrics import Answer
@@ -98,7 +96,7 @@ class ProbeServer:
 
 
 @contextmanager
-def answering(probes: Probes, port: tuple[str, int] | None, heartbeat: Path | None) -> Iterator[None]:
+def serve_probes(probes: Probes, listener: socket.socket | None, heartbeat: Path | None) -> Iterator[None]:
     """Within the block, answer probes at the port, and touch the file while the workers fetch or run jobs.
 
     Raises `click.BadParameter` if the port cannot be opened.
@@ -110,8 +108,8 @@ def answering(probes: Probes, port: tuple[str, int] | None, heartbeat: Path | No
         "/metrics": lambda: probes.metrics(),  # set when the supervisor starts
     }
     with ExitStack() as stack:
-        if port is not None:
-            stack.enter_context(ProbeServer(_listen(port), pages))
+        if listener is not None:
+            stack.enter_context(ProbeServer(listener, pages))
         if heartbeat is not None:
             thread = PeriodicThread(
                 partial(_touch_if_popping, heartbeat, probes),
@@ -128,12 +126,3 @@ def answering(probes: Probes, port: tuple[str, int] | None, heartbeat: Path | No
 def _touch_if_popping(heartbeat: Path, probes: Probes) -> None:
     if probes.popping().is_good:
         heartbeat.touch()
-
-
-def _listen(port: tuple[str, int]) -> socket.socket:
-    try:
-        return socket.create_server(port, family=socket.AF_INET6 if ":" in port[0] else socket.AF_INET)
-    except OSError as error:
-        reason = str(error.strerror or error).partition(" (while")[0]
-        problem = f"Cannot listen on port {port[1]} of {port[0]}: {reason}."
-        raise click.BadParameter(problem, param_hint="--health-port") from None

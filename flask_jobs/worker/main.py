@@ -8,10 +8,9 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from .. import clock, log
-from ..cli.target import CommandTarget
+from ..app_state import BoundConnection
 from ..driver import KeepsSchedules
 from ..errors import ConfigurationError
-from ..events import ConnectionEvents
 from ..portability import find_green_thread_library
 from ..scheduling.scheduler import Scheduler
 from .context import JobBudget, WorkerContext
@@ -37,53 +36,53 @@ _MAINTENANCE_BEGINS = "The app is in maintenance (JOBS_MAINTENANCE): workers tak
 _MAINTENANCE_ENDS = "The maintenance is over: workers take jobs again."
 
 
-def run_supervised_worker(target: CommandTarget, settings: WorkSettings, handle: SupervisorHandle) -> int:
+def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle) -> int:
     """Run jobs as one worker process of a supervisor, and return the exit code."""
-    set_process_title(f"flask jobs: worker {handle.slot} of {target.name}")
+    set_process_title(f"flask jobs: worker {handle.slot} of {bound.name}")
     process = SupervisedProcess(handle, grace=settings.grace)
     memory = over_fair_share(settings.processes) if settings.memory is None else memory_limit(settings)
     changes = code_changed() if settings.reload else lambda: None
     contexts = process.contexts(
         stop_reason=lambda: memory() or changes(),
-        is_paused=maintenance_check(target, settings),
-        keep_fields=target.settings.keep_fields,
+        is_paused=maintenance_check(bound, settings),
+        keep_fields=bound.settings.keep_fields,
     )
     worker = settings.worker
     # Shared by the threads, so that one round trip to the store serves them all.
-    fetcher = Fetcher(target.driver, worker.queues, worker.shares)
+    fetcher = Fetcher(bound.driver, worker.queues, worker.shares)
     # The supervisor never reloads its code, so with --reload the workers fire the schedules.
-    scheduler = create_scheduler(target) if settings.reload else contextlib.nullcontext()
-    with PauseSignals(), create_threads(target, settings, contexts, fetcher) as threads, scheduler:
+    scheduler = create_scheduler(bound) if settings.reload else contextlib.nullcontext()
+    with PauseSignals(), create_threads(bound, settings, contexts, fetcher) as threads, scheduler:
         stop = process.run(threads, settings.name or WORKER_NAME)
     process.end()
     return stop.exit_code
 
 
-def create_scheduler(target: CommandTarget) -> contextlib.AbstractContextManager[object]:
+def create_scheduler(bound: BoundConnection) -> contextlib.AbstractContextManager[object]:
     """Fire the schedules of the connection, if there are any and the driver can keep them."""
-    state, schedules = target.state, target.state.schedules(target.name)
-    if not schedules or not isinstance(target.driver, KeepsSchedules):
+    state, schedules = bound.state, bound.state.schedules(bound.name)
+    if not schedules or not isinstance(bound.driver, KeepsSchedules):
         return contextlib.nullcontext()
-    make = partial(state.schedule_keeper, target.name, target.driver, schedules)
-    return Scheduler(lambda report: make(report=report), state.events(target.name))
+    make = partial(state.schedule_keeper, bound.name, bound.driver, schedules)
+    return Scheduler(lambda report: make(report=report), bound.events)
 
 
-def create_statement_canceller(target: CommandTarget) -> StatementCanceller:
+def create_statement_canceller(bound: BoundConnection) -> StatementCanceller:
     """Return a canceller for the app's engines."""
-    with target.state.job_context():
-        return StatementCanceller(target.state.sessions.engines(), target.state.job_context)
+    with bound.state.job_context():
+        return StatementCanceller(bound.state.sessions.engines(), bound.state.job_context)
 
 
 @contextlib.contextmanager
 def create_threads(
-    target: CommandTarget, settings: WorkSettings, contexts: Sequence[WorkerContext], fetcher: Fetcher | None = None
+    bound: BoundConnection, settings: WorkSettings, contexts: Sequence[WorkerContext], fetcher: Fetcher | None = None
 ) -> Iterator[WorkerThreads]:
     """Set up this process for jobs, and yield its workers."""
-    statements = create_statement_canceller(target)
-    events, executor = target.state.events(target.name), target.state.executor(target.name)
+    statements = create_statement_canceller(bound)
+    events, executor = bound.events, bound.state.executor(bound.name)
     make = partial(
         build_worker,
-        target.driver,
+        bound.driver,
         executor,
         events=events,
         settings=settings.worker,
@@ -110,10 +109,10 @@ def memory_limit(settings: WorkSettings) -> Callable[[], StopReason | None]:
     return over_memory_limit(settings.memory) if settings.memory else lambda: None
 
 
-def maintenance_check(target: CommandTarget, settings: WorkSettings) -> Callable[[], bool]:
+def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callable[[], bool]:
     """Return a function that says whether workers take no jobs because the app is in maintenance."""
-    is_in_maintenance = target.state.config.maintenance
-    events, queues = ConnectionEvents(target.state.app, target.name), settings.worker.queues
+    is_in_maintenance = bound.state.config.maintenance
+    events, queues = bound.events.of_connection, settings.worker.queues
     if settings.force:
         return lambda: False
 

@@ -47,7 +47,7 @@ class Desk:
     def __init__(self, app: Flask) -> None:
         self.state: Any = app.extensions["flask_jobs"]
         self.driver: Any = self.state.connections.driver("database")
-        self.place = (self.state, "database", self.driver)
+        self.bound = BoundConnection(self.state, self.state.connections.settings("database"), self.driver)
 
     def pass_instant(self, selection: Selection) -> None:
         """Return when the store's clock, which may count in milliseconds, has left the instant of the question."""
@@ -104,13 +104,13 @@ def opened_desk(**settings: str) -> Iterator[Desk]:
 def test_a_retry_of_all_that_is_left_half_way_is_continued_with_the_rest(desk: Desk) -> None:
     old = desk.fail(Send(), 2_300)
     selection = select_failed(desk.driver)
-    selection, first = retry_selected(*desk.place, selection, go_on=once, by="anna")
+    selection, first = retry_selected(desk.bound, selection, go_on=once, by="anna")
     (late,) = desk.fail(Charge(), 1, queue="late")
 
     selection = Selection.parse(str(selection))  # the page in the browser has kept it
     rest: list[tuple[str, str]] = []
     while not selection.is_over:
-        selection, portion = retry_selected(*desk.place, selection, go_on=once, by="anna")
+        selection, portion = retry_selected(desk.bound, selection, go_on=once, by="anna")
         rest += portion
 
     assert (len(first), selection.done, selection.total) == (1_000, 2_300, 2_300)
@@ -124,7 +124,7 @@ def test_a_retry_of_all_that_is_left_half_way_is_continued_with_the_rest(desk: D
 def test_a_retry_without_more_words_takes_a_second_of_steps(desk: Desk) -> None:
     desk.fail(Send(), 30)
 
-    selection, pairs = retry_selected(*desk.place, select_failed(desk.driver))
+    selection, pairs = retry_selected(desk.bound, select_failed(desk.driver))
 
     assert (selection.is_over, len(pairs), desk.failed) == (True, 30, set())
 
@@ -135,10 +135,10 @@ def test_words_choose_among_failed_jobs_for_retry_and_forget(desk: Desk) -> None
 
     charges = select_failed(desk.driver, text="charge queue:default")
     while not charges.is_over:
-        charges, _ = retry_selected(*desk.place, charges, go_on=once)
+        charges, _ = retry_selected(desk.bound, charges, go_on=once)
     others = select_failed(desk.driver, name="bills.send")
     while not others.is_over:
-        others = forget_selected(*desk.place, others, go_on=once, by="anna")
+        others = forget_selected(desk.bound, others, go_on=once, by="anna")
 
     assert (charges.done, others.done, desk.failed) == (130, 120, {elsewhere})
     assert sorted(job.envelope.retried_from for job in desk.waiting()) == sorted(charged)
@@ -151,7 +151,7 @@ def test_what_fails_after_the_question_is_not_forgotten(desk: Desk) -> None:
     selection = select_failed(desk.driver)
     new = desk.fail(Charge(), 2)
 
-    selection = forget_selected(*desk.place, selection)
+    selection = forget_selected(desk.bound, selection)
 
     assert (selection.done, desk.failed) == (3, set(new))
 
@@ -164,7 +164,7 @@ def test_words_choose_among_waiting_jobs_and_new_ones_stay(desk: Desk) -> None:
     kept += desk.push(Charge(), 1)
 
     while not selection.is_over:
-        selection = cancel_selected(*desk.place, selection, go_on=once)
+        selection = cancel_selected(desk.bound, selection, go_on=once)
 
     assert selection.done == 150
     assert [job.envelope.id for job in desk.waiting()] == kept
@@ -179,7 +179,7 @@ def test_words_choose_among_many_waiting_jobs_of_all_queues_on_redis(redis_desk:
     selection = select_waiting(desk.driver, text="charge")
 
     while not selection.is_over:  # some jobs become due meanwhile
-        selection = cancel_selected(*desk.place, Selection.parse(str(selection)), go_on=once)
+        selection = cancel_selected(desk.bound, Selection.parse(str(selection)), go_on=once)
 
     assert selection.done == 6 * 230
     assert sorted(job.envelope.id for queue in ("default", "mail") for job in desk.waiting(queue)) == sorted(kept)
@@ -195,7 +195,7 @@ def test_jobs_that_came_after_the_question_stay_also_if_the_form_is_sent_twice(d
 
     for now in (selection, selection):
         while not now.is_over:
-            now = cancel_selected(*desk.place, Selection.parse(str(now)), go_on=once)
+            now = cancel_selected(desk.bound, Selection.parse(str(now)), go_on=once)
 
     assert [job.envelope.id for job in desk.waiting()] == kept
 
@@ -204,7 +204,7 @@ def test_all_waiting_jobs_of_all_queues_can_be_cancelled(desk: Desk) -> None:
     desk.push(Charge(), 2)
     desk.push(Charge(), 2, queue="mail", delay=60)
 
-    selection = cancel_selected(*desk.place, select_waiting(desk.driver))
+    selection = cancel_selected(desk.bound, select_waiting(desk.driver))
 
     assert (selection.total, selection.done) == (4, 4)
     assert (desk.waiting(), desk.waiting("mail")) == ([], [])
@@ -219,6 +219,6 @@ def test_what_is_no_selection_is_refused_with_a_sentence(text: str) -> None:
 def test_a_retry_since_a_time_ends_with_the_first_older_jobs(desk: Desk) -> None:
     desk.fail(Send(), 250)
 
-    rest, pairs = retry_selected(*desk.place, select_failed(desk.driver, text="since:9998-01-01"), go_on=once)
+    rest, pairs = retry_selected(desk.bound, select_failed(desk.driver, text="since:9998-01-01"), go_on=once)
 
     assert (rest.is_over, pairs) == (True, [])

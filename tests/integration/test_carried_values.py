@@ -9,6 +9,7 @@ import pytest
 from flask import g
 
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.jobs.edit import retry_changed
 from tests.apps import Order, Shop
 
@@ -106,7 +107,11 @@ def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of
     g.request = 7
     (failed,) = carrying.driver().failed()
 
-    retry_changed(carrying.state, "database", carrying.driver(), failed, {"by": 2})
+    retry_changed(
+        BoundConnection(carrying.state, carrying.state.connections.settings("database"), carrying.driver()),
+        failed,
+        {"by": 2},
+    )
     present = tenant.get()
     tenant.reset(token)
     carrying.work()

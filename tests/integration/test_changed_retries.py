@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import InvalidArgument
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.edit import retry_changed
 from flask_jobs.stored import FailedJob
@@ -24,7 +25,9 @@ def shop(open_shop: Callable[..., Shop]) -> Any:
 
 
 def retry(shop: Shop, failed: FailedJob) -> str:
-    return retry_changed(shop.state, "database", shop.driver(), failed, {"word": "two"})
+    return retry_changed(
+        BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver()), failed, {"word": "two"}
+    )
 
 
 def test_a_form_that_is_sent_twice_makes_one_job(shop: Shop) -> None:

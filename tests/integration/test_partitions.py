@@ -8,6 +8,7 @@ import pytest
 from flask import Flask
 
 from flask_jobs import Job, clock
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.errors import CapabilityMissing, InvalidArgument
@@ -141,7 +142,10 @@ def test_deleting_search_results_unblocks_a_partition_only_without_an_age(
 ) -> None:
     driver = stopped.driver()
 
-    forget_selected(stopped.state, "database", driver, select_failed(driver, text=search))
+    forget_selected(
+        BoundConnection(stopped.state, stopped.state.connections.settings("database"), driver),
+        select_failed(driver, text=search),
+    )
 
     assert driver.count_failed() == kept
 

@@ -8,8 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from ... import clock, validation
-from ...app_state import AppState
-from ...config import ConnectionSettings
+from ...app_state import AppState, BoundConnection
 from ...driver import Driver, Inspectable, Renewable
 from ...errors import ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
 from ...introspection import signature_of
@@ -44,8 +43,8 @@ def check_app(
             continue
         if driver.runs_inline:
             continue
-        settings = state.connections.settings(name)
-        findings += check_time_limits(state, settings, driver, timeout=timeout, grace=grace)
+        bound = BoundConnection(state, state.connections.settings(name), driver)
+        findings += check_time_limits(bound, timeout=timeout, grace=grace)
         grace = None  # the same for all connections
         if with_stores:
             findings += check_store(name, driver) or check_names(state.registry, name, driver)
@@ -97,14 +96,12 @@ def check_declared_schedules(state: AppState) -> Iterator[Finding]:
         yield Finding("schedule", problem)
 
 
-def check_time_limits(
-    state: AppState, settings: ConnectionSettings, driver: Driver, *, timeout: float | None, grace: float | None
-) -> Iterator[Finding]:
+def check_time_limits(bound: BoundConnection, *, timeout: float | None, grace: float | None) -> Iterator[Finding]:
     """Check that jobs end before their leases, and before the end of a stop. The arguments are those of the workers."""
-    renew = settings.renew and isinstance(driver, Renewable)
-    limits = job_timeouts(state.registry)
-    for found in check_timeouts(timeout, limits, retry_after=settings.retry_after, renew=renew, grace=grace):
-        yield Finding("timeout", found.problem, found.advice, found.job or found.setting, settings.name)
+    renew = bound.settings.renew and isinstance(bound.driver, Renewable)
+    limits = job_timeouts(bound.state.registry)
+    for found in check_timeouts(timeout, limits, retry_after=bound.settings.retry_after, renew=renew, grace=grace):
+        yield Finding("timeout", found.problem, found.advice, found.job or found.setting, bound.name)
 
 
 def check_store(connection: str, driver: Driver) -> list[Finding]:

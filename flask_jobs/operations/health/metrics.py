@@ -11,67 +11,13 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from ... import clock
-from ...app_state import AppState
-from ...config import ConnectionSettings
-from ...driver import Inspectable
+from ...app_state import BoundConnection
 from ..records.notes import NoteReader
 from ..records.stats import HOUR, Figures, ahead, read_figures, summed
 from .checks import check_server
 from .status import FINDING_NOTES, StoreStatus, read_findings
 
 _DAY = 24 * HOUR
-
-# Three times as long as the supervisor on duty lets pass between two looks, in seconds.
-_VALID_FOR = 30.0
-
-
-def metrics(figures: Figures, processes: Mapping[str, int], status: StoreStatus | None = None) -> Answer:
-    """Return the metrics as text for Prometheus. `processes` says how many are to run, by pool."""
-    try:
-        from .exposition import CONTENT_TYPE, exposition
-    except ModuleNotFoundError as error:
-        if error.name is None or not error.name.startswith("prometheus_client"):
-            raise
-        message = 'Metrics need the extra "metrics" of flask_jobs: pip install "prometheus-client>=0.20"'
-        return Answer(message, HTTPStatus.NOT_IMPLEMENTED)
-    return Answer(exposition(figures, processes, status), content_type=CONTENT_TYPE)
-
-
-def metrics_of_all_hosts(state: AppState, settings: ConnectionSettings, driver: Inspectable) -> Answer:
-    """Return the metrics of a connection for all hosts, as the store has them.
-
-    The counters begin with 0 at midnight, UTC, which Prometheus takes for the restart of a process.
-    """
-    today = clock.now() // _DAY * _DAY
-    of_store = check_server(settings.name, driver)
-    notes = NoteReader(driver, {**FINDING_NOTES, **ahead(HOUR, 25)})
-    status = read_findings(state, settings, driver, of_store, notes=notes)
-    processes: Counter[str] = Counter()
-    for report in status.supervisors:
-        if not report.is_silent:
-            processes[pool_name(report.name, report.queues)] += len(report.workers)
-    return metrics(summed(read_figures(notes, since=today, span=HOUR).values()), processes, status)
-
-
-def pool_name(name: str | None, queues: tuple[str, ...]) -> str:
-    """Return how metrics name the workers of one `flask jobs work`: by its `--name`, else by its queues."""
-    return name or ",".join(queues)
-
-
-class LatestStatus:
-    """What the supervisor on duty has read of the store last."""
-
-    def __init__(self) -> None:
-        self._status: StoreStatus | None = None
-        self._read_at = float("-inf")
-
-    def note(self, status: StoreStatus) -> None:
-        """Keep the status for the next questions."""
-        self._status, self._read_at = status, clock.monotonic()
-
-    def read(self) -> StoreStatus | None:
-        """Return the status; None if this supervisor is not, or is no longer, on duty."""
-        return self._status if clock.monotonic() < self._read_at + _VALID_FOR else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,3 +32,36 @@ class Answer:
     def is_good(self) -> bool:
         """Whether the condition of a probe holds."""
         return self.status is HTTPStatus.OK
+
+
+def metrics(figures: Figures, processes: Mapping[str, int], status: StoreStatus | None = None) -> Answer:
+    """Return the metrics as text for Prometheus. `processes` says how many are to run, by pool."""
+    try:
+        from .exposition import CONTENT_TYPE, exposition
+    except ModuleNotFoundError as error:
+        if error.name is None or not error.name.startswith("prometheus_client"):
+            raise
+        message = 'Metrics need the extra "metrics" of flask_jobs: pip install "prometheus-client>=0.20"'
+        return Answer(message, HTTPStatus.NOT_IMPLEMENTED)
+    return Answer(exposition(figures, processes, status), content_type=CONTENT_TYPE)
+
+
+def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
+    """Return the metrics of a connection for all hosts, as the store has them.
+
+    The counters begin with 0 at midnight, UTC, which Prometheus takes for the restart of a process.
+    """
+    today = clock.now() // _DAY * _DAY
+    of_store = check_server(bound.name, bound.driver)
+    notes = NoteReader(bound.driver, {**FINDING_NOTES, **ahead(HOUR, 25)})
+    status = read_findings(bound, of_store, notes=notes)
+    processes: Counter[str] = Counter()
+    for report in status.supervisors:
+        if not report.is_silent:
+            processes[pool_name(report.name, report.queues)] += len(report.workers)
+    return metrics(summed(read_figures(notes, since=today, span=HOUR).values()), processes, status)
+
+
+def pool_name(name: str | None, queues: tuple[str, ...]) -> str:
+    """Return how metrics name the workers of one `flask jobs work`: by its `--name`, else by its queues."""
+    return name or ",".join(queues)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ... import clock
-from ...app_state import AppState
+from ...app_state import BoundConnection
 from ...config import ConnectionSettings
 from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
 from ...execution.attempt_log import FAILED
@@ -16,17 +16,17 @@ from ...stored import Sizes
 from .. import documents
 from ..findings import Finding, worst_first
 from ..queues import QueueStatus, check_queues, read_queues
-from ..records.heartbeats import READ_REPORTS, ROSTER, SupervisorReport, check_roster, read_roster
-from ..records.notes import NoteReader, store_time
-from ..records.queue_sizes import LEVELS, QueueRates, count_failed, read_rates, recent_levels
+from ..records.heartbeats import READ_REPORTS, SupervisorReport, check_roster, read_roster
+from ..records.notes import HEARTBEATS, QUEUE_SIZES, NoteReader, store_time
+from ..records.queue_sizes import QueueRates, count_failed, read_rates, recent_levels
 from ..records.stats import HOUR, MINUTE, Figures, JobFigures, ahead, read_figures, summed
 from ..schedules import check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .checks import compare_clocks
 
 # The notes from which `read_findings` and `read_status` tell of the last ten minutes and the last hour.
-FINDING_NOTES = {ROSTER: READ_REPORTS, **ahead(MINUTE, 11)}
-STATUS_NOTES = {ROSTER: READ_REPORTS, LEVELS: 10, **ahead(MINUTE, 61)}
+FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **ahead(MINUTE, 11)}
+STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, **ahead(MINUTE, 61)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,59 +75,48 @@ class StoreStatus:
         }
 
 
-def read_status(
-    state: AppState,
-    settings: ConnectionSettings,
-    driver: Inspectable,
-    of_store: Sequence[Finding],
-    *,
-    notes: NoteReader | None = None,
-) -> StoreStatus:
+def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteReader | None = None) -> StoreStatus:
     """Read the state of the connection, its last hour and its rates. `of_store` is from `check_server`.
 
     `notes` has just read `STATUS_NOTES` ahead, if the caller wants others as well.
     """
+    driver = bound.driver
     notes = notes or NoteReader(driver, STATUS_NOTES)
-    status = read_findings(state, settings, driver, of_store, notes=notes, last_hour=True)
+    status = read_findings(bound, of_store, notes=notes, last_hour=True)
     failed = count_failed(driver, status.levels) if isinstance(driver, StoresFailedJobs) else None
     last_hour = summed(status.minutes.values()).total() if isinstance(driver, KeepsNotes) else None
     return replace(status, failed=failed, last_hour=last_hour)
 
 
 def read_findings(
-    state: AppState,
-    settings: ConnectionSettings,
-    driver: Inspectable,
-    of_store: Sequence[Finding],
-    *,
-    notes: NoteReader | None = None,
-    last_hour: bool = False,
+    bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteReader | None = None, last_hour: bool = False
 ) -> StoreStatus:
     """Read the queues, the workers and the schedules, and what about them needs an operator, but no more.
 
     `notes` has just read `FINDING_NOTES` ahead, if the caller wants others as well. `last_hour`: also read the figures
     of the last hour, and the rates of all queues.
     """
+    driver = bound.require(Inspectable)
     notes = notes or NoteReader(driver, FINDING_NOTES)
     now, host_time = notes.present or store_time(driver), clock.now()
     supervisors = read_roster(notes)
     levels = recent_levels(notes, now=now) if last_hour else None
-    queues = read_queues(driver, also=[settings.queue], supervisors=supervisors, levels=levels)
+    queues = read_queues(driver, also=[bound.settings.queue], supervisors=supervisors, levels=levels)
     minutes = read_figures(notes, since=now - (HOUR if last_hour else RECENT))
     recent = {begins: figures for begins, figures in minutes.items() if begins > now - RECENT - MINUTE}
-    late_after = state.config.queue_is_late_after
+    late_after = bound.state.config.queue_is_late_after
     # The supervisor on duty reads this every few seconds. Only the sentence about a late queue needs the rates.
     needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
     rates = read_rates(driver, now=now, supervisors=supervisors, minutes=recent, levels=levels) if needs_rates else {}
-    schedules = read_schedules(state, settings.name, driver, now=now) if state.schedules(settings.name) else []
+    schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
     findings = worst_first(
         [
             *check_queues(queues, late_after=late_after, rates=rates),
-            *check_roster(supervisors, retry_after=settings.retry_after),
+            *check_roster(supervisors, retry_after=bound.settings.retry_after),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
             *read_anomalies(driver, supervisors, recent, notes, now=now),
             *of_store,
-            *compare_clocks(settings.name, store=now, host=host_time),
+            *compare_clocks(bound.name, store=now, host=host_time),
         ]
     )
     return StoreStatus(

@@ -10,15 +10,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from ... import validation
-from ...app_state import AppState
-from ...driver import Driver, Inspectable, Pausable, RunsBatches, StoresFailedJobs
-from ...errors import CapabilityMissing, InvalidArgument, KeyHeld
-from ...events import ConnectionEvents
+from ...app_state import BoundConnection
+from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs
+from ...errors import InvalidArgument, KeyHeld
 from ...ids import new_id
 from ...operator_capabilities import Promotable
-from ...stored import State
+from ...stored import State, StoredJob
 from ..formatting import duration
 from ..records.audit_log import Action, note_action, subject_of
+from ..records.remote_control import request_stops
 
 RUNS = "The job is running."
 """The reason why `cancel_jobs` or `promote_jobs` keeps a job."""
@@ -49,9 +49,7 @@ class ActionResult:
 
 
 def retry_jobs(
-    state: AppState,
-    connection: str,
-    driver: StoresFailedJobs,
+    bound: BoundConnection,
     ids: Iterable[str],
     *,
     by: str | None = None,
@@ -59,7 +57,7 @@ def retry_jobs(
     result: ActionResult | None = None,
 ) -> ActionResult:
     """Return failed jobs to their queues, under new ids."""
-    events = ConnectionEvents(state.app, connection)
+    driver, events = bound.require(StoresFailedJobs), bound.events.of_connection
     with _noted(driver, "retry", by, why, result) as report:
         for job_id in _valid(ids, report):
             new = new_id()
@@ -78,9 +76,7 @@ def retry_jobs(
 
 
 def forget_jobs(
-    state: AppState,
-    connection: str,
-    driver: StoresFailedJobs,
+    bound: BoundConnection,
     ids: Iterable[str],
     *,
     by: str | None = None,
@@ -88,7 +84,7 @@ def forget_jobs(
     result: ActionResult | None = None,
 ) -> ActionResult:
     """Delete failed jobs."""
-    events = state.events(connection)
+    driver, events = bound.require(StoresFailedJobs), bound.events
     with _noted(driver, "forget", by, why, result) as report:
         for job_id in _valid(ids, report):
             job = driver.find_failed(job_id)
@@ -101,9 +97,7 @@ def forget_jobs(
 
 
 def cancel_jobs(
-    state: AppState,
-    connection: str,
-    driver: Inspectable,
+    bound: BoundConnection,
     ids: Iterable[str],
     *,
     by: str | None = None,
@@ -111,7 +105,7 @@ def cancel_jobs(
     result: ActionResult | None = None,
 ) -> ActionResult:
     """Delete waiting jobs."""
-    events = state.events(connection)
+    driver, events = bound.require(Inspectable), bound.events
     with _noted(driver, "cancel", by, why, result) as report:
         for job_id in _valid(ids, report):
             job = driver.find(job_id)
@@ -125,19 +119,11 @@ def cancel_jobs(
     return report
 
 
-def promote_jobs(
-    state: AppState,
-    connection: str,
-    driver: Inspectable,
-    ids: Iterable[str],
-    *,
-    by: str | None = None,
-    why: str = "",
-) -> ActionResult:
+def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None = None, why: str = "") -> ActionResult:
     """Let delayed jobs run now. A job that is due already counts as done."""
-    if not isinstance(driver, Promotable):
-        raise CapabilityMissing(f"The connection {connection!r} cannot run delayed jobs at once.")
-    events = ConnectionEvents(state.app, connection)
+    driver = bound.require(Inspectable)
+    promotable = bound.require(Promotable, "run delayed jobs at once")
+    events = bound.events.of_connection
     with _noted(driver, "run-now", by, why) as report:
         for job_id in _valid(ids, report):
             job = driver.find(job_id)
@@ -148,19 +134,38 @@ def promote_jobs(
             elif job.state is State.WAITING:
                 report.keep(job_id, IN_PARTITION)
             else:
-                if driver.promote(job_id):
+                if promotable.promote(job_id):
                     events.promoted(job_id)
                 report.done.append(job_id)
     return report
 
 
-def cancel_batch(
-    state: AppState, connection: str, driver: RunsBatches, batch_id: str, *, by: str | None = None, why: str = ""
-) -> bool:
+def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str = "") -> ActionResult:
+    """Ask the supervisors to stop running jobs. Each fails permanently, with an error that names `by`.
+
+    Jobs in `done` may still finish before the request reaches them. Jobs in `kept` are not running.
+    """
+    driver, notes = bound.require(Inspectable), bound.require(KeepsNotes, "stop running jobs")
+    report, running = ActionResult(), list[StoredJob]()
+    for job_id in _valid(ids, report):
+        if (job := driver.find(job_id)) is None:
+            report.unknown.append(job_id)
+        elif job.state is State.RESERVED:
+            running.append(job)
+        else:
+            report.keep(job_id, "The job is not running.")
+    request_stops(notes, running, by=by)
+    with _noted(driver, "stop", by, why, report):
+        report.done += [job.envelope.id for job in running]
+    return report
+
+
+def cancel_batch(bound: BoundConnection, batch_id: str, *, by: str | None = None, why: str = "") -> bool:
     """Let members of a batch that have not started end without running. False if it is over, or there is none."""
+    driver = bound.require(RunsBatches)
     is_cancelled = driver.cancel_batch(batch_id)
     if is_cancelled:
-        ConnectionEvents(state.app, connection).batch_cancelled(batch_id)
+        bound.events.of_connection.batch_cancelled(batch_id)
     if by is not None:
         refused = "" if is_cancelled else "The batch is over, or was cancelled before."
         note_action(driver, Action(by, "cancel", f"batch {batch_id}", why=why, refused=refused))
@@ -168,30 +173,23 @@ def cancel_batch(
 
 
 def pause_queue(
-    state: AppState,
-    connection: str,
-    driver: Pausable,
-    queue: str,
-    *,
-    seconds: float | None = None,
-    by: str | None = None,
-    why: str = "",
+    bound: BoundConnection, queue: str, *, seconds: float | None = None, by: str | None = None, why: str = ""
 ) -> None:
     """Let workers take no jobs from a queue, for so many seconds or until it is resumed."""
+    driver = bound.require(Pausable)
     driver.pause(queue, seconds=seconds)
-    ConnectionEvents(state.app, connection).paused(queue, seconds=seconds)
+    bound.events.of_connection.paused(queue, seconds=seconds)
     if by is not None:
         span = "" if seconds is None else f" for {duration(seconds)}"
         note_action(driver, Action(by, "pause", f"queue {queue}{span}", why=why))
 
 
-def resume_queue(
-    state: AppState, connection: str, driver: Pausable, queue: str, *, by: str | None = None, why: str = ""
-) -> bool:
+def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, why: str = "") -> bool:
     """End the pause of a queue, and return whether it was paused."""
+    driver = bound.require(Pausable)
     was_paused = driver.resume(queue)
     if was_paused:
-        ConnectionEvents(state.app, connection).resumed(queue)
+        bound.events.of_connection.resumed(queue)
     if by is not None:
         refused = "" if was_paused else "The queue was not paused."
         note_action(driver, Action(by, "resume", f"queue {queue}", why=why, refused=refused))

@@ -171,11 +171,6 @@ def _jobs_by_id(
     return _read_growing(read, after, limit, lambda _, job: convert(job) if job.envelope.queue in queues else None)
 
 
-def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
-    """Return the waiting, running or failed job with this id."""
-    return driver.find(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
-
-
 SEARCHED_JOBS = 5_000
 """The most jobs that are read for one page of a search."""
 

@@ -15,10 +15,9 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from ... import clock, validation
-from ...app_state import AppState
+from ...app_state import BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
 from ...errors import CapabilityMissing, InvalidArgument
-from ...events import ConnectionEvents
 from ...ids import new_id
 from ...operator_capabilities import ListsAllJobs, ListsInOrder, SpreadsRetries
 from ...stored import State, StoredJob
@@ -207,25 +206,19 @@ def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: st
 
 
 def retry_selected(
-    state: AppState,
-    connection: str,
-    driver: StoresFailedJobs,
-    selection: Selection,
-    *,
-    go_on: GoOn | None = None,
-    by: str | None = None,
-    why: str = "",
+    bound: BoundConnection, selection: Selection, *, go_on: GoOn | None = None, by: str | None = None, why: str = ""
 ) -> tuple[Selection, list[tuple[str, str]]]:
     """Retry the next of the selected jobs, and return the selection for the rest, with old and new ids.
 
     Without `go_on` this takes about a second. Jobs whose unique key another job holds stay failed.
     """
-    events, pairs = ConnectionEvents(state.app, connection), list[tuple[str, str]]()
+    driver = bound.require(StoresFailedJobs)
+    events, pairs = bound.events.of_connection, list[tuple[str, str]]()
 
     def step(now: Selection) -> Selection:
         if now.search.reads_jobs:
-            now, ids = _next_failed(driver, now, state.serializer.open_fields)
-            result = retry_jobs(state, connection, driver, ids)
+            now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
+            result = retry_jobs(bound, ids)
             portion = list(zip(result.done, result.new_ids, strict=True))
         else:
             now, portion = _retry_portion(driver, now)
@@ -240,17 +233,10 @@ def retry_selected(
 
 
 def forget_selected(
-    state: AppState,
-    connection: str,
-    driver: StoresFailedJobs,
-    selection: Selection,
-    *,
-    go_on: GoOn | None = None,
-    by: str | None = None,
-    why: str = "",
+    bound: BoundConnection, selection: Selection, *, go_on: GoOn | None = None, by: str | None = None, why: str = ""
 ) -> Selection:
     """Delete the next of the selected failed jobs, and return the selection for the rest."""
-
+    driver = bound.require(StoresFailedJobs)
     action = Action(by or "", "forget", selection.in_words("failed"), why=why)
 
     def flush(now: Selection) -> Selection:
@@ -260,15 +246,15 @@ def forget_selected(
         if count or now.is_by_age:
             return replace(now, is_over=not count).after_deleting(count)
         # The driver was given an age, so it has kept the jobs that stop a partition.
-        now, ids = _next_failed(driver, now, state.serializer.open_fields)
+        now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
         return now.after_deleting(sum(map(driver.forget, ids[:limit])))
 
     def forget(now: Selection) -> Selection:
-        now, ids = _next_failed(driver, now, state.serializer.open_fields, skip_stopping=now.is_by_age)
-        return now.after_deleting(len(forget_jobs(state, connection, driver, ids[: now.chunk_size]).done))
+        now, ids = _next_failed(driver, now, bound.state.serializer.open_fields, skip_stopping=now.is_by_age)
+        return now.after_deleting(len(forget_jobs(bound, ids[: now.chunk_size]).done))
 
     def report(count: int) -> None:
-        ConnectionEvents(state.app, connection).discarded(count, reason="flushed", queue=selection.queue)
+        bound.events.of_connection.discarded(count, reason="flushed", queue=selection.queue)
 
     if selection.search.reads_jobs or selection.name is not None:
         return _run(driver, selection, forget, go_on, action)
@@ -276,21 +262,15 @@ def forget_selected(
 
 
 def cancel_selected(
-    state: AppState,
-    connection: str,
-    driver: Inspectable | Clearable,
-    selection: Selection,
-    *,
-    go_on: GoOn | None = None,
-    by: str | None = None,
-    why: str = "",
+    bound: BoundConnection, selection: Selection, *, go_on: GoOn | None = None, by: str | None = None, why: str = ""
 ) -> Selection:
     """Delete the next of the selected waiting jobs, and return the selection for the rest.
 
     Jobs that were pushed after the selection stay. Only a queue that was selected without a text is cleared: of as many
     jobs as waited in it, whichever they are now.
     """
-    action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), state.events(connection)
+    driver = bound.driver
+    action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), bound.events
 
     def clear(now: Selection) -> Selection:
         assert isinstance(driver, Clearable)
@@ -300,14 +280,14 @@ def cancel_selected(
 
     def cancel(now: Selection) -> Selection:
         assert isinstance(driver, Inspectable)
-        now, jobs = _next_waiting(driver, now, state.serializer.open_fields)
+        now, jobs = _next_waiting(driver, now, bound.state.serializer.open_fields)
         cancelled = driver.cancel_many([job.envelope.id for job in jobs[: now.chunk_size]])
         for job in compress(jobs, cancelled):
             events.removed(job, reason="cancelled")
         return now.after_deleting(sum(cancelled))
 
     def report(count: int) -> None:
-        ConnectionEvents(state.app, connection).discarded(count, reason="cleared", queue=selection.queue)
+        bound.events.of_connection.discarded(count, reason="cleared", queue=selection.queue)
 
     if isinstance(driver, Clearable) and selection.queue is not None and not selection.text:
         return _run(driver, selection, clear, go_on, action, report)

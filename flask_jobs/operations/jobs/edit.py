@@ -6,13 +6,12 @@ from collections.abc import Callable, Mapping
 from contextvars import Context
 from dataclasses import dataclass, replace
 
-from ...app_state import AppState
+from ...app_state import BoundConnection
 from ...dispatch.results import Options
 from ...driver import Inspectable, StoresFailedJobs
 from ...drivers.transitions import key_held
 from ...envelope import Envelope
 from ...errors import InvalidArgument
-from ...events import ConnectionEvents
 from ...job import Job, TaskJob, advice_on_missing_field, fields_of, rebuild
 from ...pushes import Push
 from ...stored import FailedJob
@@ -32,14 +31,7 @@ class EditedText:
 
 
 def retry_changed(
-    state: AppState,
-    connection: str,
-    driver: StoresFailedJobs,
-    job: FailedJob,
-    fields: Mapping[str, object],
-    *,
-    by: str | None = None,
-    why: str = "",
+    bound: BoundConnection, job: FailedJob, fields: Mapping[str, object], *, by: str | None = None, why: str = ""
 ) -> str:
     """Dispatch a failed job with these fields changed, delete the failed one, and return the new id.
 
@@ -54,13 +46,14 @@ def retry_changed(
     new job cannot take, and for one that was retried or deleted meanwhile, and `KeyHeld` if another job holds the
     unique key.
     """
+    driver = bound.require(StoresFailedJobs)
     old = job.envelope
     if (whole := _holds_place_in(old)) is not None:
         raise InvalidArgument(
             f"The job {old.id} belongs to a {whole}, and would lose its place there. Retry it without changes."
         )
     # In a context of its own, as an attempt: values that the job carries must not stay in that of the caller.
-    push = Context().run(_changed, state, connection, driver, job, fields)
+    push = Context().run(_changed, bound, job, fields)
     (pushed,) = driver.push([push])
     if pushed.holder not in (None, pushed.id):
         raise key_held(replace(push.envelope, id=old.id), pushed.holder)
@@ -69,7 +62,7 @@ def retry_changed(
         return pushed.id
     if not is_first and isinstance(driver, Inspectable) and driver.cancel(pushed.id):
         raise InvalidArgument(f"The job {old.id} was retried or deleted in the meantime, so it was not retried again.")
-    ConnectionEvents(state.app, connection).retried(pushed.id, retried_from=old.id)
+    bound.events.of_connection.retried(pushed.id, retried_from=old.id)
     if by is not None:
         what = f"job {old.id}, with changed {', '.join(fields)}"
         note_action(driver, Action(by, "retry", what, 1, (old.id,), why=why))
@@ -84,14 +77,12 @@ def _holds_place_in(envelope: Envelope) -> str | None:
     return "chain" if ties.chain else "batch" if ties.batch else "partition" if stops_partition else None
 
 
-def _changed(
-    state: AppState, connection: str, driver: StoresFailedJobs, job: FailedJob, fields: Mapping[str, object]
-) -> Push:
-    builder = state.dispatcher.builder
-    with state.isolated_context():
+def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object]) -> Push:
+    builder = bound.state.dispatcher.builder
+    with bound.state.isolated_context():
         # With the values that the job carries, which the new one then carries, too.
-        found = state.serializer_for(driver).decode(job.envelope, restores=True)
-        named = builder.connection_for(None, Options(connection=connection))
+        found = bound.state.serializer_for(bound.driver).decode(job.envelope, restores=True)
+        named = builder.connection_for(None, Options(connection=bound.name))
         return builder.build_changed(_with(found, job.name, fields), named, job.envelope)
 
 

@@ -5,34 +5,89 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
-from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
+from ... import clock
+from ...driver import PORTION, Driver, Inspectable, KeepsLocks, RunsChains, StoresFailedJobs
 from ...envelope import Event
-from ...errors import ConnectionLost, SchemaMissing, StoreRefused
+from ...errors import ConnectionLost, StoreRefused
 from ...ids import new_id
-from ...pushes import Note
-from ..records.audit_log import actions_on
-from ..records.notes import NoteReader
+from ...stored import State, StoredChain, StoredJob
+from ..queues import read_pauses, similar_served_queue
+from ..records.audit_log import Action, actions_on
+from ..records.finished import EndedJob, find_finished
+from ..records.heartbeats import is_served
+from ..records.notes import RETRIED_IDS, NoteReader
+from ..records.remote_control import StopOrder, read_orders
 from .browsing import AnyJob, failed_jobs, stored_jobs
+from .explain import Explanation, explain
 
 _SEARCHED_JOBS = 1_000
 """Newer jobs that are searched, of those that wait or run, and of those that have failed."""
 
-# Old and new ids of jobs that were retried together, so many in each note.
-_KIND, _JOBS_PER_NOTE = "retries", 500
+_JOBS_PER_NOTE = 500
 
-_MOST_NOTES, _KEPT_FOR = 100, 7 * 86_400.0
+
+@dataclass(frozen=True, slots=True)
+class JobReport:
+    """What `flask jobs explain` and the job's page show. `is_served` is None if the driver has no heartbeats."""
+
+    explanation: Explanation
+    is_served: bool | None
+    stop_request: StopOrder | None
+    actions: Sequence[Action]
+
+
+def report_on(driver: Driver, job: AnyJob) -> JobReport:
+    """Explain a job's state, taking into account its queue, the workers and the audit log."""
+    queue, retried_from = job.envelope.queue, job.envelope.retried_from
+    served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
+    stop = find_stop_request(driver, job)
+    explanation = explain(
+        job,
+        now=clock.now(),
+        pause=read_pauses(driver).get(queue),
+        is_served=served,
+        similar=similar_served_queue(driver, queue) if served is False else None,
+        stopped_by=None if stop is None else stop.by,
+    )
+    # A retried job does not record when its original was dispatched.
+    since = None if retried_from else min([job.pushed_at, *(entry.at for entry in job.history)])
+    actions = actions_on(driver, *filter(None, (job.envelope.id, retried_from)), since=since)
+    return JobReport(explanation, served, stop, actions)
+
+
+def find_stop_request(driver: Driver, job: AnyJob) -> StopOrder | None:
+    """Return the pending request to stop the job, if it is running."""
+    return read_orders(driver).stop_of(job) if isinstance(job, StoredJob) and job.state is State.RESERVED else None
+
+
+def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
+    """Return the waiting, running or failed job with this id."""
+    return driver.find(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
+
+
+def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:
+    """Return what became of a job that is no longer stored: its record if it finished, or its new id if retried."""
+    return find_finished(driver, job_id) or id_of_retry(driver, job_id)
+
+
+def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
+    """Return the chain in which the job is a link."""
+    ties = job.envelope.ties
+    if ties is None or ties.chain is None or ties.is_callback or not isinstance(driver, RunsChains):
+        return None
+    return driver.chain(ties.chain)
 
 
 def note_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
     """Note old and new ids of jobs that were retried together. Never raises if the store is away: it is done."""
-    if not pairs or not isinstance(driver, KeepsNotes):
+    if not pairs:
         return
-    portions = (pairs[start : start + _JOBS_PER_NOTE] for start in range(0, len(pairs), _JOBS_PER_NOTE))
-    notes = [Note(_KIND, new_id(), json.dumps(dict(portion)), _KEPT_FOR) for portion in portions]
-    with suppress(ConnectionLost, SchemaMissing, StoreRefused):
-        driver.write_notes(notes, keep=_MOST_NOTES)
+    chunks = (pairs[start : start + _JOBS_PER_NOTE] for start in range(0, len(pairs), _JOBS_PER_NOTE))
+    with suppress(ConnectionLost, StoreRefused):
+        NoteReader(driver).write_if_possible(RETRIED_IDS, {new_id(): json.dumps(dict(chunk)) for chunk in chunks})
 
 
 def id_of_retry(driver: Inspectable, old_id: str) -> str | None:
@@ -62,7 +117,7 @@ def _noted_retry(driver: Inspectable, old_id: str) -> str | None:
         new_id = dict(zip(action.ids, action.new_ids, strict=False)).get(old_id)
         if new_id is not None:
             return _noted_retry(driver, new_id) or new_id
-    for note in NoteReader(driver).newest(_KIND, limit=_MOST_NOTES):
+    for note in NoteReader(driver).newest(RETRIED_IDS, limit=PORTION):
         if old_id in note.text and (new_id := json.loads(note.text).get(old_id)) is not None:
             return _noted_retry(driver, new_id) or str(new_id)
     return None

@@ -9,9 +9,8 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 
 from ... import validation
-from ...app_state import AppState
-from ...config import ConnectionSettings
-from ...driver import Driver, Inspectable, StoresFailedJobs
+from ...app_state import BoundConnection
+from ...driver import Inspectable, StoresFailedJobs
 from ...envelope import Envelope
 from ...serializer.codec import JSON
 from ...serializer.describing import has_value
@@ -172,14 +171,13 @@ def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float |
         return None
 
 
-def misspelt_queues(
-    state: AppState, settings: ConnectionSettings, driver: Driver, queues: Collection[str]
-) -> dict[str, str]:
+def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str, str]:
     """The queues that hold no job, have no worker and are named like a known queue, each with that one."""
+    driver = bound.driver
     if not queues or not isinstance(driver, Inspectable):
         return {}
-    known = {settings.queue, *driver.queues(), *served_queues(read_roster(driver))}
-    known |= {cls.queue for cls in state.registry.jobs().values() if isinstance(cls.queue, str)}
+    known = {bound.settings.queue, *driver.queues(), *served_queues(read_roster(driver))}
+    known |= {cls.queue for cls in bound.state.registry.jobs().values() if isinstance(cls.queue, str)}
     failed = driver if isinstance(driver, StoresFailedJobs) else None
     found = {}
     for queue in queues:

@@ -6,21 +6,18 @@ import json
 import logging
 from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass, field, replace
+from itertools import islice
 from typing import Any
 
 from ... import log
-from ...driver import PORTION, Driver, KeepsNotes
-from ...errors import ConnectionLost, InvalidArgument, SchemaMissing, StoreRefused
+from ...driver import PORTION, Driver
+from ...errors import ConnectionLost, InvalidArgument, StoreRefused
 from ...ids import new_id
-from ...pushes import Note
 from ...stored import StoredNote
+from .notes import AUDIT_LOG, NoteReader
 
 logger = logging.getLogger(__name__)
 
-KEPT_ACTIONS, KEPT_FOR = 10_000, 90 * 86_400.0
-"""How many actions are kept, and for how many seconds."""
-
-_KIND = "actions"
 
 # How many ids of jobs one entry names.
 _LISTED = 20
@@ -56,8 +53,6 @@ def note_action(driver: Driver, action: Action) -> None:
 
     Never raises if the store is away: what was done is done. Nothing is written if the driver keeps no notes.
     """
-    if not isinstance(driver, KeepsNotes):
-        return
     short = replace(
         action,
         who=action.who[:_LONGEST_NAME],
@@ -69,31 +64,19 @@ def note_action(driver: Driver, action: Action) -> None:
     )
     text = json.dumps({name: value for name, value in asdict(short).items() if name not in ("at", "key")})
     try:
-        driver.write_notes([Note(_KIND, action.key, text, KEPT_FOR)], keep=KEPT_ACTIONS)
-    except SchemaMissing:  # `flask jobs status` says what the tables lack
-        pass
+        NoteReader(driver).write_if_possible(AUDIT_LOG, {action.key: text})
     except (ConnectionLost, StoreRefused) as error:
-        message = "Could not note in the log of actions that %s did this: %s %s. %s"
+        message = "Could not write to the audit log: %s, %s %s. %s"
         log.write(logger, logging.WARNING, message, ascii(short.who), short.what, short.subject, error)
 
 
 def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) -> list[Action]:
     """Return a page of the log, the newest action first. `before` is the `key` of the last one on the previous page."""
-    if not isinstance(driver, KeepsNotes):
-        return []
-    try:
-        last = None if before is None or not _is_key(before) else driver.find_note(_KIND, before)
-        if before is not None and last is None:
-            raise InvalidArgument(f"The log of actions has no entry {before!r} any more. Begin with the newest one.")
-        notes: list[StoredNote] = []
-        while page := driver.notes(_KIND, before=None if last is None else (last.at, last.key), limit=limit):
-            notes += page
-            is_last = len(page) < min(limit, PORTION)
-            last, limit = page[-1], limit - len(page)
-            if is_last or limit <= 0:
-                break
-    except SchemaMissing:
-        return []
+    store = NoteReader(driver)
+    last = None if before is None or not _is_key(before) else store.find(AUDIT_LOG, before)
+    if before is not None and last is None:
+        raise InvalidArgument(f"The audit log has no entry {before!r} any more. Start from the newest entry.")
+    notes = islice(store.scan(AUDIT_LOG, page_size=limit, before=None if last is None else (last.at, last.key)), limit)
     return [action for note in notes if (action := _parse(note)) is not None]
 
 
@@ -102,12 +85,7 @@ def actions_on(driver: Driver, *job_ids: str, since: float | None = None) -> lis
 
     A retried job has several ids. An action on many jobs names only the first of them. `since` leaves out earlier ones.
     """
-    if not isinstance(driver, KeepsNotes):
-        return []
-    try:
-        notes = driver.notes(_KIND, since=since, limit=PORTION)
-    except SchemaMissing:
-        return []
+    notes = NoteReader(driver).newest(AUDIT_LOG, since=since, limit=PORTION)
     # Few notes name the job, and reading JSON takes longer than this look at its text.
     named = [_parse(note) for note in notes if any(job_id in note.text for job_id in job_ids)]
     return [action for action in named if action is not None and not set(job_ids).isdisjoint(action.ids)]

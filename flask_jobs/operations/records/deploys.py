@@ -6,23 +6,16 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from ...driver import Driver, KeepsNotes
+from ...driver import Driver
 from ...envelope import At
 from ...ids import new_id
-from ...pushes import Note
 from ...stored import FailureCause
 from .heartbeats import SupervisorReport
-from .notes import NoteReader, store_time
+from .notes import DEPLOYS, NoteReader, store_time
 from .stats import HOUR, Figures
-
-DEPLOYS = "deploys"
-"""The kind of the notes about deploys."""
 
 READ_DEPLOYS = 20
 """How many deploys a page reads."""
-
-# For how many seconds deploys are kept, and how many.
-_KEPT_FOR, _MOST = 90 * 86_400.0, 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,11 +29,11 @@ class Deploy:
 class DeployLog:
     """Notes each new version in the store. Called with the supervisors that are at work, by one of them at a time."""
 
-    def __init__(self, driver: KeepsNotes) -> None:
+    def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._latest: str | None = None
 
-    def note(self, supervisors: Sequence[SupervisorReport]) -> None:
+    def record(self, supervisors: Sequence[SupervisorReport]) -> None:
         """Note the version of the supervisor that was started last, unless it is that of the latest deploy."""
         known = [report for report in supervisors if report.version is not None and not report.is_silent]
         newest = min(known, key=lambda report: report.started_ago, default=None)
@@ -48,7 +41,7 @@ class DeployLog:
             return
         if [deploy.version for deploy in read_deploys(self._driver, limit=1)] != [newest.version]:
             at = At(store_time(self._driver) - newest.started_ago)
-            self._driver.write_notes([Note(DEPLOYS, new_id(), json.dumps(newest.version), _KEPT_FOR, at)], keep=_MOST)
+            NoteReader(self._driver).write_if_possible(DEPLOYS, {new_id(): json.dumps(newest.version)}, at)
         self._latest = newest.version
 
 

@@ -13,23 +13,22 @@ from dataclasses import dataclass
 from operator import attrgetter
 
 from ... import clock
-from ...driver import PORTION, Driver, KeepsNotes
+from ...driver import Driver
 from ...envelope import At
-from ...errors import SchemaMissing
 from ...execution.attempt_log import DONE, SKIPPED, EndedAttempt
 from ...operator_capabilities import RemembersEnds
 from ...pushes import LONGEST_NOTE, Note
 from ...stored import StoredNote
+from .notes import FINISHED_BODIES, FINISHED_JOBS, NoteReader
 
 MOST_FINISHED = 10_000
 """How many finished jobs a connection keeps, all supervisors together."""
 
-_KIND, _BODIES = "finished", "finished-bodies"
 
 _JOBS_PER_NOTE, _SECONDS_PER_NOTE = 150, 60.0
 
 # How many notes are read at once, of jobs and of their bodies.
-_READ_AT_ONCE, _BODIES_AT_ONCE = min(PORTION, 20), min(PORTION, 100)
+_READ_AT_ONCE, _BODIES_AT_ONCE = 20, 100
 
 # By how much the instants of a job and of its body may differ: those of jobs are kept in microseconds.
 _ROUNDING = 0.001
@@ -132,12 +131,12 @@ class FinishedNotes:
 
     def _note(self) -> Note:
         text = f'{{"host": {json.dumps(self._host)}, "jobs": [{", ".join(self._parts)}]}}'
-        return Note(_KIND, self._key, text, self._keep, At(self._last))
+        return Note(FINISHED_JOBS.name, self._key, text, self._keep, At(self._last))
 
     def _bodies(self, chosen: Sequence[EndedAttempt]) -> Iterator[Note]:
         for attempt in chosen if self._keep_fields else ():
             if len(text := json.dumps(attempt.body)) <= LONGEST_NOTE:
-                yield Note(_BODIES, attempt.id, text, self._keep, At(_ended_at(attempt)))
+                yield Note(FINISHED_BODIES.name, attempt.id, text, self._keep, At(_ended_at(attempt)))
 
 
 _SECONDS = attrgetter("seconds")
@@ -171,8 +170,8 @@ def finished_jobs(
     """
     waiting: list[tuple[float, str, EndedJob]] = []
     # A note's instant is that of its last job.
-    until = None if after is None else after.ended_at + _SECONDS_PER_NOTE + 1.0
-    for note in _notes(driver, until=until):
+    before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
+    for note in NoteReader(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE, before=before):
         # All jobs of this note and the next ones ended at `note.at` or before.
         while waiting and -waiting[0][0] >= note.at:
             yield heapq.heappop(waiting)[-1]
@@ -190,7 +189,8 @@ def _order(job: EndedJob) -> tuple[float, str]:
 
 def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
     """Return the finished job with this id, if it is kept."""
-    found = (job for note in _notes(driver) if job_id in note.text for job in _parse(note) if job.id == job_id)
+    notes = NoteReader(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE)
+    found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
     return next(found, None)
 
 
@@ -201,7 +201,7 @@ def ended_at(driver: Driver, job_id: str) -> float | None:
 
 def finished_body(driver: Driver, job_id: str) -> str | None:
     """Return the signed body of a finished job, if the connection keeps the fields of jobs (`keep_fields`)."""
-    note = driver.find_note(_BODIES, job_id) if isinstance(driver, KeepsNotes) else None
+    note = NoteReader(driver).find(FINISHED_BODIES, job_id)
     return None if note is None else str(json.loads(note.text))
 
 
@@ -218,7 +218,8 @@ class FinishedBodies:
     def of(self, job: EndedJob) -> str:
         """Return the body of the job; an empty text if there is none."""
         if self._notes is None:
-            self._notes = _notes(self._driver, _BODIES, until=job.ended_at + _ROUNDING, portion=_BODIES_AT_ONCE)
+            before = job.ended_at + _ROUNDING, ""
+            self._notes = NoteReader(self._driver).scan(FINISHED_BODIES, page_size=_BODIES_AT_ONCE, before=before)
         while self._read_until >= job.ended_at - _ROUNDING:
             if (note := next(self._notes, None)) is None:
                 break
@@ -227,21 +228,6 @@ class FinishedBodies:
         while self._bodies and (first := next(iter(self._bodies.values()))).at > job.ended_at + _ROUNDING:
             del self._bodies[first.key]
         return "" if found is None else str(json.loads(found.text))
-
-
-def _notes(
-    driver: Driver, kind: str = _KIND, *, until: float | None = None, portion: int = _READ_AT_ONCE
-) -> Iterator[StoredNote]:
-    """Yield the notes of this kind up to this instant, the latest first."""
-    if not isinstance(driver, KeepsNotes):
-        return
-    last = None if until is None else (until, "")
-    try:
-        while page := driver.notes(kind, before=last, limit=portion):
-            yield from page
-            last = page[-1].at, page[-1].key
-    except SchemaMissing:
-        return
 
 
 def _parse(note: StoredNote) -> Iterator[EndedJob]:

@@ -12,13 +12,13 @@ from typing import Any
 from ... import clock
 from ...background import PeriodicThread, RunsPeriodically
 from ...driver import Driver, KeepsNotes
-from ...errors import ConnectionLost, SchemaMissing, StoreRefused
-from ...pushes import LONGEST_NOTE, Note
+from ...errors import ConnectionLost, StoreRefused
+from ...pushes import LONGEST_NOTE
 from ...store import Store, Tally
 from ...stored import StoredNote
 from ..findings import Finding
 from ..formatting import duration
-from .notes import NoteReader
+from .notes import HEARTBEATS, NoteReader
 
 SILENT_AFTER = 45.0
 """Seconds without a report after which a supervisor counts as gone."""
@@ -32,14 +32,9 @@ MANY_DEATHS, DEATHS_WITHIN = 3, 600.0
 LONG_RUN = 60.0
 """Seconds after which a job may be unusually long."""
 
-ROSTER = "roster"
-"""The kind of the notes with the reports."""
 
 # Seconds between two reports, and between two looks whether workers have started, ended or paused.
 _REPORT_EVERY, _LOOK_EVERY = 10.0, 1.0
-
-# For how long a report is kept after the last one, in seconds.
-_KEPT_FOR = 3_600.0
 
 
 READ_REPORTS = 1_000
@@ -165,19 +160,17 @@ class RosterEntry(RunsPeriodically):
             return
         # A failed report is repeated after the usual time, because the store may be away for long.
         self._written, self._written_at = changing, now
-        with suppress(SchemaMissing):  # the start of the worker has said what the tables lack
-            key = report.key
-            self._driver.write_notes([Note(ROSTER, key, _text(report), _KEPT_FOR)])
-            self._key = key
+        if NoteReader(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
+            self._key = report.key
 
     def _delete(self) -> None:
         if self._key:
-            self._driver.delete_notes(ROSTER, [self._key])
+            self._driver.delete_notes(HEARTBEATS.name, [self._key])
 
 
 def read_roster(source: Driver | NoteReader) -> list[SupervisorReport]:
     """Read the reports of all supervisors, by host. Empty if the driver keeps no notes, or its tables have none yet."""
-    notes = NoteReader.of(source).newest(ROSTER, limit=READ_REPORTS)
+    notes = NoteReader.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
     reports = [report for note in notes if (report := _parse(note)) is not None]
     return sorted(reports, key=lambda report: (report.host, report.pid))
 

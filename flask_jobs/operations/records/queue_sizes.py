@@ -9,10 +9,10 @@ from dataclasses import astuple, dataclass, fields
 from ... import clock
 from ...driver import PORTION, Driver, Inspectable, KeepsNotes, StoresFailedJobs
 from ...operator_capabilities import MeasuresQueues
-from ...pushes import LONGEST_NOTE, Note
+from ...pushes import LONGEST_NOTE
 from ...stored import Levels, Sizes, StoredNote
 from .heartbeats import SupervisorReport
-from .notes import NoteReader
+from .notes import QUEUE_SIZES, NoteReader
 from .stats import MINUTE, Figures, read_figures, summed
 
 COUNTED = 10_000
@@ -28,13 +28,10 @@ _EVERY_JOB = 2**31 - 1
 # For how many seconds a noted level is shown instead of counting again.
 _TRUSTED_FOR = 120.0
 
-LEVELS = "levels"
-"""The kind of the notes with the levels, one for each minute."""
 
 # In place of a queue, the levels have the number of failed jobs under this name, if these are more than `COUNTED`.
 _FAILED = ""
 
-_KEPT = 6 * 3_600.0
 
 # Seconds between two levels, or so many times what counting took.
 _COUNT_EVERY, _TIMES_ITS_COST = 28.0, 50.0
@@ -79,17 +76,17 @@ class LevelKeeper:
         text = json.dumps(levels if failed <= COUNTED else {**levels, _FAILED: [failed]})
         if len(text) <= LONGEST_NOTE:
             # The last level of each minute stays.
-            driver.write_notes([Note(LEVELS, f"{clock.now() // MINUTE:.0f}", text, _KEPT)])
+            driver.write_notes([QUEUE_SIZES.note(f"{clock.now() // MINUTE:.0f}", text)])
 
 
 def read_levels(source: Driver | NoteReader, *, since: float) -> Mapping[float, Mapping[str, Sizes]]:
     """Return how many jobs each queue had, by the instant at which they were counted. The latest one comes first."""
-    return {note.at: _parse(note) for note in NoteReader.of(source).newest(LEVELS, since=since, limit=PORTION)}
+    return {note.at: _parse(note) for note in NoteReader.of(source).newest(QUEUE_SIZES, since=since, limit=PORTION)}
 
 
 def last_counted(source: Driver | NoteReader) -> float | None:
     """Return when a supervisor has counted the queues last; None if that is long ago, because none does it any more."""
-    latest = next(iter(NoteReader.of(source).newest(LEVELS, limit=1)), None)
+    latest = next(iter(NoteReader.of(source).newest(QUEUE_SIZES, limit=1)), None)
     return None if latest is None or latest.age > 2 * _COUNT_EVERY else latest.at
 
 

@@ -8,24 +8,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 
-from ... import validation
-from ...app_state import AppState
 from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
-from ...errors import CapabilityMissing, InvalidArgument, SchemaMissing
-from ...pushes import Note
+from ...errors import InvalidArgument
 from ...stored import State, StoredJob, StoredNote
-from ..jobs.actions import ActionResult
-from .audit_log import Action, note_action, subject_of
+from .audit_log import Action, note_action
 from .heartbeats import SupervisorReport, WorkerReport, read_roster
-
-ORDER_SECONDS = 60.0
-"""For how many seconds an order holds."""
-
-_KIND = "orders"
+from .notes import CONTROL_COMMANDS, NoteReader
 
 _READ_ORDERS = 1_000
 
@@ -134,8 +125,7 @@ def order_workers(
     A supervisor that is told to leave ends with all its workers. A single worker that leaves is replaced.
     """
     text = json.dumps({"order": order.value, "by": by})
-    notes = [Note(_KIND, _address(each), text, ORDER_SECONDS) for each in chosen]
-    driver.write_notes(notes)
+    driver.write_notes([CONTROL_COMMANDS.note(_address(each), text) for each in chosen])
     for each in chosen:
         note_action(driver, Action(by, order.value, str(each), why=why))
 
@@ -145,53 +135,23 @@ def order_restart(driver: Driver, *, by: str) -> None:
 
     They see this at once, and the mark that `worker.stopping.request_restart` makes a little later.
     """
-    if isinstance(driver, KeepsNotes):
-        text = json.dumps({"order": WorkerOrder.RESTART.value, "by": by})
-        with suppress(SchemaMissing):
-            driver.write_notes([Note(_KIND, f"{EVERY_SUPERVISOR}/all", text, ORDER_SECONDS)])
+    text = json.dumps({"order": WorkerOrder.RESTART.value, "by": by})
+    NoteReader(driver).write_if_possible(CONTROL_COMMANDS, {f"{EVERY_SUPERVISOR}/all": text})
 
 
 def read_orders(driver: Driver) -> Orders:
     """Read all orders of the last minute. There are none if the driver keeps no notes, or its tables have none yet."""
-    if not isinstance(driver, KeepsNotes):
-        return Orders()
-    try:
-        notes = driver.notes(_KIND, limit=_READ_ORDERS)
-    except SchemaMissing:
-        return Orders()
+    notes = NoteReader(driver).newest(CONTROL_COMMANDS, limit=_READ_ORDERS)
     stops = [stop for note in notes if note.key.startswith(_STOP) and (stop := _stop(note)) is not None]
     workers = [order for note in notes if (order := _received(note)) is not None]
     return Orders(workers[::-1], {stop.job_id: stop for stop in stops})
 
 
-def stop_jobs(
-    state: AppState, connection: str, driver: Inspectable, ids: Iterable[str], *, by: str, why: str = ""
-) -> ActionResult:
-    """Ask the supervisors to stop running jobs. Each fails for good, with an error that names `by`.
-
-    A job in `done` is asked for, and may still end by itself. One in `kept` does not run.
-    """
-    if not isinstance(driver, KeepsNotes):
-        raise CapabilityMissing(f"Jobs on the connection {connection!r} cannot be stopped: its driver keeps no notes.")
-    result, notes = ActionResult(), list[Note]()
-    for given in dict.fromkeys(ids):
-        job = driver.find(job_id) if (job_id := _id(given)) is not None else None
-        if job is None:
-            result.unknown.append(given)
-        elif job.state is not State.RESERVED:
-            result.keep(job.envelope.id, "The job is not running.")
-        else:
-            text = json.dumps({"attempt": job.counters.attempts, "by": by})
-            notes.append(Note(_KIND, _STOP + job.envelope.id, text, ORDER_SECONDS))
-            result.done.append(job.envelope.id)
-    if notes:
-        driver.write_notes(notes)
-    if named := result.done or result.kept:
-        refused = "" if result.done else result.reasons[named[0]]
-        note_action(
-            driver, Action(by, "stop", subject_of(named), len(result.done), tuple(named), why=why, refused=refused)
-        )
-    return result
+def request_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, by: str) -> None:
+    """Ask the supervisors to stop the current attempts of these jobs."""
+    texts = {job.envelope.id: json.dumps({"attempt": job.counters.attempts, "by": by}) for job in jobs}
+    if texts:
+        driver.write_notes([CONTROL_COMMANDS.note(_STOP + job_id, text) for job_id, text in texts.items()])
 
 
 class StopOutcome(Enum):
@@ -209,7 +169,7 @@ def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
     if job is not None and orders.stop_of(job) is not None:
         return StopOutcome.RUNNING
     if job_id in orders.stops and isinstance(driver, KeepsNotes):
-        driver.delete_notes(_KIND, [_STOP + job_id])
+        driver.delete_notes(CONTROL_COMMANDS.name, [_STOP + job_id])
     failed = driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else None
     was_stopped = failed is not None and failed.error.type.endswith(".JobStopped")
     return StopOutcome.STOPPED if was_stopped else StopOutcome.ENDED
@@ -235,11 +195,4 @@ def _stop(note: StoredNote) -> StopOrder | None:
         values = json.loads(note.text)
         return StopOrder(note.key.removeprefix(_STOP), int(values["attempt"]), str(values["by"]))
     except (ValueError, KeyError, TypeError):
-        return None
-
-
-def _id(text: str) -> str | None:
-    try:
-        return validation.job_id(text)
-    except InvalidArgument:
         return None

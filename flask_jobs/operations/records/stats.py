@@ -22,7 +22,7 @@ from ...envelope import At
 from ...execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED, EndedAttempt
 from ...pushes import LONGEST_NOTE, Note
 from ...stored import StoredNote
-from .notes import NoteReader
+from .notes import HOUR_STATS, MINUTE_STATS, RAW_STATS, NoteKind, NoteReader
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1_800.0, 7_200.0)
 """The upper bounds, in seconds, of the classes into which wait and run times are counted. A last class has the rest."""
@@ -36,13 +36,8 @@ _MOST_CAUSES = 200
 
 MINUTE, HOUR = 60.0, 3_600.0
 
-# The notes of single supervisors, and those of all together with the length of their span, such as ``figures-60``.
-_ROWS, _SUMS = "figures-new", "figures"
 
-_ROWS_KEPT = HOUR
-
-# For how many seconds the sums of each span are kept.
-_KEPT = {MINUTE: 6 * HOUR, HOUR: 14 * 24 * HOUR}
+_ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
 # A sum names the rows that it has just got, so that a fold that ended between its two writes can be repeated. Its size
 # is limited.
@@ -235,14 +230,14 @@ def _histogram(counts: Sequence[int], seconds: float) -> Histogram:
 
 def row(key: str, minute: float, figures: Figures) -> Note:
     """Return the note with a supervisor's figures of some seconds of this minute. `key` is new each time."""
-    return Note(_ROWS, key, figures.text(), _ROWS_KEPT, At(minute))
+    return RAW_STATS.note(key, figures.text(), At(minute))
 
 
 def fold(driver: KeepsNotes) -> None:
     """Add the notes of all supervisors to the sums by minute and by hour. Called by one supervisor at a time."""
-    while rows := driver.notes(_ROWS, limit=_FOLDED_AT_ONCE):
-        driver.write_notes([note for span in _KEPT for note in _folded(driver, rows, span)])
-        driver.delete_notes(_ROWS, [note.key for note in rows])
+    while rows := driver.notes(RAW_STATS.name, limit=_FOLDED_AT_ONCE):
+        driver.write_notes([note for span in _ROLLUPS for note in _folded(driver, rows, span)])
+        driver.delete_notes(RAW_STATS.name, [note.key for note in rows])
         if len(rows) < _FOLDED_AT_ONCE:
             return
 
@@ -254,12 +249,12 @@ def _folded(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> Iter
     for note in rows:
         sources[note.at // span * span].append(note.key)
     for begins, keys in sources.items():
-        yield Note(f"{_SUMS}-{span:.0f}", f"{begins:.0f}", figures[begins].text(*keys), _KEPT[span], At(begins))
+        yield _ROLLUPS[span].note(f"{begins:.0f}", figures[begins].text(*keys), At(begins))
 
 
-def ahead(span: float, count: int) -> Mapping[str, int]:
+def ahead(span: float, count: int) -> Mapping[NoteKind, int]:
     """Return what a `NoteReader` reads ahead for the figures of the last `count` spans of this length."""
-    return {_ROWS: PORTION, f"{_SUMS}-{span:.0f}": count + 1}
+    return {RAW_STATS: PORTION, _ROLLUPS[span]: count + 1}
 
 
 def read_figures(source: Driver | NoteReader, *, since: float, span: float = MINUTE) -> Mapping[float, Figures]:
@@ -270,13 +265,13 @@ def read_figures(source: Driver | NoteReader, *, since: float, span: float = MIN
     """
     reader = NoteReader.of(source)
     # Read first, so that a row that is added up meanwhile is found at least once.
-    rows = reader.newest(_ROWS, since=since // span * span, limit=PORTION)
+    rows = reader.newest(RAW_STATS, since=since // span * span, limit=PORTION)
     return _read(reader, span, since=since, rows=rows)
 
 
 def _read(reader: NoteReader, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Figures]:
     """Read the sums for spans of this length, and add to them those rows that they do not contain yet."""
-    notes = reader.newest(f"{_SUMS}-{span:.0f}", since=since // span * span, limit=PORTION)
+    notes = reader.newest(_ROLLUPS[span], since=since // span * span, limit=PORTION)
     sums = {note.at: _parse(note) for note in notes}
     for note in rows:
         figures, contained = sums.setdefault(note.at // span * span, (Figures(), []))

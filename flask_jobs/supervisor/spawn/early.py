@@ -11,12 +11,11 @@ import importlib
 import os
 import signal
 import socket
-import sys
 from contextlib import suppress
 
 from ...worker.process import VARIABLE, SupervisorHandle
-from ..system import SYSTEMD_VARIABLES
-from .fork_server import ForkedProcess, receive_request, renew_random_state
+from .fork_safety import detach_from_parent, flush_streams, renew_random_state
+from .fork_server import ForkedProcess, receive_request
 
 
 class EarlyWorker:
@@ -76,9 +75,7 @@ def fork_early_worker() -> None:
 
     The caller makes sure that this process has no thread and no connection that the new one must not share.
     """
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, ValueError, AttributeError):  # otherwise both processes would write what is left in it
-            stream.flush()
+    flush_streams()
     # Signals to all processes of a service must not end the new one before its supervisor watches it.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
@@ -101,8 +98,7 @@ def _wait_for_handle(connection: socket.socket, served: socket.socket) -> None:
         connection.close()
         os.setpgid(0, 0)
         _close_inherited_files()
-        for name in SYSTEMD_VARIABLES:
-            os.environ.pop(name, None)
+        detach_from_parent()
         request, descriptors = receive_request(served)
         while request and not descriptors:
             with suppress(Exception):  # the supervisor imports it, too, and reports the error
@@ -118,11 +114,8 @@ def _wait_for_handle(connection: socket.socket, served: socket.socket) -> None:
 
 def _close_inherited_files() -> None:
     """Close standard input, and the files of the program that has started this one, such as a lock."""
-    nowhere = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nowhere, 0)
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):  # the one that has listed the folder is closed
             # Files that Python itself opens are not inheritable.
             if descriptor > 2 and os.get_inheritable(descriptor):
                 os.close(descriptor)
-    os.close(nowhere)

@@ -13,6 +13,8 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from ..system import SYSTEMD_VARIABLES
+
 _SQLITE = b"SQLite format 3\0"
 
 
@@ -135,3 +137,25 @@ def _text(address: object) -> str:
             return os.fsdecode(address)
         case _:
             return ""
+
+
+def flush_streams() -> None:
+    """Flush stdout and stderr before a fork, or both processes would write the buffered output."""
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError, AttributeError):
+            stream.flush()
+
+
+def detach_from_parent() -> None:
+    """Give up stdin and systemd's environment variables, which belong to the supervisor."""
+    for name in SYSTEMD_VARIABLES:
+        os.environ.pop(name, None)
+    devnull = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(devnull, 0)
+    os.close(devnull)
+
+
+def renew_random_state() -> None:
+    """Give this process random numbers of its own. Python does so for `random`, and asks the system for `secrets`."""
+    if (numpy := sys.modules.get("numpy.random")) is not None:
+        numpy.seed()

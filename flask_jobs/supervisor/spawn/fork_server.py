@@ -17,15 +17,13 @@ import logging
 import os
 import signal
 import socket
-import sys
 import traceback
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 
 from ... import log
 from ...worker.process import SupervisorHandle
-from ..system import SYSTEMD_VARIABLES
-from .fork_safety import reopen_files
+from .fork_safety import detach_from_parent, flush_streams, renew_random_state, reopen_files
 
 logger = logging.getLogger(__name__)
 
@@ -135,9 +133,7 @@ def leave_template(connection: socket.socket, *, release: Callable[[], object]) 
     `release` is called in the template, to close the files that belong to this process alone.
     """
     with connection:
-        for stream in (sys.stdout, sys.stderr):
-            with suppress(OSError, ValueError, AttributeError):  # otherwise each worker would write what is left in it
-                stream.flush()
+        flush_streams()
         # The collector would write to each object, and the pages would no longer be shared.
         gc.collect()
         gc.freeze()
@@ -152,11 +148,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
     # Service managers and terminals signal all processes, and a stopping supervisor may still need a worker.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
-        for name in SYSTEMD_VARIABLES:
-            os.environ.pop(name, None)
-        nowhere = os.open(os.devnull, os.O_RDONLY)
-        os.dup2(nowhere, 0)
-        os.close(nowhere)
+        detach_from_parent()
         reopen_files()
         connection.send(str(os.getpid()).encode())
         while True:
@@ -187,12 +179,6 @@ def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
         request, descriptors, _, _ = socket.recv_fds(connection, _LONGEST, _FILES, socket.MSG_CMSG_CLOEXEC)
         return request, descriptors
     return b"", []
-
-
-def renew_random_state() -> None:
-    """Give this process random numbers of its own. Python does so for `random`, and asks the system for `secrets`."""
-    if (numpy := sys.modules.get("numpy.random")) is not None:
-        numpy.seed()
 
 
 def _fork() -> int:

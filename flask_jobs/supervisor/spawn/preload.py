@@ -4,22 +4,13 @@ from __future__ import annotations
 
 import logging
 
-import click
-
 from ... import log
-from ...portability import can_fork_workers
+from ...errors import ConfigurationError
 from ...worker.process import SupervisorHandle
 from .fork_safety import close_idle_connections, find_obstacles
 from .fork_server import Template, adopt_descendants, leave_template, requested_connection
 
 logger = logging.getLogger(__name__)
-
-
-def refuse_other_systems(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
-    """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
-    if is_wanted and not can_fork_workers():
-        raise click.BadParameter("Workers can be forked on Linux only. Leave out --preload.", context, parameter)
-    return is_wanted
 
 
 def start_template() -> tuple[Template, SupervisorHandle | None]:
@@ -29,14 +20,14 @@ def start_template() -> tuple[Template, SupervisorHandle | None]:
     """
     close_idle_connections()
     if obstacles := list(find_obstacles()):
-        raise click.UsageError(
+        raise ConfigurationError(
             f"--preload cannot fork workers, because loading the application has left open: {', '.join(obstacles)}. "
             "Open them on first use or in a `worker_process_started` receiver, or leave out --preload."
         )
     try:
         adopt_descendants()
     except (OSError, AttributeError) as error:
-        raise click.UsageError(f"--preload is not possible on this system: {error}") from error
+        raise ConfigurationError(f"--preload is not possible on this system: {error}") from error
     template = Template()
     forked = leave_template(template.connect(), release=template.discard)
     if forked is None:

@@ -11,6 +11,7 @@ import pytest
 from benchmarks.app import create_app, jobs, nothing
 from benchmarks.dashboard import Amounts, addresses, counted, fill
 from flask_jobs import Access, clock
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.causes import cause_of
 from flask_jobs.execution.attempt_log import FAILED, EndedAttempt
 from flask_jobs.ids import new_id
@@ -105,7 +106,15 @@ def test_no_page_asks_for_more_with_many_queues_and_jobs(desk: Desk) -> None:
 @pytest.mark.parametrize("amounts", [Amounts(900, 300, 600)], ids=str)
 @pytest.mark.parametrize("address", ["", "metrics"], ids=["overview", "metrics"])
 def test_fresh_failures_and_a_pause_let_no_page_ask_for_more(desk: Desk, address: str) -> None:
-    pause_queue(desk.app.extensions["flask_jobs"], "many", desk.driver, "first", by="ada")
+    pause_queue(
+        BoundConnection(
+            desk.app.extensions["flask_jobs"],
+            desk.app.extensions["flask_jobs"].connections.settings("many"),
+            desk.driver,
+        ),
+        "first",
+        by="ada",
+    )
     LevelKeeper(desk.driver)()
     browser = desk.browser()
     for first in (address, "failures"):  # the first pages also look for tables

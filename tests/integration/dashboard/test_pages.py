@@ -375,7 +375,7 @@ def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: Shop
     driver = ops.driver()
     for job in driver.failed():
         driver.forget(job.envelope.id)
-    DeployLog(driver).note([SupervisorReport("web-1", 7, ("default",), 0, version="<4f2c1e>")])
+    DeployLog(driver).record([SupervisorReport("web-1", 7, ("default",), 0, version="<4f2c1e>")])
     ops.jobs.dispatch(Burst("three"))
     ops.work()
     (cause,), now, counted = read_causes(driver), clock.now(), Figures()
@@ -388,3 +388,21 @@ def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: Shop
     assert "since version <4f2c1e>" in failures.text
     assert '<svg class="spark failed"' in failures.html
     assert "&lt;4f2c1e&gt;</text>" in overview.html
+
+
+def test_the_job_page_and_explain_report_the_same_facts(
+    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = partial(ops.app.test_cli_runner().invoke, jobs_cli)
+    job_id = ops.jobs.dispatch(Note("reminder"), delay=500).id
+    run(["run-now", job_id])
+    run(["pause", "default", "--why", "smtp down"])
+    now = clock.now()
+    monkeypatch.setattr(clock, "now", lambda: now)
+
+    command = json.loads(run(["explain", job_id, "--json"]).stdout)
+    page = ops.app.test_client().get(f"/ops/jobs/{job_id}?json").json
+
+    assert {key: page[key] for key in command} == command
+    assert "(smtp down)" in page["explanation"]
+    assert [action["action"] for action in page["actions"]] == ["run-now"]

@@ -16,7 +16,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 from flask_jobs.dispatch import session_events, transactions
 from flask_jobs.dispatch.commit_queue import Reason
-from flask_jobs.dispatch.sessions import Sessions, sessions_of
+from flask_jobs.dispatch.session_discovery import sessions_of
+from flask_jobs.dispatch.sessions import Sessions
 
 KINDS = ("flask_sqlalchemy", "flask_sqlalchemy_lite", "scoped_session", "sessionmaker")
 

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session, sessionmaker
 
 from flask_jobs.dispatch import session_events, transactions
 from flask_jobs.dispatch.commit_queue import CommitQueue, Reason
-from flask_jobs.dispatch.sessions import sessions_of, watch_from_first_context
+from flask_jobs.dispatch.session_discovery import sessions_of, watch_from_first_context
 
 
 class Keeper:

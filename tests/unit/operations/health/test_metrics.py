@@ -8,10 +8,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from flask_jobs import clock
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.ids import new_id
 from flask_jobs.operations.findings import Finding
-from flask_jobs.operations.health.metrics import LatestStatus, metrics, metrics_of_all_hosts
+from flask_jobs.operations.health.metrics import metrics, metrics_of_all_hosts
 from flask_jobs.operations.health.status import StoreStatus
 from flask_jobs.operations.queues import QueueStatus
 from flask_jobs.operations.records.stats import Figures, row
@@ -73,7 +74,9 @@ def test_a_hundred_deploys_add_no_time_series(jobs_shop: Shop) -> None:
 
     for number in range(100):  # each on hosts of its own, as containers have them
         driver.write_notes([row(f"web-{number}", clock.now(), figures("done", "failed"))])
-        answer = metrics_of_all_hosts(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
+        answer = metrics_of_all_hosts(
+            BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
+        )
         series.add(frozenset(samples(answer.text)))
 
     assert len(series) == 1
@@ -95,7 +98,7 @@ def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: Shop) -> Non
     for host in ("one", "two"):
         driver.write_notes([row(host, clock.now(), figures("done"))])
 
-    answer = metrics_of_all_hosts(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
+    answer = metrics_of_all_hosts(BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver))
 
     found = samples(answer.text)
     assert found["flask_jobs_ended_total", (("name", "shop.greet"), ("outcome", "done"), ("queue", "mail"))] == 2

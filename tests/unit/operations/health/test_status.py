@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import sqlalchemy as sa
 
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.health.status import read_findings
 from tests.apps import Shop
 
@@ -16,10 +17,10 @@ def test_looking_for_findings_asks_a_quiet_store_six_times_at_most(open_shop: Ca
     with shop.context():
         driver = shop.jobs.driver()
         sa.event.listen(driver.engine, "connect", lambda raw, _: raw.set_trace_callback(statements.append))
-        read_findings(state, settings, driver, ())  # the first look also makes tables
+        read_findings(BoundConnection(state, settings, driver), ())  # the first look also makes tables
         statements.clear()
 
-        found = read_findings(state, settings, driver, ()).findings
+        found = read_findings(BoundConnection(state, settings, driver), ()).findings
 
     assert found == []
     assert 0 < len(statements) <= 6

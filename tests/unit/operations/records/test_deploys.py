@@ -26,7 +26,7 @@ def test_each_new_version_is_noted_once_by_all_supervisors_together() -> None:
         (first, [supervisor("äöü", up=910), supervisor("4f2c1e", up=8), supervisor("fallen silent", up=0, ago=60)]),
         (second, [supervisor("4f2c1e", up=20)]),
     ):
-        log.note(supervisors)
+        log.record(supervisors)
 
     latest, before = read_deploys(driver)
     assert (latest.version, before.version) == ("4f2c1e", "äöü")
