@@ -12,10 +12,10 @@ from ..app_state import current_state
 from ..dispatch.results import Options
 from ..driver import KeepsLocks, KeepsTables
 from ..errors import ConnectionLost, JobsError, StoreRefused
-from ..operations.jobs.browsing import group_new
+from ..operations.jobs.browsing import group_new_failures
 from ..operations.jobs.fields import job_class, load_model, make_job
-from ..operations.records.audit_log import Action, note_action
-from ..operations.records.remote_control import order_restart
+from ..operations.records.audit_log import Action, record_action
+from ..operations.records.remote_control import broadcast_restart
 from ..worker import stopping
 from . import parameters
 from .fields import read_fields
@@ -110,8 +110,8 @@ def _ask_to_restart(names: Sequence[str]) -> dict[str, bool]:
         try:
             target = CommandTarget.of(name)
             stopping.request_restart(target.require(KeepsLocks, "tell workers to restart").store)
-            order_restart(target.driver, by=target.operator)
-            note_action(target.driver, Action(target.operator, "restart", "all workers"))
+            broadcast_restart(target.driver, by=target.operator)
+            record_action(target.driver, Action(target.operator, "restart", "all workers"))
             asked[name] = True
         except JobsError as error:
             if len(names) == 1:
@@ -137,7 +137,7 @@ def init_db(*, sql: bool, connection: str | None, as_json: bool) -> None:
         return
     if driver is not None:
         driver.create_tables()
-        while grouped := group_new(driver, seconds=_GROUP_SECONDS):
+        while grouped := group_new_failures(driver, seconds=_GROUP_SECONDS):
             progress(f"{counted_jobs(grouped, 'failed')} grouped by their cause")
     if as_json:
         show_json({"connection": target.name, "driver": target.settings.driver, "ready": True})

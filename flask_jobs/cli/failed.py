@@ -21,7 +21,7 @@ from ..operations.formatting import relative
 from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
 from ..operations.jobs.browsing import failed_jobs, read_causes, require_causes
 from ..operations.jobs.bulk import Selection, forget_selected, once, retry_selected, select_failed
-from ..operations.jobs.edit import retry_changed
+from ..operations.jobs.edit import retry_edited
 from ..operations.jobs.fields import load_model
 from ..serializer.metadata import named
 from ..stored import FailedJob, FailureCause
@@ -173,7 +173,7 @@ def retry(
         run = RetryRun(target, store, interruption, why)
         if has_changes:
             load = partial(load_model, target.state.registry, lambda: target.state.sessions.current())
-            retried_ids = run.retry_changed(ids[0], read_fields(pairs, json_fields, load))
+            retried_ids = run.retry_edited(ids[0], read_fields(pairs, json_fields, load))
         else:
             retried_ids = run.retry_all(queue, name, cause, spread or 0.0) if is_bulk else run.retry_ids(ids)
         show_retried(run, retried_ids, is_bulk=is_bulk, as_json=as_json)
@@ -278,7 +278,7 @@ class RetryRun:
         finally:  # an error ends the command after its output says what was done
             yield from zip(result.done, result.new_ids, strict=True)
 
-    def retry_changed(self, given: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
+    def retry_edited(self, given: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
         """Retry the job with other values in these fields."""
         target, job_id = self.target, normalized_id(given)
         job = None if job_id is None else self.store.find_failed(job_id)
@@ -287,7 +287,7 @@ class RetryRun:
             return
         by, why = target.operator, self.why
         try:
-            new_id = retry_changed(target, job, fields, by=by, why=why)
+            new_id = retry_edited(target, job, fields, by=by, why=why)
         except KeyHeld as error:
             self.result.keep(job.envelope.id, str(error))
         else:

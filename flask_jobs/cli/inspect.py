@@ -18,7 +18,7 @@ from ..operations.jobs.explain import explain
 from ..operations.jobs.lookup import chain_of, find_stop_request, report_on
 from ..operations.records.audit_log import Action
 from ..operations.records.finished import EndedJob
-from ..operations.records.remote_control import Orders, read_orders
+from ..operations.records.remote_control import Commands, read_commands
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
 from ..stored import FailedJob, State, StoredBatch, StoredChain, StoredJob
@@ -68,7 +68,7 @@ def list_jobs(
         list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
         return
     queues = driver.queues() if queue is None else [queue]
-    convert = partial(_document if as_json else _row, orders=read_orders(driver))
+    convert = partial(_document if as_json else _row, orders=read_commands(driver))
     found = stored_jobs(driver, queues, state=_state(state), after=after, limit=limit, convert=convert)
     if as_json:
         show_json_with({"connection": target.name}, "jobs", found)
@@ -144,11 +144,11 @@ def _retried_id(given: str, job: AnyJob) -> str | None:
     return None if id_ == job.envelope.id else id_
 
 
-def _document(job: StoredJob, orders: Orders) -> dict[str, Any]:
+def _document(job: StoredJob, orders: Commands) -> dict[str, Any]:
     return {**documents.stored_job(job), **documents.stopping(orders.stop_of(job))}
 
 
-def _row(job: StoredJob, orders: Orders) -> dict[str, Any]:
+def _row(job: StoredJob, orders: Commands) -> dict[str, Any]:
     return {
         "id": job.envelope.id,
         "name": named(job.envelope),

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
-from ..operations.jobs.actions import ActionResult
 from ..operations.formatting import iso as iso
 from ..operations.formatting import plain as plain
+from ..operations.jobs.actions import ActionResult
 from ..worker.stopping import StopReason
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 
 force_option = click.option("--force", is_flag=True, help="Do not ask for confirmation; required without a terminal.")
 
-why_option = click.option("--why", default="", metavar="TEXT", help="The reason, for the log of actions.")
+why_option = click.option("--why", default="", metavar="TEXT", help="The reason, for the audit log.")
 
 Row = Mapping[str, Any]
 

@@ -21,7 +21,7 @@ from ..dispatch.recovery import NOT_CANCELLED, NOT_STORED, Record, package_of, r
 from ..dispatch.results import CancelStatus, Options, Status
 from ..driver import KeepsLocks
 from ..errors import ConnectionLost, InvalidArgument, JobsError
-from ..operations.records.audit_log import Action, note_action
+from ..operations.records.audit_log import Action, record_action
 from ..pushes import Package, pushes_in
 from . import output
 from .group import jobs_cli
@@ -112,7 +112,7 @@ class RecoveryRun:
         for connection, ids in self.done_on.items():
             target = CommandTarget.of(connection)
             action = Action(target.operator, "push-again", "jobs of a log", len(ids), tuple(ids))
-            note_action(target.driver, action)
+            record_action(target.driver, action)
 
     def show(self) -> None:
         """Print the results, and end the command."""

@@ -15,7 +15,7 @@ from ..operations.health.checks import check_server
 from ..operations.health.status import StoreStatus, read_status
 from ..operations.queues import QueueStatus
 from ..operations.records.queue_sizes import QueueRates
-from ..operations.records.stats import JobFigures
+from ..operations.records.stats import JobStats
 from . import output
 from .group import jobs_cli
 from .output import end_with, json_option, say, show_json, show_lines, show_table
@@ -81,7 +81,7 @@ def _failed(count: int) -> str:
     return f"{count:,} failed job{'s' * (count > 1)}: see `flask jobs failed`." if count else "No failed jobs."
 
 
-def _last_hour(figures: JobFigures) -> str:
+def _last_hour(figures: JobStats) -> str:
     """Return the last hour in one line: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
     parts = [f"{figures.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
     if retried := figures.outcomes[RETRIED]:

@@ -31,7 +31,7 @@ class CommandTarget(BoundConnection):
 
     @property
     def operator(self) -> str:
-        """Who runs the command, for the log of actions: the login name and the host."""
+        """Who runs the command, for the audit log: the login name and the host."""
         try:
             user = getpass.getuser()
         except (KeyError, OSError, ImportError):  # a container or Windows service may run as a user without a name

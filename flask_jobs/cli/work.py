@@ -24,8 +24,8 @@ from ..registry.options import WorkerDefaults
 from ..supervisor.spawn.command import own_command_line
 from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early
 from ..supervisor.spawn.fork_safety import find_obstacles
-from ..supervisor.spawn.fork_server import Template
-from ..supervisor.spawn.preload import renew_template, start_template
+from ..supervisor.spawn.fork_server import ForkServer
+from ..supervisor.spawn.preload import renew_fork_server, start_fork_server
 from ..worker import main as worker_main
 from ..worker.main import (
     SUPERVISOR_NAME,
@@ -134,7 +134,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     "--give-up-after",
     type=parameters.seconds,
     default=0,
-    help="End when the store has been away for so many seconds; 0: no limit.",
+    help="End when the store has been unavailable for so many seconds; 0: no limit.",
 )
 @click.option(
     "--recycle",
@@ -237,7 +237,7 @@ def work(
     --tries, --timeout and --backoff are for jobs that set none themselves.
 
     Exit codes: 0 after a stop, a limit or an empty queue; 1 after an error, or if a job was interrupted; 2 if the
-    command line cannot be used; 3 if the store was away for longer than --give-up-after.
+    command line cannot be used; 3 if the store was unavailable for longer than --give-up-after.
     """
     handle = SupervisorHandle.take()
     reload = current_state().app.debug if reload is None else reload
@@ -279,15 +279,15 @@ def work(
     )
     _check(target, settings)
     command = None if in_process or handle is not None or not can_supervise() else _own_command_line()
-    template = None
+    fork_server = None
     if preload:
         if command is not None:
             try:
-                template, handle = start_template()
+                fork_server, handle = start_fork_server()
             except ConfigurationError as error:
                 raise click.UsageError(str(error)) from None
         elif handle is not None:
-            handle = renew_template(handle)
+            handle = renew_fork_server(handle)
         # A forked process has drivers of its own, and its jobs use the same one as its worker.
         target = CommandTarget.of(connection)
     watch_outputs(click.get_current_context())
@@ -301,7 +301,7 @@ def work(
             gc.freeze()  # the app stays as long as the process, so the collector need not look through it again
             end_with(worker_main.run(target, replace(settings, name=process_name), handle))
         else:
-            end_with(_supervise(target, settings, command, template))
+            end_with(_supervise(target, settings, command, fork_server))
 
 
 def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
@@ -375,7 +375,7 @@ def _process_name(settings: WorkSettings, handle: SupervisorHandle | None, *, is
 
 
 def _supervise(
-    target: CommandTarget, settings: WorkSettings, command: Sequence[str] | None, template: Template | None
+    target: CommandTarget, settings: WorkSettings, command: Sequence[str] | None, fork_server: ForkServer | None
 ) -> int:
     """Run the supervisor, or a standalone worker if there is no `command`, and return the exit code."""
     from ..supervisor import main  # not at the top: worker processes start faster without it
@@ -400,7 +400,7 @@ def _supervise(
         target,
         settings,
         command=command,
-        template=template,
+        fork_server=fork_server,
         health_socket=options["health_port"] and _listen(options["health_port"]),
         heartbeat=options["heartbeat"],
         on_ready=on_ready,

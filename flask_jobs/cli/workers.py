@@ -12,8 +12,14 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes
 from ..operations.formatting import duration
 from ..operations.jobs.actions import stop_jobs
-from ..operations.records.heartbeats import SupervisorReport, WorkerReport, read_roster
-from ..operations.records.remote_control import StopOutcome, WorkerOrder, choose_workers, order_workers, outcome_of_stop
+from ..operations.records.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
+from ..operations.records.remote_control import (
+    ControlCommand,
+    StopOutcome,
+    choose_workers,
+    outcome_of_stop,
+    send_command,
+)
 from . import lookup, output
 from .group import jobs_cli, without_command
 from .output import complain, end_with, json_option, say, show_json, show_table, why_option
@@ -24,9 +30,9 @@ from .target import CommandTarget, connection_option
 _WAIT_SECONDS, _LOOK_EVERY = 15.0, 0.25
 
 _ORDERED = {
-    WorkerOrder.PAUSE: "will take no jobs until they are resumed",
-    WorkerOrder.RESUME: "will take jobs again",
-    WorkerOrder.LEAVE: "will leave after the present job",
+    ControlCommand.PAUSE: "will take no jobs until they are resumed",
+    ControlCommand.RESUME: "will take jobs again",
+    ControlCommand.LEAVE: "will leave after the present job",
 }
 
 
@@ -40,7 +46,7 @@ def workers(*, connection: str | None, as_json: bool) -> None:
     The commands below pause, resume and end them. ID is a host, the --name of a worker, or a pid.
     """
     target = CommandTarget.of(connection)
-    supervisors = read_roster(target.require(KeepsNotes, "list workers"))
+    supervisors = read_heartbeats(target.require(KeepsNotes, "list workers"))
     if as_json:
         show_json({"connection": target.name, "supervisors": [asdict(report) for report in supervisors]})
         return
@@ -80,7 +86,7 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
 @json_option
 def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
     """Let workers take no new jobs. Running jobs continue."""
-    _order(id_, WorkerOrder.PAUSE, connection, why=why, as_json=as_json)
+    _order(id_, ControlCommand.PAUSE, connection, why=why, as_json=as_json)
 
 
 @workers.command()
@@ -89,7 +95,7 @@ def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
 @json_option
 def resume(*, id_: str, connection: str | None, as_json: bool) -> None:
     """Let paused workers take jobs again."""
-    _order(id_, WorkerOrder.RESUME, connection, as_json=as_json)
+    _order(id_, ControlCommand.RESUME, connection, as_json=as_json)
 
 
 @workers.command()
@@ -102,14 +108,14 @@ def leave(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
 
     For a host or a supervisor the whole `flask jobs work` ends. A single worker process is replaced by a new one.
     """
-    _order(id_, WorkerOrder.LEAVE, connection, why=why, as_json=as_json)
+    _order(id_, ControlCommand.LEAVE, connection, why=why, as_json=as_json)
 
 
-def _order(id_: str, order: WorkerOrder, connection: str | None, *, as_json: bool, why: str = "") -> None:
+def _order(id_: str, order: ControlCommand, connection: str | None, *, as_json: bool, why: str = "") -> None:
     target = CommandTarget.of(connection)
     driver = target.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, id_)
-    order_workers(driver, chosen, order, by=target.operator, why=why)
+    send_command(driver, chosen, order, by=target.operator, why=why)
     if as_json:
         each = [{"host": one.supervisor.host, "pid": (one.worker or one.supervisor).pid} for one in chosen]
         show_json({"connection": target.name, "order": order.value, "workers": each})

@@ -15,7 +15,7 @@ from ..operations.jobs.browsing import AnyJob
 from ..operations.jobs.bulk import select_failed, select_failed_of_batch
 from ..operations.jobs.explain import batch_state, explain_batch_state
 from ..operations.jobs.lookup import report_on
-from ..operations.records.audit_log import Action, note_action
+from ..operations.records.audit_log import Action, record_action
 from ..stored import FailedJob, StoredBatch, StoredChain
 from . import output, parameters
 from .failed import RetryRun, flush_failed, show_retried
@@ -204,7 +204,7 @@ def _prune_batches(driver: RunsBatches, cutoff: float, interruption: Interruptio
         if count < PORTION:
             break
     if total:
-        note_action(driver, Action(by, "prune", f"{total:,} finished batches"))
+        record_action(driver, Action(by, "prune", f"{total:,} finished batches"))
     return total
 
 

@@ -25,7 +25,7 @@ _PROXY_HEADERS = {"forwarded", "via", "x-real-ip"}
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Permission to use the dashboard. `who` is the person's name in the log of actions.
+    """Permission to use the dashboard. `who` is the person's name in the audit log.
 
     With the role ``view`` the fields of jobs are hidden. With ``act`` the person may also retry, delete and pause.
     """

@@ -25,10 +25,10 @@ from ..operations.jobs.actions import (
     stop_jobs,
 )
 from ..operations.jobs.bulk import Selection, cancel_selected, forget_selected, retry_selected
-from ..operations.jobs.edit import EditedText, retry_changed
+from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.locks import find_locks, free_locks
-from ..operations.records.remote_control import WorkerOrder, choose_workers, order_workers
+from ..operations.records.remote_control import ControlCommand, choose_workers, send_command
 from .answers import Visit, page, wants_json
 from .commands import editable, edited
 
@@ -44,9 +44,9 @@ _FIELD = "field."
 _EDITED = "edited."
 
 _ORDERED = {
-    WorkerOrder.PAUSE: "will take no jobs until they are resumed",
-    WorkerOrder.RESUME: "will take jobs again",
-    WorkerOrder.LEAVE: "will leave after the present job",
+    ControlCommand.PAUSE: "will take no jobs until they are resumed",
+    ControlCommand.RESUME: "will take jobs again",
+    ControlCommand.LEAVE: "will leave after the present job",
 }
 
 
@@ -81,7 +81,7 @@ def retry_with_changes(visit: Visit) -> Response:
         name: load(text) if text.startswith("@") else FieldText(text) for name, text in _fields(_FIELD).items() if text
     }
     fields |= {name: EditedText(text, load) for name, text in edited(_fields(_EDITED), shown).items()}
-    new_id = retry_changed(visit.bound, job, fields, by=visit.access.who)
+    new_id = retry_edited(visit.bound, job, fields, by=visit.access.who)
     _log(visit, f"retried {job_id} with changed {', '.join(fields) or 'nothing'}")
     return visit.done({"id": job_id, "new_id": new_id}, "1 job retried.", "job", job_id=new_id)
 
@@ -196,23 +196,23 @@ def free_lock(visit: Visit) -> Response:
 
 def pause_workers(visit: Visit) -> Response:
     """Let workers take no jobs."""
-    return _order(visit, WorkerOrder.PAUSE)
+    return _order(visit, ControlCommand.PAUSE)
 
 
 def resume_workers(visit: Visit) -> Response:
     """Let workers take jobs again."""
-    return _order(visit, WorkerOrder.RESUME)
+    return _order(visit, ControlCommand.RESUME)
 
 
 def leave_workers(visit: Visit) -> Response:
     """Let workers end after their present jobs."""
-    return _order(visit, WorkerOrder.LEAVE)
+    return _order(visit, ControlCommand.LEAVE)
 
 
-def _order(visit: Visit, order: WorkerOrder) -> Response:
+def _order(visit: Visit, order: ControlCommand) -> Response:
     driver = visit.bound.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, request.form.get("worker", ""))
-    order_workers(driver, chosen, order, by=visit.access.who)
+    send_command(driver, chosen, order, by=visit.access.who)
     named = ", ".join(map(str, chosen))
     _log(visit, f"told {named}: {order.value}")
     document = {"order": order.value, "workers": [str(each) for each in chosen]}

@@ -14,7 +14,7 @@ from .. import log
 from ..app_state import AppState
 from ..errors import ConfigurationError, InvalidArgument, JobsError, StoreError
 from ..operations.formatting import plain
-from ..operations.records.audit_log import Action, note_action
+from ..operations.records.audit_log import Action, record_action
 from . import actions, failure_views, job_views, views
 from .access import Access, Authorize, is_forged, is_local_request
 from .answers import (
@@ -135,7 +135,7 @@ def _check_action(visit: Visit) -> None:
     if not visit.access.may_act:
         sentence = "Your role is 'view'. This needs the role 'act'."
         what = (request.endpoint or "").rpartition(".")[2].replace("_", "-")
-        note_action(visit.driver, Action(visit.access.who, what, refused=sentence))
+        record_action(visit.driver, Action(visit.access.who, what, refused=sentence))
         _refuse(visit, sentence)
     if is_forged():
         _refuse(

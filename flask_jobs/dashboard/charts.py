@@ -10,7 +10,7 @@ from markupsafe import Markup
 from ..execution.attempt_log import DONE, FAILED, SKIPPED
 from ..operations.formatting import plain
 from ..operations.records.deploys import Deploy
-from ..operations.records.stats import MINUTE, Figures
+from ..operations.records.stats import MINUTE, Stats
 
 _MINUTES = 60
 
@@ -41,7 +41,7 @@ class Hour:
 
     @classmethod
     def of(
-        cls, minutes: Mapping[float, Figures], now: float, *, queue: str | None = None, deploys: Sequence[Deploy] = ()
+        cls, minutes: Mapping[float, Stats], now: float, *, queue: str | None = None, deploys: Sequence[Deploy] = ()
     ) -> Hour:
         """Count the jobs of all queues, or those of one queue."""
         begins = now // MINUTE * MINUTE - (_MINUTES - 1) * MINUTE

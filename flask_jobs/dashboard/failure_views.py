@@ -17,7 +17,7 @@ from ..operations.jobs.bulk import Selection
 from ..operations.records.deploys import read_deploys, version_since
 from ..operations.records.notes import store_time
 from ..operations.records.queue_sizes import count_failed
-from ..operations.records.stats import HOUR, MINUTE, Figures, read_figures, summed
+from ..operations.records.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 from ..operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ..stored import FailedJob
 from .answers import Visit, wants_json
@@ -43,7 +43,7 @@ def _causes(visit: Visit, store: StoresFailedJobs) -> Response:
     if wants_json():
         return visit.show("causes.html", {"causes": rows})
     now, upto = store_time(store), store.newest_failed()
-    minutes, hours = read_figures(store, since=now - HOUR), read_figures(store, since=now - _DAY, span=HOUR)
+    minutes, hours = read_stats(store, since=now - HOUR), read_stats(store, since=now - _DAY, span=HOUR)
     deploys = read_deploys(store)
     return visit.show(
         "causes.html",
@@ -59,13 +59,13 @@ def _causes(visit: Visit, store: StoresFailedJobs) -> Response:
             for cause, row in zip(causes, rows, strict=True)
         ],
         total=count_failed(store),
-        recent=summed(minutes.values()).total().outcomes[FAILED],
+        recent=sum_stats(minutes.values()).total().outcomes[FAILED],
         can_spread=isinstance(store, SpreadsRetries),
     )
 
 
 def _trend(
-    cause: str, minutes: Mapping[float, Figures], hours: Mapping[float, Figures], now: float
+    cause: str, minutes: Mapping[float, Stats], hours: Mapping[float, Stats], now: float
 ) -> tuple[Markup, str] | None:
     """How many jobs have failed with this cause in each minute of the last hour, or else in each hour of the last day.
 

@@ -23,8 +23,8 @@ from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace
 from ..operations.records.audit_log import Action, actions_on
 from ..operations.records.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
 from ..operations.records.notes import store_time
-from ..operations.records.queue_sizes import bounded_levels, count_failed, recent_levels
-from ..operations.records.remote_control import read_orders
+from ..operations.records.queue_sizes import count_failed, measure_queues, recent_queue_sizes
+from ..operations.records.remote_control import read_commands
 from ..operator_capabilities import ListsInOrder, Promotable, RemembersEnds
 from ..redaction import HIDDEN
 from ..serializer.metadata import display_name
@@ -51,7 +51,7 @@ def jobs(visit: Visit) -> Response:
         return _finished(visit, text)
     search, state = visit.search(text), _STATES.get(request.args.get("state", ""))
     queues = driver.queues() if search.queue is None else [search.queue]
-    now, orders, read_fields = clock.now(), read_orders(driver), visit.state.serializer.open_fields
+    now, orders, read_fields = clock.now(), read_commands(driver), visit.state.serializer.open_fields
 
     def row(job: StoredJob) -> dict[str, Any]:
         if not search.matches(job.envelope, at=job.pushed_at, read_fields=read_fields):
@@ -86,10 +86,10 @@ def jobs(visit: Visit) -> Response:
     except InvalidArgument:
         found = page(None)
     search = search if found.rows else visit.with_hint(search)
-    noted = recent_levels(driver, now=now)
+    noted = recent_queue_sizes(driver, now=now)
     sizes = [
         driver.size(queue) if levels is None else levels.sizes
-        for queue, levels in bounded_levels(driver, queues, noted).items()
+        for queue, levels in measure_queues(driver, queues, noted).items()
     ]
     counts = {
         "ready": sum(size.ready for size in sizes),

@@ -1,4 +1,4 @@
-"""The pages about the whole: the overview, queues, schedules, workers, and the log of actions."""
+"""The pages about the whole: the overview, queues, schedules, workers, and the audit log."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from ..operations.locks import read_locks, read_turns
 from ..operations.queues import QueueStatus, check_queues, read_queue, read_queues
 from ..operations.records.audit_log import read_actions
 from ..operations.records.deploys import READ_DEPLOYS, read_deploys
-from ..operations.records.heartbeats import SupervisorReport, read_roster
-from ..operations.records.notes import DEPLOYS, NoteReader, store_time
+from ..operations.records.heartbeats import SupervisorReport, read_heartbeats
+from ..operations.records.notes import DEPLOYS, NoteStore, store_time
 from ..operations.records.queue_sizes import last_counted, read_rates
-from ..operations.records.stats import HOUR, read_figures, summed
+from ..operations.records.stats import HOUR, read_stats, sum_stats
 from ..operations.schedules import outcome, read_schedules
 from ..store import BookedTurn, Hold
 from ..stored import State, StoredJob
@@ -50,7 +50,7 @@ def overview(visit: Visit) -> Response:
     """Show what needs attention, then the queues."""
     driver = visit.bound.require(Inspectable)
     of_store = check_server(visit.connection, driver)
-    notes = NoteReader(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
+    notes = NoteStore(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
     status = read_status(visit.bound, of_store, notes=notes)
     visit.last_known.keep(status.queues)
     now, supervisors, minutes = clock.now(), status.supervisors, status.minutes
@@ -60,7 +60,7 @@ def overview(visit: Visit) -> Response:
         status.document(visit.settings),
         counted=last_counted(notes),
         status=status,
-        figures=None if status.last_hour is None else documents.figures(status.last_hour),
+        figures=None if status.last_hour is None else documents.stats(status.last_hour),
         hour=Hour.of(minutes, now, deploys=read_deploys(notes)) if minutes else None,
         hours={queue.name: Hour.of(minutes, now, queue=queue.name) for queue in status.queues} if minutes else {},
         late=_late(visit, status.queues),
@@ -74,12 +74,12 @@ def overview(visit: Visit) -> Response:
 def queues(visit: Visit) -> Response:
     """Show the queues, with buttons that pause and resume them."""
     driver = visit.bound.require(Inspectable)
-    supervisors = read_roster(driver)
+    supervisors = read_heartbeats(driver)
     found = read_queues(driver, also=[visit.settings.queue], supervisors=supervisors)
     visit.last_known.keep(found)
     document = {"queues": [documents.queue(queue) for queue in found]}
     now = clock.now()
-    minutes = read_figures(driver, since=now - HOUR)
+    minutes = read_stats(driver, since=now - HOUR)
     return visit.show(
         "queues.html",
         document,
@@ -95,10 +95,10 @@ def queues(visit: Visit) -> Response:
 def queue(visit: Visit, queue: str) -> Response:
     """Show one queue: what runs, what comes next, and who works for it."""
     driver, name = visit.bound.require(Inspectable), validation.queue_name(queue)
-    supervisors = read_roster(driver)
+    supervisors = read_heartbeats(driver)
     status = read_queue(driver, name, supervisors)
     now, upto = clock.now(), store_time(driver)
-    minutes = read_figures(driver, since=now - HOUR)
+    minutes = read_stats(driver, since=now - HOUR)
     waiting = status.size.ready + status.size.delayed + status.size.waiting
 
     def row(job: StoredJob) -> dict[str, Any]:
@@ -126,7 +126,7 @@ def queue(visit: Visit, queue: str) -> Response:
         findings=check_queues([status], late_after=visit.state.config.queue_is_late_after, rates=rates),
         is_late=bool(_late(visit, [status])),
         rate=rates.get(name),
-        figures=documents.figures(summed(minutes.values()).total(queue=name)) if minutes else None,
+        figures=documents.stats(sum_stats(minutes.values()).total(queue=name)) if minutes else None,
         hour=Hour.of(minutes, now, queue=name, deploys=read_deploys(driver)) if minutes else None,
         selection=Selection(upto, f"queue:{name}", name, total=waiting) if waiting else None,
         running=running,
@@ -139,7 +139,7 @@ def queue(visit: Visit, queue: str) -> Response:
 
 def workers(visit: Visit) -> Response:
     """Show the workers by host, with the jobs that they run."""
-    supervisors = read_roster(visit.driver)
+    supervisors = read_heartbeats(visit.driver)
     hosts = [(host, list(group)) for host, group in groupby(supervisors, key=lambda supervisor: supervisor.host)]
     document = {"supervisors": [asdict(supervisor) for supervisor in supervisors]}
     can_order = isinstance(visit.driver, KeepsNotes)

@@ -19,8 +19,8 @@ from .queues import QueueStatus
 from .records.audit_log import Action
 from .records.finished import EndedJob
 from .records.queue_sizes import QueueRates
-from .records.remote_control import StopOrder
-from .records.stats import JobFigures
+from .records.remote_control import StopRequest
+from .records.stats import JobStats
 from .schedules import ScheduleStatus, outcome
 
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}
@@ -184,7 +184,7 @@ def rates(read: QueueRates) -> dict[str, Any]:
     }
 
 
-def figures(counted: JobFigures) -> dict[str, Any]:
+def stats(counted: JobStats) -> dict[str, Any]:
     """How attempts have ended, and the 95th percentiles of their wait and run times in seconds."""
     waits, runs = counted.waits.quantile(0.95), counted.runs.quantile(0.95)
     return {
@@ -205,13 +205,13 @@ def finding(found: Finding) -> dict[str, Any]:
     }
 
 
-def stopping(stop: StopOrder | None) -> dict[str, str]:
+def stopping(stop: StopRequest | None) -> dict[str, str]:
     """Who has asked to stop a running job. The key is left out for other jobs."""
     return {} if stop is None else {"stopped_by": stop.by}
 
 
 def action(done: Action) -> dict[str, Any]:
-    """An entry of the log of actions. An entry without a reason or a refusal has None there."""
+    """An entry of the audit log. An entry without a reason or a refusal has None there."""
     return {
         "key": done.key,
         "at": iso(done.at),
@@ -274,7 +274,7 @@ def instants(job: StoredJob | FailedJob) -> dict[str, float | None]:
     }
 
 
-def state_text(job: StoredJob | FailedJob, now: float, stop: StopOrder | None = None) -> str:
+def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None = None) -> str:
     """The state of a job with its most important time, such as ``due in 5 min``."""
     if isinstance(job, FailedJob):
         return f"failed {relative(job.failed_at, now)}"

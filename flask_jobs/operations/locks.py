@@ -15,10 +15,10 @@ from ..middleware.rate_limited import RateLimited
 from ..redaction import HIDDEN
 from ..store import BookedTurn, Hold, InspectableStore, stored_key
 from ..stored import StoredJob
-from .records.audit_log import Action, note_action
+from .records.audit_log import Action, record_action
 
 SUPERVISOR = "supervisor"
-"""The holder of the lock of the supervisor on duty, in place of a job."""
+"""The holder of the lock of the leader, in place of a job."""
 
 _PAGE = 1_000
 
@@ -49,15 +49,14 @@ def lock_connection(state: AppState) -> str:
 
 def inspectable_store(bound: BoundConnection) -> InspectableStore:
     """Return the store of the driver, or raise `CapabilityMissing`."""
-    driver = bound.driver
-    if isinstance(driver, KeepsLocks) and isinstance(driver.store, InspectableStore):
-        return driver.store
+    if isinstance(store := bound.require(KeepsLocks, "show locks and limits").store, InspectableStore):
+        return store
     raise CapabilityMissing(f"The connection {bound.name!r} cannot show locks and limits.")
 
 
 def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
     """Return a page of the held locks; `after` has `key` and `place` of the last `hold` on the previous page."""
-    # One more, for the lock by which supervisors agree who is on duty. No job holds that one.
+    # One more, for the lock by which supervisors agree on a leader. No job holds that one.
     holds = inspectable_store(bound).holds(after=after, limit=limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
     found = [(hold, _find(bound, hold.job_id)) for hold in held_by_jobs]
@@ -98,7 +97,7 @@ def free_locks(
     freed = [lock for lock in locks if store.free(lock.hold)]
     if by is not None and locks:
         ids, refused = tuple(lock.hold.job_id for lock in freed), "" if freed else "The lock was free already."
-        note_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
+        record_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
     return freed
 
 

@@ -13,9 +13,9 @@ from ..stored import Sizes, State, StoredJob
 from .findings import Finding
 from .formatting import duration
 from .records.audit_log import Action, latest_pauses
-from .records.heartbeats import SupervisorReport, read_roster, served
+from .records.heartbeats import SupervisorReport, read_heartbeats, served
 from .records.notes import store_time
-from .records.queue_sizes import QueueRates, bounded_levels
+from .records.queue_sizes import QueueRates, measure_queues
 
 UNSERVED_AFTER = 60.0
 """Seconds for which a job may be due while no worker serves its queue. A worker may start or restart meanwhile."""
@@ -75,7 +75,7 @@ def read_queues(
 ) -> list[QueueStatus]:
     """Read the state of all queues that hold a job or are paused, and of those in `also`, by name.
 
-    `levels` is the answer of `recent_levels`, if the caller has read it already.
+    `levels` is the answer of `recent_queue_sizes`, if the caller has read it already.
     """
     return _read(driver, sorted({*driver.queues(), *also}), supervisors, levels)
 
@@ -94,7 +94,7 @@ def _read(
 ) -> list[QueueStatus]:
     paused = read_pauses(driver)
     draining = {queue for one in supervisors if one.is_draining and not one.is_silent for queue in one.queues}
-    measured, are_served = bounded_levels(driver, queues, levels), _are_served(driver, queues, supervisors)
+    measured, are_served = measure_queues(driver, queues, levels), _are_served(driver, queues, supervisors)
     return [
         QueueStatus(
             queue,
@@ -181,7 +181,7 @@ def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:
 
 def similar_served_queue(driver: Driver, queue: str) -> str | None:
     """Return the queue with living workers that was probably meant."""
-    return similar_queue(queue, served_queues(read_roster(driver)))
+    return similar_queue(queue, served_queues(read_heartbeats(driver)))
 
 
 def similar_queue(queue: str, known: Collection[str]) -> str | None:

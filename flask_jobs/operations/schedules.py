@@ -21,7 +21,7 @@ from ..ticks import Timing, oversized_steps
 from ..validation import did_you_mean
 from .findings import Finding
 from .formatting import duration
-from .records.audit_log import Action, note_action
+from .records.audit_log import Action, record_action
 
 # How many coming ticks are shown.
 _COMING = 3
@@ -162,7 +162,7 @@ def outcome(driver: Driver, tick: Tick) -> str:
 def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) -> Pushed:
     """Dispatch the job of a schedule now. The next tick stays as it is.
 
-    `by` is the operator, for the log of actions.
+    `by` is the operator, for the audit log.
     """
     driver = bound.require(KeepsSchedules)
     schedule = _declared(bound.state, bound.name, name)
@@ -179,7 +179,7 @@ def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) ->
     report_tick(bound.events, pushes[-1], answer)
     if by is not None:
         refused = "" if answer.holder is None else f"The job {answer.holder} holds the unique key."
-        note_action(driver, Action(by, "run", f"schedule {name}", int(not refused), (answer.id,), refused=refused))
+        record_action(driver, Action(by, "run", f"schedule {name}", int(not refused), (answer.id,), refused=refused))
     return answer
 
 
@@ -188,7 +188,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
 
     Resuming also restarts a schedule that is waiting because the clock was set back.
 
-    `by` is the operator, for the log of actions.
+    `by` is the operator, for the audit log.
     """
     driver = bound.require(KeepsSchedules)
     has_changed = False
@@ -213,7 +213,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
     change_schedule(driver, name, change)
     if by is not None:
         refused = "" if has_changed else f"The schedule {'is paused already' if paused else 'was not paused'}."
-        note_action(driver, Action(by, "pause" if paused else "resume", f"schedule {name}", why=why, refused=refused))
+        record_action(driver, Action(by, "pause" if paused else "resume", f"schedule {name}", why=why, refused=refused))
     return has_changed
 
 

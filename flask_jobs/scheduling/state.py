@@ -18,7 +18,7 @@ from ..ticks import Timing
 KEPT_TICKS = 20
 """How many of its last ticks a schedule remembers."""
 
-MOST_MADE_UP = 100
+MAX_CATCH_UP = 100
 """The most ticks that are made up for at a time, the newest."""
 
 ON_TIME = 60.0
@@ -121,7 +121,7 @@ class StoredSchedule:
     def restarted(self, timing: Timing, after: float) -> StoredSchedule:
         """Return the schedule continuing from this instant, without the later ticks that are known to have fired."""
         fired = {tick.at for tick in self.ticks if tick.at > after and tick.result is TickResult.PUSHED}
-        stored = replace(self, fired_early=tuple(sorted(fired.union(self.fired_early))[-MOST_MADE_UP:]))
+        stored = replace(self, fired_early=tuple(sorted(fired.union(self.fired_early))[-MAX_CATCH_UP:]))
         return replace(stored, next=stored.next_unfired(timing, after))
 
     def is_ahead(self, timing: Timing, now: float) -> bool:
@@ -217,5 +217,5 @@ def _ticks_to_fire(
     latest_useful = ON_TIME if grace is None and missed == "none" else grace
     earliest = stored.next if latest_useful is None else max(stored.next, now - latest_useful)
     ticks = [tick for tick in begun if earliest <= tick <= now]
-    ticks = ticks or timing.newest(stored.next, now, MOST_MADE_UP if missed == "all" else 1)
+    ticks = ticks or timing.newest(stored.next, now, MAX_CATCH_UP if missed == "all" else 1)
     return [tick for tick in ticks if tick >= earliest and tick not in stored.fired_early]

@@ -1,4 +1,4 @@
-"""What one supervisor of a connection does for all of them, such as adding up their figures."""
+"""What one supervisor of a connection does for all of them, such as adding up their stats."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from ..ids import new_id
 from ..operations.findings import Finding
 from ..operations.health.checks import check_server
 from ..operations.health.status import StoreStatus, read_findings
-from ..operations.jobs.browsing import group_new
+from ..operations.jobs.browsing import group_new_failures
 from ..operations.locks import SUPERVISOR
 from ..operations.records.deploys import DeployLog
 from ..operations.records.notes import OPEN_FINDINGS
-from ..operations.records.queue_sizes import LevelKeeper
-from ..operations.records.stats import fold
+from ..operations.records.queue_sizes import QueueSizeRecorder
+from ..operations.records.stats import roll_up
 from ..scheduling.scheduler import expire_removed
 from ..store import Held, Holder
 
 ROUND_EVERY = 10.0
-"""Seconds between two rounds of the supervisor on duty.
+"""Seconds between two rounds of the leader.
 
 A finding is told within 15 seconds, and what it is about may reach the store three seconds late.
 """
 
 
-# For how long the supervisor on duty may be silent before another one takes over, in seconds.
+# For how long the leader may be silent before another one takes over, in seconds.
 _LOCK, _LOCK_SECONDS = "supervisor/duty", 20.0
 
 _KEY = "open"
@@ -55,7 +55,7 @@ _EXPIRE_SCHEDULES_EVERY = 3_600.0
 _STATUS_VALID_FOR = 3 * ROUND_EVERY
 
 
-class Duty(RunsPeriodically):
+class LeaderElection(RunsPeriodically):
     """Within the block, calls each task every few seconds, as long as no other supervisor of the connection does that.
 
     An error of one task is logged, and the tasks after it wait for the next round. `last` is called at the end of the
@@ -123,15 +123,15 @@ class LeaderTasks:
         tasks: list[Callable[[], object]] = [self._aggregate]
         if isinstance(driver, Inspectable):
             watch = FindingWatch(driver, bound.events.of_connection, self._read_findings)
-            tasks += [LevelKeeper(driver), partial(self._send_alerts, watch)]
+            tasks += [QueueSizeRecorder(driver), partial(self._send_alerts, watch)]
         if isinstance(driver, KeepsSchedules):
             declared = {schedule.name for schedule in bound.state.schedules(bound.name)}
             tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
-        return Duty(driver, tasks, last=self._aggregate)
+        return LeaderElection(driver, tasks, last=self._aggregate)
 
     def _aggregate(self) -> None:
-        fold(self._bound.require(KeepsNotes))
-        group_new(self._bound.driver)
+        roll_up(self._bound.require(KeepsNotes))
+        group_new_failures(self._bound.driver)
 
     def _send_alerts(self, watch: FindingWatch) -> None:
         with self._bound.state.isolated_context():  # signal receivers may need an app context

@@ -19,8 +19,8 @@ from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import AttemptLog
 from ..operations.health.checks import check_clock, check_jobs, check_time_limits, collect_warnings
 from ..operations.health.metrics import metrics, pool_name
-from ..operations.records.heartbeats import Presence, RosterEntry
-from ..operations.records.stats import Figures
+from ..operations.records.heartbeats import QueueHeartbeat, SupervisorHeartbeat
+from ..operations.records.stats import Stats
 from ..worker import stopping
 from ..worker.context import WorkerContext
 from ..worker.main import (
@@ -40,7 +40,7 @@ from .leader import LeaderTasks
 from .probe_server import serve_probes
 from .probes import Probes
 from .recorder import Recorder
-from .spawn.fork_server import Template
+from .spawn.fork_server import ForkServer
 from .supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ def run(
     settings: WorkSettings,
     *,
     command: Sequence[str] | None,
-    template: Template | None,
+    fork_server: ForkServer | None,
     health_socket: socket.socket | None,
     heartbeat: Path | None,
     on_ready: Callable[[], None],
@@ -73,7 +73,7 @@ def run(
         on_ready()
         if command is None:
             return _run_standalone_worker(bound, settings)
-        return _run_supervisor(bound, settings, command, probes, template)
+        return _run_supervisor(bound, settings, command, probes, fork_server)
 
 
 def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReason | None:
@@ -115,9 +115,13 @@ def log_findings(bound: BoundConnection, settings: WorkSettings, *, grace: float
 
 
 def _run_supervisor(
-    bound: BoundConnection, settings: WorkSettings, command: Sequence[str], probes: Probes, template: Template | None
+    bound: BoundConnection,
+    settings: WorkSettings,
+    command: Sequence[str],
+    probes: Probes,
+    fork_server: ForkServer | None,
 ) -> int:
-    """Start workers with this command or from the template, supervise them until a stop, and return the exit code."""
+    """Start workers with this command or from the fork server, supervise them until a stop, and return the exit code."""
     set_process_title(f"flask jobs: supervisor of {bound.name}")
     recorder = _recorder(bound)
     supervisor = Supervisor(
@@ -129,19 +133,19 @@ def _run_supervisor(
         stop_reason=_restart_request(bound, every=_CHECK_OLD_RESTART_EVERY),
         probes=probes,
         record=(lambda message: True) if recorder is None else recorder.add,
-        template=template,
+        fork_server=fork_server,
         cancel_statements=create_statement_canceller(bound).cancel_backends,
     )
     leader = LeaderTasks(bound)
     probes.metrics = lambda: metrics(
-        Figures() if recorder is None else recorder.totals,
+        Stats() if recorder is None else recorder.totals,
         {pool_name(settings.name, settings.worker.queues): probes.wanted_processes},
         leader.status,
     )
     report = partial(supervisor.report, host=socket.gethostname(), version=bound.state.config.version)
     with (
         _queue_heartbeat(bound, settings, lambda: not report().is_draining),
-        RosterEntry(bound.driver, report) if isinstance(bound.driver, KeepsNotes) else nullcontext(),
+        SupervisorHeartbeat(bound.driver, report) if isinstance(bound.driver, KeepsNotes) else nullcontext(),
         nullcontext() if settings.reload else create_scheduler(bound),  # see `worker.main.run`
         leader.join_election(),
         recorder or nullcontext(),
@@ -186,7 +190,9 @@ def _queue_heartbeat(
     """Let `status` and `explain` know which queues are served, if the driver can store that."""
     driver = bound.driver
     return (
-        Presence(driver.store, settings.worker.queues, is_serving) if isinstance(driver, KeepsLocks) else nullcontext()
+        QueueHeartbeat(driver.store, settings.worker.queues, is_serving)
+        if isinstance(driver, KeepsLocks)
+        else nullcontext()
     )
 
 

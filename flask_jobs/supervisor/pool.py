@@ -15,7 +15,7 @@ from ..background import CallThread
 from ..driver import Driver, Pausable
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import read_attempts
-from ..operations.records.heartbeats import read_roster
+from ..operations.records.heartbeats import read_heartbeats
 from ..operator_capabilities import MeasuresQueues
 from ..scoreboard.layout import ControlFlag, HeldEntry, ThreadView
 from ..worker.settings import PoolRules, WorkSettings
@@ -30,9 +30,9 @@ ENOUGH_FOR = 60
 # Seconds between two looks at the backlog, while all threads are busy.
 _LOOK_EVERY = 1.0
 
-# With a total for all hosts: seconds between two looks at the roster, and until the first one. By then the supervisors
-# that have started at the same time are in the roster, too.
-_READ_ROSTER_EVERY, _READ_ROSTER_AFTER = 5.0, 3.0
+# With a total for all hosts: seconds between reads of the heartbeats, and until the first one. By then the supervisors
+# that have started at the same time have sent theirs, too.
+_READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
 
 
 class Pool:
@@ -41,7 +41,7 @@ class Pool:
     The scoreboards show whether a thread is idle, and then the pool is large enough. Only while all threads are busy,
     or there is no worker, are the due jobs counted: in a thread of its own, because the store may answer slowly.
 
-    Pools of the same name on several hosts divide what is needed. `key` is that of this supervisor in the roster.
+    Pools of the same name on several hosts divide what is needed. `key` is that of this supervisor in the heartbeats.
     """
 
     def __init__(
@@ -60,9 +60,9 @@ class Pool:
         self._wanted = rules.least
         # How many slots may be open: by this supervisor's share of the total, and by what all of them run.
         self._share = self._room = rules.most if rules.total is None else 0
-        self._next_look, self._next_roster = -math.inf, math.inf
+        self._next_look, self._next_heartbeats = -math.inf, math.inf
         if rules.total is not None:
-            self._next_look = self._next_roster = clock.monotonic() + _READ_ROSTER_AFTER
+            self._next_look = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
         # The number of processes that were needed in each of the last seconds.
         self._needed: deque[int] = deque(maxlen=ENOUGH_FOR)
         self._next_second = 0.0
@@ -93,7 +93,7 @@ class Pool:
             self._wanted = 0
         self._has_been_idle = is_idle
         must_count = not is_idle and bool(views or not open_slots) and now >= self._next_look
-        if (must_count or now >= self._next_roster) and not self._is_looking:
+        if (must_count or now >= self._next_heartbeats) and not self._is_looking:
             self._is_looking = True
             busy_threads = [self._busy_thread(view, now) for view in busy] if must_count else None
             taken = [job for view in busy for job in view.unsettled]
@@ -131,15 +131,15 @@ class Pool:
             # After a rest two looks may follow each other at once: the first one often meets the first of many jobs.
             self._next_look = max(self._next_look, began - _LOOK_EVERY) + _LOOK_EVERY
             if self._rules.total is not None:
-                self._next_roster = began + _READ_ROSTER_EVERY
+                self._next_heartbeats = began + _READ_HEARTBEATS_EVERY
             self._is_looking = False
 
     def _read_peers(self) -> Peers:
-        """Read the roster. Pools without a name belong together if they serve the same queues."""
+        """Read the heartbeats. Pools without a name belong together if they serve the same queues."""
         work, total = (self._settings.name, self._settings.worker.queues), self._rules.total
         others = [
             report
-            for report in read_roster(self._driver)
+            for report in read_heartbeats(self._driver)
             if report.most_workers is not None
             and not report.is_silent
             and (report.name, report.queues) == work
@@ -160,7 +160,7 @@ class Pool:
         together = replace(self._rules, least=0, most=most)
         backlogs = self._backlogs(together, taken)
         if must_wait and not any(backlog.jobs for backlog in backlogs):
-            timeout = min(self._settings.worker.sleep, _READ_ROSTER_EVERY)
+            timeout = min(self._settings.worker.sleep, _READ_HEARTBEATS_EVERY)
             self._driver.wait(self._settings.worker.queues, timeout=timeout, stopping=lambda: self._has_ended)
             backlogs = self._backlogs(together, taken)
         busy_threads = [*busy_threads, *peers.busy_threads]

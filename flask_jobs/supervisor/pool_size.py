@@ -100,7 +100,7 @@ def share(total: int, mosts: Mapping[str, int]) -> dict[str, int]:
 class Peers:
     """This supervisor, which may run `most` processes, and the living ones whose pools have the same work.
 
-    `own` is the key of this one in the roster, and `others` are the reports of the others there.
+    `own` is the key of this one in the heartbeats, and `others` are the reports of the others there.
     """
 
     own: str

@@ -1,6 +1,6 @@
-"""Writes into the store how the jobs of a supervisor have ended: finished jobs each second, figures every ten.
+"""Writes into the store how the jobs of a supervisor have ended: finished jobs each second, stats every ten.
 
-Figures that are the first for a while, or that contain failed jobs, do not wait so long.
+Stats that are the first for a while, or that contain failed jobs, do not wait so long.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from ..driver import PORTION, KeepsNotes
 from ..errors import SchemaMissing
 from ..execution.attempt_log import EndedAttempt, read_attempts
 from ..ids import new_id
-from ..operations.records.finished import MOST_FINISHED, FinishedNotes
-from ..operations.records.heartbeats import read_roster
-from ..operations.records.stats import MINUTE, Figures, row
+from ..operations.records.finished import MAX_FINISHED, FinishedNotes
+from ..operations.records.heartbeats import read_heartbeats
+from ..operations.records.stats import MINUTE, Stats, raw_note
 from ..pushes import Note
 
 logger = logging.getLogger(__name__)
 
-_RECORD_EVERY, _FIGURES_EVERY, _COUNT_SUPERVISORS_EVERY = 1.0, 10.0, 60.0
+_RECORD_EVERY, _STATS_EVERY, _COUNT_SUPERVISORS_EVERY = 1.0, 10.0, 60.0
 
-# The same with failed jobs, so that findings and the list of failed jobs agree with the figures.
+# The same with failed jobs, so that findings and the list of failed jobs agree with the stats.
 _FAILURES_EVERY = 2.0
 
 # For how many messages of workers there is room while the store is slow.
@@ -40,8 +40,8 @@ class Recorder(RunsPeriodically):
     def __init__(
         self, driver: KeepsNotes, *, host: str, keep_finished: float = 3_600.0, keep_fields: bool = False
     ) -> None:
-        self.totals = Figures()
-        """The figures since the start of this supervisor."""
+        self.totals = Stats()
+        """The stats since the start of this supervisor."""
         self._driver = driver
         # Not the process id, which another supervisor may have had an hour ago.
         self._source = new_id()
@@ -51,10 +51,10 @@ class Recorder(RunsPeriodically):
             else None
         )
         self._messages: deque[bytes] = deque()
-        self._minutes: defaultdict[float, Figures] = defaultdict(Figures)
+        self._minutes: defaultdict[float, Stats] = defaultdict(Stats)
         self._unwritten: list[Note] = []
         self._number = 0
-        self._figures_at = float("-inf")
+        self._stats_at = float("-inf")
         self._count_due = clock.monotonic()
         self._thread = PeriodicThread(
             self._record,
@@ -75,46 +75,44 @@ class Recorder(RunsPeriodically):
         attempts = self._take()
         if self._finished is not None and attempts:
             if clock.monotonic() >= self._count_due:
-                self._finished.most = MOST_FINISHED // max(1, len(read_roster(self._driver)))
+                self._finished.most = MAX_FINISHED // max(1, len(read_heartbeats(self._driver)))
                 self._count_due = clock.monotonic() + _COUNT_SUPERVISORS_EVERY
             self._unwritten += self._finished.add(attempts)
         if self._minutes:
-            has_failures = any(figures.causes for figures in self._minutes.values())
-            if clock.monotonic() >= self._figures_at + (_FAILURES_EVERY if has_failures else _FIGURES_EVERY):
-                self._add_figures()
+            has_failures = any(stats.causes for stats in self._minutes.values())
+            if clock.monotonic() >= self._stats_at + (_FAILURES_EVERY if has_failures else _STATS_EVERY):
+                self._add_stats()
         self._write()
 
     def _record_last(self) -> None:
-        self._figures_at = float("-inf")
+        self._stats_at = float("-inf")
         self._record()
 
     def _take(self) -> list[EndedAttempt]:
         """Count the attempts that have ended since the last call, and return them."""
         all_attempts: list[EndedAttempt] = []
-        added: defaultdict[float, Figures] = defaultdict(Figures)
+        added: defaultdict[float, Stats] = defaultdict(Stats)
         while self._messages:
             lost, attempts = read_attempts(self._messages.popleft())
             # The attempts of a message have ended at about the same time.
             last = attempts[-1]
-            figures = added[(last.started + last.seconds) // MINUTE * MINUTE]
-            figures.add(attempts)
-            figures.lost += lost
+            stats = added[(last.started + last.seconds) // MINUTE * MINUTE]
+            stats.add(attempts)
+            stats.lost += lost
             all_attempts += attempts
-        for minute, figures in added.items():
-            self._minutes[minute].merge(figures)
-            self.totals.merge(figures)
+        for minute, stats in added.items():
+            self._minutes[minute].merge(stats)
+            self.totals.merge(stats)
         return all_attempts
 
-    def _add_figures(self) -> None:
-        self._figures_at = clock.monotonic()
-        if lost := sum(figures.lost for figures in self._minutes.values()):
-            message = (
-                "%d attempts are missing in the figures: the workers were faster than their supervisor could read."
-            )
+    def _add_stats(self) -> None:
+        self._stats_at = clock.monotonic()
+        if lost := sum(stats.lost for stats in self._minutes.values()):
+            message = "%d attempts are missing in the stats: the workers were faster than their supervisor could read."
             log.write(logger, logging.WARNING, message, lost)
-        for minute, figures in self._minutes.items():
+        for minute, stats in self._minutes.items():
             self._number += 1
-            self._unwritten.append(row(f"{self._source}:{self._number}", minute, figures))
+            self._unwritten.append(raw_note(f"{self._source}:{self._number}", minute, stats))
         self._minutes.clear()
 
     def _write(self) -> None:

@@ -1,4 +1,4 @@
-"""Carries out what operators order: pause, resume or leave, and stop a running job."""
+"""Carries out what operators command: pause, resume or leave, and stop a running job."""
 
 from __future__ import annotations
 
@@ -13,7 +13,13 @@ from ..driver import Driver, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..operations.formatting import plain
 from ..operations.records.heartbeats import supervisor_key
-from ..operations.records.remote_control import EVERY_SUPERVISOR, Orders, ReceivedOrder, WorkerOrder, read_orders
+from ..operations.records.remote_control import (
+    EVERY_SUPERVISOR,
+    Commands,
+    ControlCommand,
+    ReceivedCommand,
+    read_commands,
+)
 from ..scoreboard.layout import TIMER_STOPPED, ControlFlag, HeldEntry, ThreadView
 from ..worker.stopping import StopReason
 from .worker_process import WorkerProcess, names_of
@@ -21,10 +27,10 @@ from .worker_process import WorkerProcess, names_of
 logger = logging.getLogger(__name__)
 
 
-_STOP_REASONS = {WorkerOrder.LEAVE: StopReason.LEAVE, WorkerOrder.RESTART: StopReason.RESTART}
+_STOP_REASONS = {ControlCommand.LEAVE: StopReason.LEAVE, ControlCommand.RESTART: StopReason.RESTART}
 
 
-class OperatorOrders:
+class RemoteControl:
     """What operators have ordered one supervisor to do.
 
     `read` asks the store, in a thread that may wait for it. The other methods work with the last answer.
@@ -39,7 +45,7 @@ class OperatorOrders:
         self._started_at = clock.monotonic()
         self._addresses = (EVERY_SUPERVISOR, supervisor_key(socket.gethostname(), os.getpid()))
         # The last answer, and how long this supervisor had lived then. Another thread replaces both at once.
-        self._answer = Orders(), 0.0
+        self._answer = Commands(), 0.0
         self._followed: set[tuple[str, float]] = set()
         # By pid, for workers that were told something else than all of them.
         self._paused_workers: dict[int, bool] = {}
@@ -47,13 +53,13 @@ class OperatorOrders:
         self._stopped_at: dict[str, float] = {}
 
     def read(self) -> bool:
-        """Ask the store for orders, and say whether it has answered. A driver without notes is not asked."""
+        """Ask the store for commands, and say whether it has answered. A driver without notes is not asked."""
         if not isinstance(self._driver, KeepsNotes):
             return False
         with suppress(ConnectionLost, StoreRefused):  # fetching jobs meets the same error, and logs it
-            # Measured first: an order that is older than this supervisor must not seem younger after a slow answer.
+            # Measured first: a command that is older than this supervisor must not seem younger after a slow answer.
             lived = clock.monotonic() - self._started_at
-            self._answer = read_orders(self._driver), lived
+            self._answer = read_commands(self._driver), lived
             return True
         return False
 
@@ -63,16 +69,16 @@ class OperatorOrders:
         self.is_paused = is_paused
 
     def follow(self, processes: Sequence[WorkerProcess]) -> list[str]:
-        """Follow new orders to workers. Return who has ordered all of them to pause or to go on."""
-        orders, lived = self._answer
+        """Follow new commands to workers. Return who has ordered all of them to pause or to go on."""
+        commands, lived = self._answer
         # In a container the supervisor before this one may have had the same host and pid.
-        own = [order for order in orders.workers if order.supervisor in self._addresses and order.age < lived]
-        new = [order for order in own if order.id not in self._followed]
-        for order in new:
-            log.write(logger, logging.INFO, "%s", _line(order))
-            self._follow(order, processes)
-        self._followed = {order.id for order in own}
-        return [order.by for order in new if order.pid is None and order.order not in _STOP_REASONS]
+        own = [command for command in commands.workers if command.supervisor in self._addresses and command.age < lived]
+        new = [command for command in own if command.id not in self._followed]
+        for command in new:
+            log.write(logger, logging.INFO, "%s", _line(command))
+            self._follow(command, processes)
+        self._followed = {command.id for command in own}
+        return [command.by for command in new if command.pid is None and command.command not in _STOP_REASONS]
 
     def must_pause(self, process: WorkerProcess) -> bool:
         """Whether this worker must not fetch jobs."""
@@ -93,24 +99,24 @@ class OperatorOrders:
             is_late |= clock.monotonic() >= self._stopped_at[job.receipt] + grace
         return is_late
 
-    def _follow(self, order: ReceivedOrder, processes: Sequence[WorkerProcess]) -> None:
-        match order.order, order.pid:
-            case WorkerOrder.LEAVE | WorkerOrder.RESTART as kind, None:
+    def _follow(self, command: ReceivedCommand, processes: Sequence[WorkerProcess]) -> None:
+        match command.command, command.pid:
+            case ControlCommand.LEAVE | ControlCommand.RESTART as kind, None:
                 self.stop_reason = _STOP_REASONS[kind]
-            case WorkerOrder.LEAVE | WorkerOrder.RESTART, pid:
+            case ControlCommand.LEAVE | ControlCommand.RESTART, pid:
                 for process in processes:
                     if process.pid == pid:
                         process.set_flag(ControlFlag.STOP)
                         process.terminate()
             case kind, None:
-                self.pause(kind is WorkerOrder.PAUSE)
+                self.pause(kind is ControlCommand.PAUSE)
             case kind, pid:
-                self._paused_workers[pid] = kind is WorkerOrder.PAUSE
+                self._paused_workers[pid] = kind is ControlCommand.PAUSE
 
 
-def _line(order: ReceivedOrder) -> str:
-    who = "all workers" if order.pid is None else f"worker with pid {order.pid}"
-    return f"{plain(order.by)} has ordered: {order.order.value}, {who}."
+def _line(command: ReceivedCommand) -> str:
+    who = "all workers" if command.pid is None else f"worker with pid {command.pid}"
+    return f"{plain(command.by)} has ordered: {command.command.value}, {who}."
 
 
 def _has_returned(view: ThreadView, job: HeldEntry) -> bool:

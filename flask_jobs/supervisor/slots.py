@@ -14,7 +14,7 @@ from ..worker.settings import WorkSettings
 from ..worker.stopping import ImportedFiles, StopReason
 from .rescuer import HookQueue
 from .shutdown import Shutdown
-from .spawn.fork_server import Template
+from .spawn.fork_server import ForkServer
 from .system import usable_cores
 from .worker_process import WorkerProcess
 
@@ -105,7 +105,7 @@ class WorkerStarter:
         command: Sequence[str],
         settings: WorkSettings,
         *,
-        template: Template | None,
+        fork_server: ForkServer | None,
         hook_queue: HookQueue,
         shutdown: Shutdown,
     ) -> None:
@@ -114,7 +114,7 @@ class WorkerStarter:
         self._slots = slots
         self._command = command
         self._settings = settings
-        self._template = template
+        self._fork_server = fork_server
         self._hook_queue = hook_queue
         self._shutdown = shutdown
         self._files = ImportedFiles(with_neighbours=True) if settings.reload else None
@@ -137,7 +137,7 @@ class WorkerStarter:
         # The first process starts alone, so that an error at the start is logged once.
         if clock.monotonic() < slot.not_before or (slot.number > 1 and not self.has_been_ready):
             return
-        is_forked = self._template is not None and self._template.is_ready
+        is_forked = self._fork_server is not None and self._fork_server.is_ready
         starting = sum(not process.has_been_ready for process in processes)
         if starting >= self._max_starting and not is_forked:
             return
@@ -201,7 +201,7 @@ class WorkerStarter:
                 slot.number,
                 self._command,
                 threads=self._settings.threads,
-                template=self._template,
+                fork_server=self._fork_server,
                 held_back=len(slot.draining_threads()),
             )
         except Exception as error:  # whatever the cause, it must not be retried and logged in every round

@@ -27,11 +27,11 @@ from ..worker.stopping import StopReason
 from .health import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
 from .pool import Pool
 from .probes import Probes
-from .remote_control import OperatorOrders
+from .remote_control import RemoteControl
 from .rescuer import DeadWorker, HookQueue, Rescuer
 from .shutdown import LAST_RESCUE_SECONDS, Shutdown
 from .slots import ProcessSlot, Restart, WorkerStarter, next_restart
-from .spawn.fork_server import Template
+from .spawn.fork_server import ForkServer
 from .system import AdoptedProcesses, OomKillCounter, SupervisorSignals, SystemdNotifier
 from .worker_process import ProcessExit, WorkerProcess, running_jobs
 
@@ -66,7 +66,7 @@ _LAST_TRY_SECONDS = 1.0
 class Supervisor:
     """Runs worker processes, and no job itself.
 
-    `command` starts a worker process, unless there is a `template` to fork it from. `stop_reason` is called every two
+    `command` starts a worker process, unless there is a `fork_server`. `stop_reason` is called every two
     seconds in a thread; it may ask the store. `probes` are told in each round how the workers are. `record` takes the
     messages that say how attempts have ended (see `AttemptLog`). `cancel_statements` takes the database backends that
     a dead worker was using.
@@ -82,14 +82,14 @@ class Supervisor:
         stop_reason: Callable[[], StopReason | None] = lambda: None,
         probes: Probes | None = None,
         record: Callable[[bytes], bool] = lambda message: True,
-        template: Template | None = None,
+        fork_server: ForkServer | None = None,
         cancel_statements: Callable[[Sequence[str]], None] = lambda backends: None,
     ) -> None:
         worker = settings.worker
         retry_after = driver.retry_after if isinstance(driver, Renewable) else worker.retry_after
         self._settings = settings
         self._probes = Probes(sleep=worker.sleep) if probes is None else probes
-        self._template = template
+        self._fork_server = fork_server
         self._rules = HealthRules(
             retry_after,
             worker.defaults.timeout or 0.0,
@@ -129,15 +129,20 @@ class Supervisor:
         self._systemd = SystemdNotifier.from_environment()
         self._shutdown = Shutdown(self._processes, self._systemd, grace=settings.grace)
         self._starter = WorkerStarter(
-            self._slots, command, settings, template=template, hook_queue=self._hook_queue, shutdown=self._shutdown
+            self._slots,
+            command,
+            settings,
+            fork_server=fork_server,
+            hook_queue=self._hook_queue,
+            shutdown=self._shutdown,
         )
         self._oom_kills = OomKillCounter()
         self._adopted_processes = AdoptedProcesses(
-            has_template=template is not None,
-            adopted=[template.pid] if template is not None and template.is_ready else [],
+            has_fork_server=fork_server is not None,
+            adopted=[fork_server.pid] if fork_server is not None and fork_server.is_ready else [],
         )
         self._is_paused_by_signal = False
-        self._orders = OperatorOrders(driver)
+        self._orders = RemoteControl(driver)
         self._started_at = clock.monotonic()
         # When and why workers have died unexpectedly, the latest ones.
         self._deaths: deque[tuple[float, str]] = deque(maxlen=10)
@@ -155,8 +160,8 @@ class Supervisor:
             self._reports.start()
             self._cancellations.start()
             self._rescuer.start()
-            if self._template is not None:
-                stack.callback(self._template.discard)
+            if self._fork_server is not None:
+                stack.callback(self._fork_server.discard)
             if self._pool is not None:
                 self._pool.start()
                 stack.callback(self._pool.stop)
@@ -168,7 +173,7 @@ class Supervisor:
         return self._shutdown.exit_code
 
     def report(self, *, host: str, version: str | None) -> SupervisorReport:
-        """Return the state of the workers for the roster. Safe to call from another thread."""
+        """Return the state of the workers for the heartbeat. Safe to call from another thread."""
         now, settings = clock.monotonic(), self._settings
         return SupervisorReport(
             host=host,
@@ -235,8 +240,8 @@ class Supervisor:
         slot.draining.append(process)
         slot.process = None
         slot.schedule(Restart.AT_ONCE, clock.monotonic())
-        if self._template is not None and reason is StopReason.CODE_CHANGED:
-            self._template.discard()
+        if self._fork_server is not None and reason is StopReason.CODE_CHANGED:
+            self._fork_server.discard()
 
     def _check_process(self, slot: ProcessSlot, process: WorkerProcess) -> None:
         """Handle the exit of the process if it has ended, or kill the process if one of its threads is unhealthy."""
@@ -296,8 +301,8 @@ class Supervisor:
         if restart is Restart.AT_ONCE and process.pending_hooks:
             restart = Restart.LATER
         slot.schedule(restart, dead_worker.died_at)
-        if self._template is not None and process.stop_reason is StopReason.CODE_CHANGED:
-            self._template.discard()
+        if self._fork_server is not None and process.stop_reason is StopReason.CODE_CHANGED:
+            self._fork_server.discard()
 
     def _dead_worker(self, process: WorkerProcess, exited: ProcessExit) -> DeadWorker:
         """Read from the scoreboard what the dead process held."""

@@ -150,14 +150,14 @@ def usable_cores() -> int:
 class AdoptedProcesses:
     """Reaps processes whose parent has ended, if this process has adopted them.
 
-    That is the first process of a container, and a supervisor with a template.
+    That is the first process of a container, and a supervisor with a fork server.
 
     Only the main thread adopts processes. A process that this program has started itself, in any thread, is left alone:
     the code that started it waits for its exit code. `adopted` are the processes that were adopted before.
     """
 
-    def __init__(self, *, has_template: bool = False, adopted: Collection[int] = ()) -> None:
-        self._adopts = (has_template or os.getpid() == 1) and hasattr(os, "waitid")
+    def __init__(self, *, has_fork_server: bool = False, adopted: Collection[int] = ()) -> None:
+        self._adopts = (has_fork_server or os.getpid() == 1) and hasattr(os, "waitid")
         self._own = _child_pids().difference(adopted) if self._adopts else set()
 
     def reap(self, workers: Collection[int]) -> None:

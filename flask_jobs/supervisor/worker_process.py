@@ -25,7 +25,7 @@ from ..worker.subprocesses import find_process_trees, kill_processes
 from .health import KillReason
 from .spawn.command import initial_directory, initial_environment
 from .spawn.early import take_early_worker
-from .spawn.fork_server import TEMPLATE_VARIABLE, Template
+from .spawn.fork_server import FORK_SERVER_VARIABLE, ForkServer
 from .system import SYSTEMD_VARIABLES
 
 logger = logging.getLogger(__name__)
@@ -68,9 +68,15 @@ class WorkerProcess:
 
     @classmethod
     def start(
-        cls, slot: int, command: Sequence[str], *, threads: int, template: Template | None = None, held_back: int = 0
+        cls,
+        slot: int,
+        command: Sequence[str],
+        *,
+        threads: int,
+        fork_server: ForkServer | None = None,
+        held_back: int = 0,
     ) -> WorkerProcess:
-        """Fork a worker process from the template if it is ready, or start the command as one."""
+        """Fork a worker process from the fork server if it is ready, or start the command as one."""
         scoreboard, memory = Scoreboard.create(threads)
         scoreboard.hold_back(held_back)
         reading, writing = os.pipe()
@@ -78,8 +84,8 @@ class WorkerProcess:
         try:
             # A worker may stop reading, for a job can close the pipe: a full pipe must not block the supervisor.
             os.set_blocking(writing, False)
-            forked = template.fork(handle) if template is not None and template.is_ready else None
-            process = forked or _start_command(command, handle, template)
+            forked = fork_server.fork(handle) if fork_server is not None and fork_server.is_ready else None
+            process = forked or _start_command(command, handle, fork_server)
         except BaseException:
             os.close(writing)
             scoreboard.close()
@@ -197,7 +203,7 @@ class WorkerProcess:
         return f"; it was running {names_of(jobs)}" if jobs else ""
 
     def report(self) -> WorkerReport:
-        """Return the state of the process for the roster."""
+        """Return the state of the process for the heartbeat."""
         now, views = clock.monotonic(), self.views()
         jobs = [_running_job(job, view, now) for view in views if (job := view.current_job) is not None]
         is_paused = self.scoreboard.has_flag(ControlFlag.PAUSE)
@@ -266,17 +272,17 @@ class WorkerProcess:
             os.killpg(self.pid, signal.SIGKILL)
 
 
-def _start_command(command: Sequence[str], handle: SupervisorHandle, template: Template | None) -> StartedProcess:
-    """Start the command as a worker process, which leaves a template behind if there is none."""
+def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server: ForkServer | None) -> StartedProcess:
+    """Start the command as a worker process, which leaves a fork server behind if there is none."""
     if (early := take_early_worker()) is not None and (process := early.begin(handle)) is not None:
         return process
     environment = {name: value for name, value in initial_environment().items() if name not in SYSTEMD_VARIABLES}
     environment[VARIABLE] = str(handle)
     with ExitStack() as stack:
         descriptors = list(handle.descriptors)
-        if template is not None and not template.is_awaited:
-            connection = stack.enter_context(template.connect())
-            environment[TEMPLATE_VARIABLE] = str(connection.fileno())
+        if fork_server is not None and not fork_server.is_awaited:
+            connection = stack.enter_context(fork_server.connect())
+            environment[FORK_SERVER_VARIABLE] = str(connection.fileno())
             descriptors.append(connection.fileno())
         return subprocess.Popen(
             command,

@@ -53,14 +53,14 @@ class Outage:
         now = clock.monotonic()
         if self._began is None:
             self._began = self._logged_at = now
-            log.write(logger, logging.WARNING, "The store is away; trying again until it is back: %s", error)
+            log.write(logger, logging.WARNING, "The store is unavailable; trying again until it is back: %s", error)
         elif now - self._logged_at >= _LOG_EVERY:
             self._logged_at = now
-            log.write(logger, logging.WARNING, "The store has been away for %.0f s: %s", self.seconds, error)
+            log.write(logger, logging.WARNING, "The store has been unavailable for %.0f s: %s", self.seconds, error)
 
     def log_giving_up(self) -> None:
         """Log that the worker stops because of the outage."""
-        log.write(logger, logging.ERROR, "Giving up: the store has been away for %.1f s.", self.seconds)
+        log.write(logger, logging.ERROR, "Giving up: the store has been unavailable for %.1f s.", self.seconds)
 
     def note_answer(self) -> None:
         """Note that the store has answered, which ends an outage."""

@@ -69,7 +69,7 @@ def test_the_log_shows_each_action_whole(site: Site, open_page: Open) -> None:
 
     page.get_by_role("link", name="Look at the failure").click()
     page.get_by_role("button", name="Retry one").click()
-    page.get_by_role("link", name="Log of actions").click()
+    page.get_by_role("link", name="Audit log").click()
 
     action = page.get_by_role("cell", name="retry job")
     assert action.evaluate("cell => cell.scrollWidth - cell.clientWidth") == 0

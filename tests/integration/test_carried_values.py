@@ -10,7 +10,7 @@ from flask import g
 
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob
 from flask_jobs.app_state import BoundConnection
-from flask_jobs.operations.jobs.edit import retry_changed
+from flask_jobs.operations.jobs.edit import retry_edited
 from tests.apps import Order, Shop
 
 tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
@@ -107,7 +107,7 @@ def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of
     g.request = 7
     (failed,) = carrying.driver().failed()
 
-    retry_changed(
+    retry_edited(
         BoundConnection(carrying.state, carrying.state.connections.settings("database"), carrying.driver()),
         failed,
         {"by": 2},

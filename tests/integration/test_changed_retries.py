@@ -10,7 +10,7 @@ import pytest
 from flask_jobs import InvalidArgument
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.ids import new_id
-from flask_jobs.operations.jobs.edit import retry_changed
+from flask_jobs.operations.jobs.edit import retry_edited
 from flask_jobs.stored import FailedJob
 from tests.apps import Burst, Shop
 
@@ -25,7 +25,7 @@ def shop(open_shop: Callable[..., Shop]) -> Any:
 
 
 def retry(shop: Shop, failed: FailedJob) -> str:
-    return retry_changed(
+    return retry_edited(
         BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver()), failed, {"word": "two"}
     )
 

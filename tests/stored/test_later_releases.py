@@ -13,7 +13,7 @@ from flask_jobs.dispatch.recovery import read_record
 from flask_jobs.envelope import Entry, Event, Key, Partition, Ties
 from flask_jobs.execution.attempt_log import EndedAttempt, count_done, read_attempts
 from flask_jobs.ids import new_id
-from flask_jobs.operations.records.stats import Figures
+from flask_jobs.operations.records.stats import Stats
 from flask_jobs.registry.options import JobOptions
 
 
@@ -25,7 +25,7 @@ def test_an_unknown_job_option_is_ignored() -> None:
 
 def test_an_attempt_with_a_trailing_field_is_recorded() -> None:
     attempt = EndedAttempt(new_id(), "mail", "default", "done", 1, 10.0, 11.0, 0.5)
-    message, statistics = marshal.dumps((3, [tuple(attempt), (*attempt, "new")], "new")), Figures()
+    message, statistics = marshal.dumps((3, [tuple(attempt), (*attempt, "new")], "new")), Stats()
 
     lost, attempts = read_attempts(message)
     statistics.add(attempts)

@@ -24,11 +24,11 @@ from flask_jobs.operations.records.heartbeats import (
     SupervisorReport,
     WorkerDeath,
     WorkerReport,
-    read_roster,
+    read_heartbeats,
 )
-from flask_jobs.operations.records.queue_sizes import read_levels
-from flask_jobs.operations.records.remote_control import StopOrder, read_orders
-from flask_jobs.operations.records.stats import read_figures, summed
+from flask_jobs.operations.records.queue_sizes import read_queue_sizes
+from flask_jobs.operations.records.remote_control import StopRequest, read_commands
+from flask_jobs.operations.records.stats import read_stats, sum_stats
 from flask_jobs.pushes import Note
 from flask_jobs.scheduling.scheduler import read_notes
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
@@ -77,17 +77,17 @@ def test_a_heartbeat_is_read(driver: MemoryDriver) -> None:
     job = RunningJob(RUNNING, "mail", "default", 1, 2.5, 60.0)
     worker, death = WorkerReport(1, 41, jobs=(job,), memory=50_000_000, done=9), WorkerDeath("killed", 30.0)
 
-    assert read_roster(driver) == [
+    assert read_heartbeats(driver) == [
         SupervisorReport("web-1", 40, ("default",), 120.0, "mailers", "v1", False, (worker,), (death,), 4)
     ]
 
 
 def test_control_commands_are_read(driver: MemoryDriver) -> None:
-    commands = read_orders(driver)
+    commands = read_commands(driver)
 
-    assert commands.stops == {RUNNING: StopOrder(RUNNING, 1, "cy")}
+    assert commands.stops == {RUNNING: StopRequest(RUNNING, 1, "cy")}
     assert {(each.order.value, each.supervisor, each.pid, each.by) for each in commands.workers} == {
-        ("pause", read_roster(driver)[0].key, 41, "ann"),
+        ("pause", read_heartbeats(driver)[0].key, 41, "ann"),
         ("restart", "*", None, "bob"),
     }
 
@@ -117,7 +117,7 @@ def test_an_open_finding_is_closed(driver: MemoryDriver) -> None:
 
 
 def test_queue_sizes_are_read(driver: MemoryDriver) -> None:
-    assert read_levels(driver, since=NOW - 60) == {NOW: {"default": Sizes(reserved=1)}}
+    assert read_queue_sizes(driver, since=NOW - 60) == {NOW: {"default": Sizes(reserved=1)}}
 
 
 def test_a_finished_job_is_read_with_its_body(driver: MemoryDriver) -> None:
@@ -127,7 +127,7 @@ def test_a_finished_job_is_read_with_its_body(driver: MemoryDriver) -> None:
 
 @pytest.mark.parametrize("span", [60.0, 3_600.0])
 def test_recent_and_rolled_up_statistics_are_summed(driver: MemoryDriver, span: float) -> None:
-    statistics = summed(read_figures(driver, since=NOW - 3_600, span=span).values())
+    statistics = sum_stats(read_stats(driver, since=NOW - 3_600, span=span).values())
     total = statistics.total(queue="default", name="mail")
 
     assert (total.outcomes, statistics.causes) == ({"done": 1, "failed": 1}, {"c0ffee": 1})

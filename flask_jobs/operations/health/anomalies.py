@@ -13,8 +13,8 @@ from ..findings import Finding
 from ..formatting import duration
 from ..jobs.browsing import read_causes
 from ..records.heartbeats import LONG_RUN, SupervisorReport
-from ..records.notes import NoteReader
-from ..records.stats import HOUR, MINUTE, Figures, read_figures, summed
+from ..records.notes import NoteStore
+from ..records.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
 """A failure is rising from so many jobs in ten minutes on, and from so many times its usual number."""
@@ -32,7 +32,7 @@ _DAY = 24 * HOUR
 
 
 @dataclass(frozen=True, slots=True)
-class Habits:
+class Baseline:
     """How things went in the last day, and in its last ten minutes, to which they are compared.
 
     `failures` and `recent` are the numbers of jobs that have failed, by cause. `runs_p95` is how many seconds the runs
@@ -48,41 +48,41 @@ class Habits:
 def read_anomalies(
     driver: Driver,
     supervisors: Sequence[SupervisorReport],
-    minutes: Mapping[float, Figures],
-    notes: NoteReader,
+    minutes: Mapping[float, Stats],
+    notes: NoteStore,
     *,
     now: float,
 ) -> list[Finding]:
     """Compare the present with the last day.
 
-    `minutes` has the figures of the last minutes, from `now - RECENT` on. `now` is the store's time.
+    `minutes` has the stats of the last minutes, from `now - RECENT` on. `now` is the store's time.
     """
-    recent = summed(minutes.values())
+    recent = sum_stats(minutes.values())
     jobs = [
         job.seconds + report.seconds_ago for report in supervisors for worker in report.workers for job in worker.jobs
     ]
     if not recent.causes and max(jobs, default=0.0) < LONG_RUN:
         return []
-    hours = read_figures(notes, since=now - _DAY, span=HOUR)
+    hours = read_stats(notes, since=now - _DAY, span=HOUR)
     deployed = deployed_ago(supervisors)
-    habits = habits_of(hours, recent, deployed_at=None if deployed is None else now - deployed)
-    # The supervisor on duty has grouped failed jobs just before it looks for findings.
+    baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
+    # The leader has grouped failed jobs just before it looks for findings.
     causes = read_causes(driver, with_latest=False) if recent.causes else []
-    return [*check_failures(causes, habits, deployed=deployed, now=now), *check_runs(supervisors, habits)]
+    return [*check_failures(causes, baseline, deployed=deployed, now=now), *check_runs(supervisors, baseline)]
 
 
-def habits_of(hours: Mapping[float, Figures], recent: Figures, *, deployed_at: float | None) -> Habits:
-    """Return what is usual, from figures by hour and those of the last ten minutes."""
-    day, before = summed(hours.values()), Counter[str]()
-    for begins, figures in hours.items():
+def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at: float | None) -> Baseline:
+    """Return what is usual, from stats by hour and those of the last ten minutes."""
+    day, before = sum_stats(hours.values()), Counter[str]()
+    for begins, stats in hours.items():
         if deployed_at is not None and begins + HOUR <= deployed_at:
-            before.update(figures.causes)
+            before.update(stats.causes)
     runs_p95 = {}
     for name in {name for _, name, _ in day}:
         runs = day.total(name=name).runs
         if runs.total >= _ENOUGH_RUNS and (p95 := runs.quantile(0.95)) is not None:
             runs_p95[name] = p95
-    return Habits(day.causes, recent.causes, runs_p95, frozenset(before))
+    return Baseline(day.causes, recent.causes, runs_p95, frozenset(before))
 
 
 def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
@@ -95,17 +95,17 @@ def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
 
 
 def check_failures(
-    causes: Sequence[FailureCause], habits: Habits, *, deployed: float | None, now: float
+    causes: Sequence[FailureCause], baseline: Baseline, *, deployed: float | None, now: float
 ) -> Iterator[Finding]:
     """Return which failures are new since the last deploy, `deployed` seconds ago, or rising.
 
     The most frequent one comes first.
     """
-    for cause in sorted(causes, key=lambda cause: -habits.recent.get(cause.key, 0)):
-        recent = habits.recent.get(cause.key, 0)
+    for cause in sorted(causes, key=lambda cause: -baseline.recent.get(cause.key, 0)):
+        recent = baseline.recent.get(cause.key, 0)
         # The ten minutes are part of the day.
-        usual = max(0, habits.failures.get(cause.key, 0) - recent) * RECENT / (_DAY - RECENT)
-        is_new = deployed is not None and cause.first_at >= now - deployed and cause.key not in habits.known_before
+        usual = max(0, baseline.failures.get(cause.key, 0) - recent) * RECENT / (_DAY - RECENT)
+        is_new = deployed is not None and cause.first_at >= now - deployed and cause.key not in baseline.known_before
         if recent and is_new:
             times = "once" if cause.count == 1 else f"{cause.count:,} times"
             yield _failure("new-failure", cause, f"{times} since the last deploy, {duration(deployed or 0.0)} ago,")
@@ -113,7 +113,7 @@ def check_failures(
             yield _failure("rising-failure", cause, f"{recent:,} times in the last ten minutes")
 
 
-def check_runs(supervisors: Sequence[SupervisorReport], habits: Habits) -> Iterator[Finding]:
+def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> Iterator[Finding]:
     """Return which jobs run unusually long, the longest first."""
     running = [
         (job.seconds + report.seconds_ago, job, report.host)
@@ -123,7 +123,7 @@ def check_runs(supervisors: Sequence[SupervisorReport], habits: Habits) -> Itera
         for job in worker.jobs
     ]
     for seconds, job, host in sorted(running, key=lambda each: -each[0]):
-        usual = habits.runs_p95.get(job.name)
+        usual = baseline.runs_p95.get(job.name)
         if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):
             problem = (
                 f"{job.name} has been running for {duration(seconds)} on {host} (job {job.id}); 95 % of its runs take "

@@ -18,16 +18,16 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from ..findings import KINDS
-from ..records.stats import BOUNDS, Figures, Histogram
+from ..records.stats import BOUNDS, Histogram, Stats
 from .status import StoreStatus
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 
-def exposition(figures: Figures, processes: Mapping[str, int], status: StoreStatus | None) -> str:
+def exposition(stats: Stats, processes: Mapping[str, int], status: StoreStatus | None) -> str:
     """Return all metrics as text. Without a `status` those that concern the store are left out."""
     registry = CollectorRegistry()
-    registry.register(_Collector([*_of_figures(figures), *_of_pools(processes), *_of_store(status)]))
+    registry.register(_Collector([*_of_stats(stats), *_of_pools(processes), *_of_store(status)]))
     return generate_latest(registry).decode()
 
 
@@ -39,14 +39,14 @@ class _Collector(Collector):
         return self._metrics
 
 
-def _of_figures(figures: Figures) -> Iterator[Metric]:
+def _of_stats(stats: Stats) -> Iterator[Metric]:
     ended = CounterMetricFamily(
         "flask_jobs_ended", "Attempts that have ended, by outcome", labels=("queue", "name", "outcome")
     )
     labels = ("queue", "name")
     waits = HistogramMetricFamily("flask_jobs_wait_seconds", "How long jobs were due before they ran", labels=labels)
     runs = HistogramMetricFamily("flask_jobs_run_seconds", "How long attempts ran", labels=labels)
-    for queue, name, job in figures:
+    for queue, name, job in stats:
         for outcome, count in list(job.outcomes.items()):  # the recorder may add one meanwhile
             ended.add_metric((queue, name, outcome), count)
         waits.add_metric((queue, name), _buckets(job.waits), job.waits.seconds)

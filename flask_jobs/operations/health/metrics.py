@@ -1,6 +1,6 @@
-"""What `/metrics` answers: a supervisor tells the figures of its own workers, the dashboard those of all hosts.
+"""What `/metrics` answers: a supervisor tells the stats of its own workers, the dashboard those of all hosts.
 
-The state of the store is told by the supervisor on duty only, so that sums over all supervisors are right.
+The state of the store is told by the leader only, so that sums over all supervisors are right.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from http import HTTPStatus
 
 from ... import clock
 from ...app_state import BoundConnection
-from ..records.notes import NoteReader
-from ..records.stats import HOUR, Figures, ahead, read_figures, summed
+from ..records.notes import NoteStore
+from ..records.stats import HOUR, Stats, prefetch_limits, read_stats, sum_stats
 from .checks import check_server
 from .status import FINDING_NOTES, StoreStatus, read_findings
 
@@ -34,7 +34,7 @@ class Answer:
         return self.status is HTTPStatus.OK
 
 
-def metrics(figures: Figures, processes: Mapping[str, int], status: StoreStatus | None = None) -> Answer:
+def metrics(stats: Stats, processes: Mapping[str, int], status: StoreStatus | None = None) -> Answer:
     """Return the metrics as text for Prometheus. `processes` says how many are to run, by pool."""
     try:
         from .exposition import CONTENT_TYPE, exposition
@@ -43,7 +43,7 @@ def metrics(figures: Figures, processes: Mapping[str, int], status: StoreStatus 
             raise
         message = 'Metrics need the extra "metrics" of flask_jobs: pip install "prometheus-client>=0.20"'
         return Answer(message, HTTPStatus.NOT_IMPLEMENTED)
-    return Answer(exposition(figures, processes, status), content_type=CONTENT_TYPE)
+    return Answer(exposition(stats, processes, status), content_type=CONTENT_TYPE)
 
 
 def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
@@ -53,13 +53,13 @@ def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
     """
     today = clock.now() // _DAY * _DAY
     of_store = check_server(bound.name, bound.driver)
-    notes = NoteReader(bound.driver, {**FINDING_NOTES, **ahead(HOUR, 25)})
+    notes = NoteStore(bound.driver, {**FINDING_NOTES, **prefetch_limits(HOUR, 25)})
     status = read_findings(bound, of_store, notes=notes)
     processes: Counter[str] = Counter()
     for report in status.supervisors:
         if not report.is_silent:
             processes[pool_name(report.name, report.queues)] += len(report.workers)
-    return metrics(summed(read_figures(notes, since=today, span=HOUR).values()), processes, status)
+    return metrics(sum_stats(read_stats(notes, since=today, span=HOUR).values()), processes, status)
 
 
 def pool_name(name: str | None, queues: tuple[str, ...]) -> str:

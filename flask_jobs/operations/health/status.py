@@ -16,35 +16,35 @@ from ...stored import Sizes
 from .. import documents
 from ..findings import Finding, worst_first
 from ..queues import QueueStatus, check_queues, read_queues
-from ..records.heartbeats import READ_REPORTS, SupervisorReport, check_roster, read_roster
-from ..records.notes import HEARTBEATS, QUEUE_SIZES, NoteReader, store_time
-from ..records.queue_sizes import QueueRates, count_failed, read_rates, recent_levels
-from ..records.stats import HOUR, MINUTE, Figures, JobFigures, ahead, read_figures, summed
+from ..records.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
+from ..records.notes import HEARTBEATS, QUEUE_SIZES, NoteStore, store_time
+from ..records.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
+from ..records.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
 from ..schedules import check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .checks import compare_clocks
 
 # The notes from which `read_findings` and `read_status` tell of the last ten minutes and the last hour.
-FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **ahead(MINUTE, 11)}
-STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, **ahead(MINUTE, 61)}
+FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **prefetch_limits(MINUTE, 11)}
+STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, **prefetch_limits(MINUTE, 61)}
 
 
 @dataclass(frozen=True, slots=True)
 class StoreStatus:
     """One reading of a connection. `failed` is None if the driver keeps no failed jobs.
 
-    `last_hour` is how the jobs of all workers have ended; None if the driver keeps no figures. `rates` are those of
-    queues that have had jobs in the last minutes. `minutes` are the figures that were read for this, by minute, and
+    `last_hour` is how the jobs of all workers have ended; None if the driver keeps no stats. `rates` are those of
+    queues that have had jobs in the last minutes. `minutes` are the stats that were read for this, by minute, and
     `levels` the sizes of the queues in the last minutes.
     """
 
     findings: Sequence[Finding]
     queues: Sequence[QueueStatus]
     failed: int | None
-    last_hour: JobFigures | None = None
+    last_hour: JobStats | None = None
     rates: Mapping[str, QueueRates] = field(default_factory=dict)
     supervisors: Sequence[SupervisorReport] = ()
-    minutes: Mapping[float, Figures] = field(default_factory=dict)
+    minutes: Mapping[float, Stats] = field(default_factory=dict)
     levels: Mapping[float, Mapping[str, Sizes]] = field(default_factory=dict)
 
     @property
@@ -56,8 +56,8 @@ class StoreStatus:
         """
         told = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
         counts = Counter[str]()
-        for _, name, figures in summed(self.minutes.values()) if self.failed else ():
-            counts[name] += figures.outcomes[FAILED]
+        for _, name, stats in sum_stats(self.minutes.values()) if self.failed else ():
+            counts[name] += stats.outcomes[FAILED]
         return {name: count for name, count in counts.most_common() if count and name not in told}
 
     def document(self, settings: ConnectionSettings) -> dict[str, Any]:
@@ -71,48 +71,48 @@ class StoreStatus:
                 for queue in self.queues
             ],
             "failed": self.failed,
-            "last_hour": None if self.last_hour is None else documents.figures(self.last_hour),
+            "last_hour": None if self.last_hour is None else documents.stats(self.last_hour),
         }
 
 
-def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteReader | None = None) -> StoreStatus:
+def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteStore | None = None) -> StoreStatus:
     """Read the state of the connection, its last hour and its rates. `of_store` is from `check_server`.
 
     `notes` has just read `STATUS_NOTES` ahead, if the caller wants others as well.
     """
     driver = bound.driver
-    notes = notes or NoteReader(driver, STATUS_NOTES)
+    notes = notes or NoteStore(driver, STATUS_NOTES)
     status = read_findings(bound, of_store, notes=notes, last_hour=True)
     failed = count_failed(driver, status.levels) if isinstance(driver, StoresFailedJobs) else None
-    last_hour = summed(status.minutes.values()).total() if isinstance(driver, KeepsNotes) else None
+    last_hour = sum_stats(status.minutes.values()).total() if isinstance(driver, KeepsNotes) else None
     return replace(status, failed=failed, last_hour=last_hour)
 
 
 def read_findings(
-    bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteReader | None = None, last_hour: bool = False
+    bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteStore | None = None, last_hour: bool = False
 ) -> StoreStatus:
     """Read the queues, the workers and the schedules, and what about them needs an operator, but no more.
 
-    `notes` has just read `FINDING_NOTES` ahead, if the caller wants others as well. `last_hour`: also read the figures
+    `notes` has just read `FINDING_NOTES` ahead, if the caller wants others as well. `last_hour`: also read the stats
     of the last hour, and the rates of all queues.
     """
     driver = bound.require(Inspectable)
-    notes = notes or NoteReader(driver, FINDING_NOTES)
+    notes = notes or NoteStore(driver, FINDING_NOTES)
     now, host_time = notes.present or store_time(driver), clock.now()
-    supervisors = read_roster(notes)
-    levels = recent_levels(notes, now=now) if last_hour else None
+    supervisors = read_heartbeats(notes)
+    levels = recent_queue_sizes(notes, now=now) if last_hour else None
     queues = read_queues(driver, also=[bound.settings.queue], supervisors=supervisors, levels=levels)
-    minutes = read_figures(notes, since=now - (HOUR if last_hour else RECENT))
-    recent = {begins: figures for begins, figures in minutes.items() if begins > now - RECENT - MINUTE}
+    minutes = read_stats(notes, since=now - (HOUR if last_hour else RECENT))
+    recent = {begins: stats for begins, stats in minutes.items() if begins > now - RECENT - MINUTE}
     late_after = bound.state.config.queue_is_late_after
-    # The supervisor on duty reads this every few seconds. Only the sentence about a late queue needs the rates.
+    # The leader reads this every few seconds. Only the sentence about a late queue needs the rates.
     needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
     rates = read_rates(driver, now=now, supervisors=supervisors, minutes=recent, levels=levels) if needs_rates else {}
     schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
     findings = worst_first(
         [
             *check_queues(queues, late_after=late_after, rates=rates),
-            *check_roster(supervisors, retry_after=bound.settings.retry_after),
+            *check_heartbeats(supervisors, retry_after=bound.settings.retry_after),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
             *read_anomalies(driver, supervisors, recent, notes, now=now),
             *of_store,

@@ -1,6 +1,6 @@
 """What operators do to jobs and queues that they name. Each step sends its signal and its log line.
 
-With `by`, the name of the operator, the action is noted in the log of actions, with the reason `why`.
+With `by`, the name of the operator, the action is noted in the audit log, with the reason `why`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ...ids import new_id
 from ...operator_capabilities import Promotable
 from ...stored import State, StoredJob
 from ..formatting import duration
-from ..records.audit_log import Action, note_action, subject_of
+from ..records.audit_log import Action, record_action, subject_of
 from ..records.remote_control import request_stops
 
 RUNS = "The job is running."
@@ -58,7 +58,7 @@ def retry_jobs(
 ) -> ActionResult:
     """Return failed jobs to their queues, under new ids."""
     driver, events = bound.require(StoresFailedJobs), bound.events.of_connection
-    with _noted(driver, "retry", by, why, result) as report:
+    with _audited(driver, "retry", by, why, result) as report:
         for job_id in _valid(ids, report):
             new = new_id()
             try:
@@ -85,7 +85,7 @@ def forget_jobs(
 ) -> ActionResult:
     """Delete failed jobs."""
     driver, events = bound.require(StoresFailedJobs), bound.events
-    with _noted(driver, "forget", by, why, result) as report:
+    with _audited(driver, "forget", by, why, result) as report:
         for job_id in _valid(ids, report):
             job = driver.find_failed(job_id)
             if job is not None and driver.forget(job_id):
@@ -106,7 +106,7 @@ def cancel_jobs(
 ) -> ActionResult:
     """Delete waiting jobs."""
     driver, events = bound.require(Inspectable), bound.events
-    with _noted(driver, "cancel", by, why, result) as report:
+    with _audited(driver, "cancel", by, why, result) as report:
         for job_id in _valid(ids, report):
             job = driver.find(job_id)
             if job is not None and driver.cancel(job_id):
@@ -124,7 +124,7 @@ def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None =
     driver = bound.require(Inspectable)
     promotable = bound.require(Promotable, "run delayed jobs at once")
     events = bound.events.of_connection
-    with _noted(driver, "run-now", by, why) as report:
+    with _audited(driver, "run-now", by, why) as report:
         for job_id in _valid(ids, report):
             job = driver.find(job_id)
             if job is None:
@@ -155,7 +155,7 @@ def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str =
         else:
             report.keep(job_id, "The job is not running.")
     request_stops(notes, running, by=by)
-    with _noted(driver, "stop", by, why, report):
+    with _audited(driver, "stop", by, why, report):
         report.done += [job.envelope.id for job in running]
     return report
 
@@ -168,7 +168,7 @@ def cancel_batch(bound: BoundConnection, batch_id: str, *, by: str | None = None
         bound.events.of_connection.batch_cancelled(batch_id)
     if by is not None:
         refused = "" if is_cancelled else "The batch is over, or was cancelled before."
-        note_action(driver, Action(by, "cancel", f"batch {batch_id}", why=why, refused=refused))
+        record_action(driver, Action(by, "cancel", f"batch {batch_id}", why=why, refused=refused))
     return is_cancelled
 
 
@@ -181,7 +181,7 @@ def pause_queue(
     bound.events.of_connection.paused(queue, seconds=seconds)
     if by is not None:
         span = "" if seconds is None else f" for {duration(seconds)}"
-        note_action(driver, Action(by, "pause", f"queue {queue}{span}", why=why))
+        record_action(driver, Action(by, "pause", f"queue {queue}{span}", why=why))
 
 
 def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, why: str = "") -> bool:
@@ -192,12 +192,12 @@ def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, w
         bound.events.of_connection.resumed(queue)
     if by is not None:
         refused = "" if was_paused else "The queue was not paused."
-        note_action(driver, Action(by, "resume", f"queue {queue}", why=why, refused=refused))
+        record_action(driver, Action(by, "resume", f"queue {queue}", why=why, refused=refused))
     return was_paused
 
 
 @contextmanager
-def _noted(
+def _audited(
     driver: Driver, what: str, by: str | None, why: str, result: ActionResult | None = None
 ) -> Iterator[ActionResult]:
     """Return the result to fill, and note at the end of the block what was done, also if an error ends the block."""
@@ -208,7 +208,7 @@ def _noted(
         if by is not None and (ids := report.done or report.kept):
             refused = "" if report.done else report.reasons[ids[0]]
             action = Action(by, what, subject_of(ids), len(report.done), tuple(ids), why, refused)
-            note_action(driver, replace(action, new_ids=tuple(report.new_ids)))
+            record_action(driver, replace(action, new_ids=tuple(report.new_ids)))
 
 
 def _valid(ids: Iterable[str], result: ActionResult) -> Iterator[str]:

@@ -32,7 +32,7 @@ PAGE = 20
 # as many jobs as the one before.
 _PAGE_BYTES, _GROWTH = 10_000_000, 8
 
-# For how many seconds a page or a round of the supervisor on duty groups failed jobs. The next one goes on.
+# For how many seconds a page or a round of the leader groups failed jobs. The next one goes on.
 _GROUP_SECONDS = 0.5
 
 
@@ -219,13 +219,13 @@ def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) ->
     try:
         if with_latest:
             with suppress(StoreRefused):  # another transaction holds the jobs: a later page groups them
-                group_new(driver)
+                group_new_failures(driver)
         return driver.causes(limit=limit)
     except SchemaMissing:
         return []
 
 
-def group_new(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> int:
+def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> int:
     """Give their causes to failed jobs that have none, for about so many seconds, and return how many were grouped."""
     ends, total = clock.monotonic() + seconds, 0
     while isinstance(driver, GroupsFailedJobs) and (grouped := driver.group_failed()):
@@ -240,7 +240,7 @@ def require_causes(driver: Driver, cause: str | None) -> None:
     if cause is not None and not isinstance(driver, GroupsFailedJobs):
         raise InvalidArgument("This driver does not group failed jobs by their cause.")
     if cause is not None:
-        group_new(driver)
+        group_new_failures(driver)
 
 
 def with_cause(method: Callable[..., T], cause: str | None) -> Callable[..., T]:

@@ -1,6 +1,6 @@
-"""Actions on all jobs that match, in portions, so that each request of a page or step of a command is short.
+"""Actions on all jobs that match, in chunks, so that each request of a page or step of a command is short.
 
-A selection names the jobs that were there when it was made, and how far an action has come with them. The next portion
+A selection names the jobs that were there when it was made, and how far an action has come with them. The next chunk
 continues from there, also in another process. An interrupted action leaves each job in exactly one place.
 """
 
@@ -22,11 +22,11 @@ from ...ids import new_id
 from ...operator_capabilities import ListsAllJobs, ListsInOrder, SpreadsRetries
 from ...stored import State, StoredJob
 from ..formatting import duration
-from ..records.audit_log import Action, note_action
+from ..records.audit_log import Action, record_action
 from ..records.notes import store_time
 from .actions import forget_jobs, retry_jobs
 from .browsing import PAGE, failed_jobs, require_causes, stored_jobs, with_cause
-from .lookup import note_retries
+from .lookup import record_retries
 from .search import ReadFields, Search
 
 # How many jobs are read at least in one step to look for words, and how many bytes the jobs of a page may take.
@@ -41,7 +41,7 @@ _STEPS = tuple(map(str, range(len(_IN_ORDER))))
 
 _UTC = "UTC"
 
-GoOn = Callable[[int], bool]
+ShouldContinue = Callable[[int], bool]
 """Called after each step with the number of jobs that the action was done for; says whether to take another step."""
 
 
@@ -149,7 +149,7 @@ def _zone(name: str) -> dt.tzinfo:
     return dt.UTC if name == _UTC else ZoneInfo(name)
 
 
-def for_a_second() -> GoOn:
+def for_a_second() -> ShouldContinue:
     """Return a function that allows further steps for a second: the most that a request of a page should take."""
     ends = clock.monotonic() + 1.0
     return lambda done: clock.monotonic() < ends
@@ -206,7 +206,12 @@ def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: st
 
 
 def retry_selected(
-    bound: BoundConnection, selection: Selection, *, go_on: GoOn | None = None, by: str | None = None, why: str = ""
+    bound: BoundConnection,
+    selection: Selection,
+    *,
+    go_on: ShouldContinue | None = None,
+    by: str | None = None,
+    why: str = "",
 ) -> tuple[Selection, list[tuple[str, str]]]:
     """Retry the next of the selected jobs, and return the selection for the rest, with old and new ids.
 
@@ -219,21 +224,26 @@ def retry_selected(
         if now.search.reads_jobs:
             now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
             result = retry_jobs(bound, ids)
-            portion = list(zip(result.done, result.new_ids, strict=True))
+            chunk = list(zip(result.done, result.new_ids, strict=True))
         else:
-            now, portion = _retry_portion(driver, now)
-            for old, new in portion:
+            now, chunk = _retry_chunk(driver, now)
+            for old, new in chunk:
                 events.retried(new, retried_from=old)
-        pairs.extend(portion)
-        note_retries(driver, portion)
-        return replace(now, done=now.done + len(portion))
+        pairs.extend(chunk)
+        record_retries(driver, chunk)
+        return replace(now, done=now.done + len(chunk))
 
     rest = _run(driver, selection, step, go_on, Action(by or "", "retry", selection.in_words("failed"), why=why))
     return rest, pairs
 
 
 def forget_selected(
-    bound: BoundConnection, selection: Selection, *, go_on: GoOn | None = None, by: str | None = None, why: str = ""
+    bound: BoundConnection,
+    selection: Selection,
+    *,
+    go_on: ShouldContinue | None = None,
+    by: str | None = None,
+    why: str = "",
 ) -> Selection:
     """Delete the next of the selected failed jobs, and return the selection for the rest."""
     driver = bound.require(StoresFailedJobs)
@@ -262,7 +272,12 @@ def forget_selected(
 
 
 def cancel_selected(
-    bound: BoundConnection, selection: Selection, *, go_on: GoOn | None = None, by: str | None = None, why: str = ""
+    bound: BoundConnection,
+    selection: Selection,
+    *,
+    go_on: ShouldContinue | None = None,
+    by: str | None = None,
+    why: str = "",
 ) -> Selection:
     """Delete the next of the selected waiting jobs, and return the selection for the rest.
 
@@ -298,7 +313,7 @@ def _run(
     driver: Driver,
     selection: Selection,
     step: Callable[[Selection], Selection],
-    go_on: GoOn | None,
+    go_on: ShouldContinue | None,
     action: Action,
     report: Callable[[int], None] = lambda count: None,
 ) -> Selection:
@@ -316,21 +331,21 @@ def _run(
         if now.done > selection.done:
             report(now.done - selection.done)
             if action.who:
-                note_action(driver, replace(action, count=now.done, key=selection.key))
+                record_action(driver, replace(action, count=now.done, key=selection.key))
 
 
-def _retry_portion(driver: StoresFailedJobs, selection: Selection) -> tuple[Selection, list[tuple[str, str]]]:
-    """Retry the next portion, and return old and new ids."""
+def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Selection, list[tuple[str, str]]]:
+    """Retry the next chunk, and return old and new ids."""
     upto, queue, name = selection.upto, selection.queue, selection.name
     retry_many = with_cause(driver.retry_many, selection.cause)
     if not selection.spread or not isinstance(driver, SpreadsRetries):
-        portion = retry_many(new_id, upto=upto, queue=queue, name=name)
-        return replace(selection, is_over=not portion), portion
+        chunk = retry_many(new_id, upto=upto, queue=queue, name=name)
+        return replace(selection, is_over=not chunk), chunk
     # After a break the jobs go on at the same pace, and not all at once.
     present, every = store_time(driver), selection.spread / max(selection.total or 0, 1)
     due = max(selection.due, present)
-    portion = retry_many(new_id, upto=upto, queue=queue, name=name, delay=due - present, every=every)
-    return replace(selection, is_over=not portion, due=due + every * len(portion)), portion
+    chunk = retry_many(new_id, upto=upto, queue=queue, name=name, delay=due - present, every=every)
+    return replace(selection, is_over=not chunk, due=due + every * len(chunk)), chunk
 
 
 def _next_failed(

@@ -15,7 +15,7 @@ from ...errors import InvalidArgument
 from ...job import Job, TaskJob, advice_on_missing_field, fields_of, rebuild
 from ...pushes import Push
 from ...stored import FailedJob
-from ..records.audit_log import Action, note_action
+from ..records.audit_log import Action, record_action
 from .fields import FieldText, converted, converted_like, is_annotated_as
 
 
@@ -30,7 +30,7 @@ class EditedText:
     load: Callable[[str], object]
 
 
-def retry_changed(
+def retry_edited(
     bound: BoundConnection, job: FailedJob, fields: Mapping[str, object], *, by: str | None = None, why: str = ""
 ) -> str:
     """Dispatch a failed job with these fields changed, delete the failed one, and return the new id.
@@ -65,7 +65,7 @@ def retry_changed(
     bound.events.of_connection.retried(pushed.id, retried_from=old.id)
     if by is not None:
         what = f"job {old.id}, with changed {', '.join(fields)}"
-        note_action(driver, Action(by, "retry", what, 1, (old.id,), why=why))
+        record_action(driver, Action(by, "retry", what, 1, (old.id,), why=why))
     return pushed.id
 
 

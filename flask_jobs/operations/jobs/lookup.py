@@ -18,8 +18,8 @@ from ..queues import read_pauses, similar_served_queue
 from ..records.audit_log import Action, actions_on
 from ..records.finished import EndedJob, find_finished
 from ..records.heartbeats import is_served
-from ..records.notes import RETRIED_IDS, NoteReader
-from ..records.remote_control import StopOrder, read_orders
+from ..records.notes import RETRIED_IDS, NoteStore
+from ..records.remote_control import StopRequest, read_commands
 from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 
@@ -35,7 +35,7 @@ class JobReport:
 
     explanation: Explanation
     is_served: bool | None
-    stop_request: StopOrder | None
+    stop_request: StopRequest | None
     actions: Sequence[Action]
 
 
@@ -58,9 +58,9 @@ def report_on(driver: Driver, job: AnyJob) -> JobReport:
     return JobReport(explanation, served, stop, actions)
 
 
-def find_stop_request(driver: Driver, job: AnyJob) -> StopOrder | None:
+def find_stop_request(driver: Driver, job: AnyJob) -> StopRequest | None:
     """Return the pending request to stop the job, if it is running."""
-    return read_orders(driver).stop_of(job) if isinstance(job, StoredJob) and job.state is State.RESERVED else None
+    return read_commands(driver).stop_of(job) if isinstance(job, StoredJob) and job.state is State.RESERVED else None
 
 
 def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
@@ -81,22 +81,22 @@ def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
     return driver.chain(ties.chain)
 
 
-def note_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
+def record_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
     """Note old and new ids of jobs that were retried together. Never raises if the store is away: it is done."""
     if not pairs:
         return
     chunks = (pairs[start : start + _JOBS_PER_NOTE] for start in range(0, len(pairs), _JOBS_PER_NOTE))
     with suppress(ConnectionLost, StoreRefused):
-        NoteReader(driver).write_if_possible(RETRIED_IDS, {new_id(): json.dumps(dict(chunk)) for chunk in chunks})
+        NoteStore(driver).write_if_possible(RETRIED_IDS, {new_id(): json.dumps(dict(chunk)) for chunk in chunks})
 
 
 def id_of_retry(driver: Inspectable, old_id: str) -> str | None:
     """Return the id of the job that retries this one, directly or after further retries.
 
-    If that job has ended, the log of actions tells its id, or the notes of the latest 50,000 jobs that were retried
+    If that job has ended, the audit log tells its id, or the notes of the latest 50,000 jobs that were retried
     together. Otherwise None.
     """
-    return first_newer(driver, old_id, lambda job: _repeats(job, old_id)) or _noted_retry(driver, old_id)
+    return first_newer(driver, old_id, lambda job: _repeats(job, old_id)) or _recorded_retry(driver, old_id)
 
 
 def first_newer(driver: Inspectable, old_id: str, is_wanted: Callable[[AnyJob], bool]) -> str | None:
@@ -112,14 +112,14 @@ def first_newer(driver: Inspectable, old_id: str, is_wanted: Callable[[AnyJob], 
     return next((job["id"] for jobs in (newer, failed) for job in jobs if job["is_wanted"]), None)
 
 
-def _noted_retry(driver: Inspectable, old_id: str) -> str | None:
+def _recorded_retry(driver: Inspectable, old_id: str) -> str | None:
     for action in actions_on(driver, old_id):
         new_id = dict(zip(action.ids, action.new_ids, strict=False)).get(old_id)
         if new_id is not None:
-            return _noted_retry(driver, new_id) or new_id
-    for note in NoteReader(driver).newest(RETRIED_IDS, limit=PORTION):
+            return _recorded_retry(driver, new_id) or new_id
+    for note in NoteStore(driver).newest(RETRIED_IDS, limit=PORTION):
         if old_id in note.text and (new_id := json.loads(note.text).get(old_id)) is not None:
-            return _noted_retry(driver, new_id) or str(new_id)
+            return _recorded_retry(driver, new_id) or str(new_id)
     return None
 
 

@@ -17,7 +17,7 @@ from ...serializer.describing import has_value
 from ...serializer.metadata import display_name, read_metadata
 from ...validation import parse_duration
 from ..queues import served_queues, similar_queue
-from ..records.heartbeats import read_roster
+from ..records.heartbeats import read_heartbeats
 
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
@@ -176,7 +176,7 @@ def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str
     driver = bound.driver
     if not queues or not isinstance(driver, Inspectable):
         return {}
-    known = {bound.settings.queue, *driver.queues(), *served_queues(read_roster(driver))}
+    known = {bound.settings.queue, *driver.queues(), *served_queues(read_heartbeats(driver))}
     known |= {cls.queue for cls in bound.state.registry.jobs().values() if isinstance(cls.queue, str)}
     failed = driver if isinstance(driver, StoresFailedJobs) else None
     found = {}

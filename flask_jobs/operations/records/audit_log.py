@@ -1,4 +1,4 @@
-"""The log of actions: what operators did to jobs, queues and workers, kept in the store."""
+"""The audit log: what operators did to jobs, queues and workers, kept in the store."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ...driver import PORTION, Driver
 from ...errors import ConnectionLost, InvalidArgument, StoreRefused
 from ...ids import new_id
 from ...stored import StoredNote
-from .notes import AUDIT_LOG, NoteReader
+from .notes import AUDIT_LOG, NoteStore
 
 logger = logging.getLogger(__name__)
 
@@ -48,7 +48,7 @@ class Action:
     new_ids: tuple[str, ...] = ()
 
 
-def note_action(driver: Driver, action: Action) -> None:
+def record_action(driver: Driver, action: Action) -> None:
     """Write the action to the log, with the store's time. An action with the same `key` is replaced.
 
     Never raises if the store is away: what was done is done. Nothing is written if the driver keeps no notes.
@@ -64,7 +64,7 @@ def note_action(driver: Driver, action: Action) -> None:
     )
     text = json.dumps({name: value for name, value in asdict(short).items() if name not in ("at", "key")})
     try:
-        NoteReader(driver).write_if_possible(AUDIT_LOG, {action.key: text})
+        NoteStore(driver).write_if_possible(AUDIT_LOG, {action.key: text})
     except (ConnectionLost, StoreRefused) as error:
         message = "Could not write to the audit log: %s, %s %s. %s"
         log.write(logger, logging.WARNING, message, ascii(short.who), short.what, short.subject, error)
@@ -72,7 +72,7 @@ def note_action(driver: Driver, action: Action) -> None:
 
 def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) -> list[Action]:
     """Return a page of the log, the newest action first. `before` is the `key` of the last one on the previous page."""
-    store = NoteReader(driver)
+    store = NoteStore(driver)
     last = None if before is None or not _is_key(before) else store.find(AUDIT_LOG, before)
     if before is not None and last is None:
         raise InvalidArgument(f"The audit log has no entry {before!r} any more. Start from the newest entry.")
@@ -85,7 +85,7 @@ def actions_on(driver: Driver, *job_ids: str, since: float | None = None) -> lis
 
     A retried job has several ids. An action on many jobs names only the first of them. `since` leaves out earlier ones.
     """
-    notes = NoteReader(driver).newest(AUDIT_LOG, since=since, limit=PORTION)
+    notes = NoteStore(driver).newest(AUDIT_LOG, since=since, limit=PORTION)
     # Few notes name the job, and reading JSON takes longer than this look at its text.
     named = [_parse(note) for note in notes if any(job_id in note.text for job_id in job_ids)]
     return [action for action in named if action is not None and not set(job_ids).isdisjoint(action.ids)]

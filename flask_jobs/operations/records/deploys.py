@@ -11,8 +11,8 @@ from ...envelope import At
 from ...ids import new_id
 from ...stored import FailureCause
 from .heartbeats import SupervisorReport
-from .notes import DEPLOYS, NoteReader, store_time
-from .stats import HOUR, Figures
+from .notes import DEPLOYS, NoteStore, store_time
+from .stats import HOUR, Stats
 
 READ_DEPLOYS = 20
 """How many deploys a page reads."""
@@ -41,23 +41,23 @@ class DeployLog:
             return
         if [deploy.version for deploy in read_deploys(self._driver, limit=1)] != [newest.version]:
             at = At(store_time(self._driver) - newest.started_ago)
-            NoteReader(self._driver).write_if_possible(DEPLOYS, {new_id(): json.dumps(newest.version)}, at)
+            NoteStore(self._driver).write_if_possible(DEPLOYS, {new_id(): json.dumps(newest.version)}, at)
         self._latest = newest.version
 
 
-def read_deploys(source: Driver | NoteReader, *, limit: int = READ_DEPLOYS) -> list[Deploy]:
+def read_deploys(source: Driver | NoteStore, *, limit: int = READ_DEPLOYS) -> list[Deploy]:
     """Return the latest deploys, the newest first. Empty if the driver keeps no notes, or the app names no version."""
-    return [Deploy(str(json.loads(note.text)), note.at) for note in NoteReader.of(source).newest(DEPLOYS, limit=limit)]
+    return [Deploy(str(json.loads(note.text)), note.at) for note in NoteStore.of(source).newest(DEPLOYS, limit=limit)]
 
 
-def version_since(cause: FailureCause, deploys: Sequence[Deploy], hours: Mapping[float, Figures]) -> str | None:
+def version_since(cause: FailureCause, deploys: Sequence[Deploy], hours: Mapping[float, Stats]) -> str | None:
     """Return the version with whose deploy a cause of failures came; None if it was there before, or that is unknown.
 
-    `hours` are the figures by hour of about a day. Nothing is said of earlier deploys.
+    `hours` are the stats by hour of about a day. Nothing is said of earlier deploys.
     """
     before = [deploy for deploy in deploys if min(hours, default=cause.first_at) <= deploy.at <= cause.first_at]
     latest = max(before, key=lambda deploy: deploy.at, default=None)
     if latest is None:
         return None
-    was_known = any(cause.key in figures.causes for begins, figures in hours.items() if begins + HOUR <= latest.at)
+    was_known = any(cause.key in stats.causes for begins, stats in hours.items() if begins + HOUR <= latest.at)
     return None if was_known else latest.version

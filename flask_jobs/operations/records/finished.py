@@ -19,9 +19,9 @@ from ...execution.attempt_log import DONE, SKIPPED, EndedAttempt
 from ...operator_capabilities import RemembersEnds
 from ...pushes import LONGEST_NOTE, Note
 from ...stored import StoredNote
-from .notes import FINISHED_BODIES, FINISHED_JOBS, NoteReader
+from .notes import FINISHED_BODIES, FINISHED_JOBS, NoteStore
 
-MOST_FINISHED = 10_000
+MAX_FINISHED = 10_000
 """How many finished jobs a connection keeps, all supervisors together."""
 
 
@@ -80,7 +80,7 @@ class FinishedNotes:
         self._parts: list[str] = []
         self._size = 0
         self._first = self._last = 0.0
-        self.most = MOST_FINISHED
+        self.most = MAX_FINISHED
         self._room = self.most / 2
         self._refilled_at = clock.monotonic()
         # How many jobs of each name the present note has.
@@ -94,7 +94,7 @@ class FinishedNotes:
         if self._room < 1:
             return []
         finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]
-        chosen = chosen_jobs(finished, int(self._room), self._names)
+        chosen = sample_jobs(finished, int(self._room), self._names)
         self._room -= len(chosen)
         notes: list[Note] = []
         while chosen:
@@ -146,7 +146,7 @@ def _ended_at(attempt: EndedAttempt) -> float:
     return attempt.started + attempt.seconds
 
 
-def chosen_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]) -> Sequence[EndedAttempt]:
+def sample_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]) -> Sequence[EndedAttempt]:
     """Return up to `room` of these jobs: the slowest ones of each name, and first those of names that are not known."""
     if len(finished) <= room:
         return finished
@@ -171,7 +171,7 @@ def finished_jobs(
     waiting: list[tuple[float, str, EndedJob]] = []
     # A note's instant is that of its last job.
     before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
-    for note in NoteReader(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE, before=before):
+    for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE, before=before):
         # All jobs of this note and the next ones ended at `note.at` or before.
         while waiting and -waiting[0][0] >= note.at:
             yield heapq.heappop(waiting)[-1]
@@ -189,7 +189,7 @@ def _order(job: EndedJob) -> tuple[float, str]:
 
 def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
     """Return the finished job with this id, if it is kept."""
-    notes = NoteReader(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE)
+    notes = NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE)
     found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
     return next(found, None)
 
@@ -201,7 +201,7 @@ def ended_at(driver: Driver, job_id: str) -> float | None:
 
 def finished_body(driver: Driver, job_id: str) -> str | None:
     """Return the signed body of a finished job, if the connection keeps the fields of jobs (`keep_fields`)."""
-    note = NoteReader(driver).find(FINISHED_BODIES, job_id)
+    note = NoteStore(driver).find(FINISHED_BODIES, job_id)
     return None if note is None else str(json.loads(note.text))
 
 
@@ -219,7 +219,7 @@ class FinishedBodies:
         """Return the body of the job; an empty text if there is none."""
         if self._notes is None:
             before = job.ended_at + _ROUNDING, ""
-            self._notes = NoteReader(self._driver).scan(FINISHED_BODIES, page_size=_BODIES_AT_ONCE, before=before)
+            self._notes = NoteStore(self._driver).scan(FINISHED_BODIES, page_size=_BODIES_AT_ONCE, before=before)
         while self._read_until >= job.ended_at - _ROUNDING:
             if (note := next(self._notes, None)) is None:
                 break

@@ -18,7 +18,7 @@ from ...store import Store, Tally
 from ...stored import StoredNote
 from ..findings import Finding
 from ..formatting import duration
-from .notes import HEARTBEATS, NoteReader
+from .notes import HEARTBEATS, NoteStore
 
 SILENT_AFTER = 45.0
 """Seconds without a report after which a supervisor counts as gone."""
@@ -129,7 +129,7 @@ class SupervisorReport:
         return self.up_seconds + self.seconds_ago
 
 
-class RosterEntry(RunsPeriodically):
+class SupervisorHeartbeat(RunsPeriodically):
     """Within the block, reports the state of a supervisor every ten seconds, and when its workers change.
 
     The end of the block deletes the report.
@@ -144,7 +144,7 @@ class RosterEntry(RunsPeriodically):
         self._thread = PeriodicThread(
             self._write_if_due,
             every=_LOOK_EVERY,
-            name="roster",
+            name="supervisor-heartbeat",
             problem="Could not report the workers to the store",
             at_once=True,
             at_end=self._delete,
@@ -160,7 +160,7 @@ class RosterEntry(RunsPeriodically):
             return
         # A failed report is repeated after the usual time, because the store may be away for long.
         self._written, self._written_at = changing, now
-        if NoteReader(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
+        if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
             self._key = report.key
 
     def _delete(self) -> None:
@@ -168,14 +168,14 @@ class RosterEntry(RunsPeriodically):
             self._driver.delete_notes(HEARTBEATS.name, [self._key])
 
 
-def read_roster(source: Driver | NoteReader) -> list[SupervisorReport]:
+def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
     """Read the reports of all supervisors, by host. Empty if the driver keeps no notes, or its tables have none yet."""
-    notes = NoteReader.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
+    notes = NoteStore.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
     reports = [report for note in notes if (report := _parse(note)) is not None]
     return sorted(reports, key=lambda report: (report.host, report.pid))
 
 
-def check_roster(reports: Sequence[SupervisorReport], *, retry_after: float) -> Iterator[Finding]:
+def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float) -> Iterator[Finding]:
     """Return what about the workers needs an operator. `retry_after` is the length of a lease in seconds."""
     live = [report for report in reports if not report.is_silent]
     for report in sorted(reports, key=lambda report: -report.seconds_ago):
@@ -329,7 +329,7 @@ def served(store: Store, queues: Collection[str]) -> set[str]:
     return {queue for queue in queues if any(counts[key] > 0 for key in _keys(queue))}
 
 
-class Presence(RunsPeriodically):
+class QueueHeartbeat(RunsPeriodically):
     """Within the block, marks the queues as served, in a thread of its own because the store may answer slowly.
 
     The marks are removed as soon as `is_serving` returns false.
@@ -343,7 +343,7 @@ class Presence(RunsPeriodically):
         self._thread = PeriodicThread(
             self._update,
             every=1.0,
-            name="presence",
+            name="queue-heartbeat",
             problem="Could not mark queues as served",
             at_once=True,
             at_end=self._unmark,

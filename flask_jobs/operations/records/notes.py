@@ -20,11 +20,11 @@ _HOUR, _DAY = 3_600.0, 86_400.0
 
 @dataclass(frozen=True, slots=True)
 class NoteKind:
-    """A kind of note: its stored name, its retention in seconds, and how many are kept (None: no limit)."""
+    """A kind of note: its stored name, its retention in seconds, and the maximum number kept."""
 
     name: str
     retention: float
-    keep: int | None = None
+    keep: int = 10_000
 
     def note(self, key: str, text: str, at: When = NOW) -> Note:
         """Return a note of this kind."""
@@ -45,7 +45,7 @@ MINUTE_STATS = NoteKind("figures-60", 6 * _HOUR)  # stats
 HOUR_STATS = NoteKind("figures-3600", 14 * _DAY)  # stats
 
 
-class NoteReader:
+class NoteStore:
     """The notes of a driver. There are none if it keeps none, or if its tables lack them.
 
     The newest notes of the kinds in `ahead` are read at once, up to the given number of each.
@@ -57,9 +57,9 @@ class NoteReader:
         self._prefetched = (self._call(lambda driver: driver.newest_notes(limits)) if limits else None) or {}
 
     @classmethod
-    def of(cls, source: Driver | NoteReader) -> NoteReader:
+    def of(cls, source: Driver | NoteStore) -> NoteStore:
         """Return the reader of a driver, or the reader itself."""
-        return source if isinstance(source, NoteReader) else cls(source)
+        return source if isinstance(source, NoteStore) else cls(source)
 
     @property
     def present(self) -> float | None:

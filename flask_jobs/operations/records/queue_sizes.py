@@ -12,8 +12,8 @@ from ...operator_capabilities import MeasuresQueues
 from ...pushes import LONGEST_NOTE
 from ...stored import Levels, Sizes, StoredNote
 from .heartbeats import SupervisorReport
-from .notes import QUEUE_SIZES, NoteReader
-from .stats import MINUTE, Figures, read_figures, summed
+from .notes import QUEUE_SIZES, NoteStore
+from .stats import MINUTE, Stats, read_stats, sum_stats
 
 COUNTED = 10_000
 """How many jobs of a state are counted for a command or a page. Beyond that the last level is shown.
@@ -41,7 +41,7 @@ _MOST_QUEUES = 500
 # The minutes over which rates are averaged.
 _RATE_MINUTES = 5
 
-# Supervisors write their figures every ten seconds, so that less time says nothing.
+# Supervisors write their stats every ten seconds, so that less time says nothing.
 _SHORTEST = 10.0
 
 # In less than a minute fewer jobs than this say nothing about the rest of the minute.
@@ -59,7 +59,7 @@ class QueueRates:
     added: float | None = None
 
 
-class LevelKeeper:
+class QueueSizeRecorder:
     """Notes the levels of all queues each time it is called, unless counting them took too long for that."""
 
     def __init__(self, driver: Inspectable) -> None:
@@ -79,14 +79,14 @@ class LevelKeeper:
             driver.write_notes([QUEUE_SIZES.note(f"{clock.now() // MINUTE:.0f}", text)])
 
 
-def read_levels(source: Driver | NoteReader, *, since: float) -> Mapping[float, Mapping[str, Sizes]]:
+def read_queue_sizes(source: Driver | NoteStore, *, since: float) -> Mapping[float, Mapping[str, Sizes]]:
     """Return how many jobs each queue had, by the instant at which they were counted. The latest one comes first."""
-    return {note.at: _parse(note) for note in NoteReader.of(source).newest(QUEUE_SIZES, since=since, limit=PORTION)}
+    return {note.at: _parse(note) for note in NoteStore.of(source).newest(QUEUE_SIZES, since=since, limit=PORTION)}
 
 
-def last_counted(source: Driver | NoteReader) -> float | None:
+def last_counted(source: Driver | NoteStore) -> float | None:
     """Return when a supervisor has counted the queues last; None if that is long ago, because none does it any more."""
-    latest = next(iter(NoteReader.of(source).newest(QUEUE_SIZES, limit=1)), None)
+    latest = next(iter(NoteStore.of(source).newest(QUEUE_SIZES, limit=1)), None)
     return None if latest is None or latest.age > 2 * _COUNT_EVERY else latest.at
 
 
@@ -95,56 +95,56 @@ def read_rates(
     *,
     now: float,
     supervisors: Sequence[SupervisorReport] = (),
-    minutes: Mapping[float, Figures] | None = None,
+    minutes: Mapping[float, Stats] | None = None,
     levels: Mapping[float, Mapping[str, Sizes]] | None = None,
 ) -> Mapping[str, QueueRates]:
     """Return the rates of the queues that have had jobs in the last minutes. `now` is the store's time.
 
     The time before the first of the `supervisors` was started does not count, unless there were others.
 
-    `minutes` has the figures of the last ten minutes, and `levels` is the answer of `recent_levels`, if the caller has
+    `minutes` has the stats of the last ten minutes, and `levels` is the answer of `recent_queue_sizes`, if the caller has
     read them already.
     """
     first = _first_of_rates(now)
-    minutes = read_figures(driver, since=first) if minutes is None else minutes
-    recent = {begins: figures for begins, figures in minutes.items() if begins >= first}
-    levels = recent_levels(driver, now=now) if levels is None else levels
+    minutes = read_stats(driver, since=first) if minutes is None else minutes
+    recent = {begins: stats for begins, stats in minutes.items() if begins >= first}
+    levels = recent_queue_sizes(driver, now=now) if levels is None else levels
     started = min((now - report.started_ago for report in supervisors), default=first)
     earlier = [begins for begins in recent if begins + MINUTE <= started]
     seconds = now - max(first, min([started, *earlier]))
-    return rates(summed(recent.values()), levels, seconds=max(seconds, _SHORTEST))
+    return rates(sum_stats(recent.values()), levels, seconds=max(seconds, _SHORTEST))
 
 
-def recent_levels(source: Driver | NoteReader, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
+def recent_queue_sizes(source: Driver | NoteStore, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
     """Read the levels of the minutes over which rates are averaged."""
-    return read_levels(source, since=_first_of_rates(now))
+    return read_queue_sizes(source, since=_first_of_rates(now))
 
 
 def _first_of_rates(now: float) -> float:
     return (now // MINUTE - _RATE_MINUTES) * MINUTE
 
 
-def rates(figures: Figures, levels: Mapping[float, Mapping[str, Sizes]], *, seconds: float) -> dict[str, QueueRates]:
+def rates(stats: Stats, levels: Mapping[float, Mapping[str, Sizes]], *, seconds: float) -> dict[str, QueueRates]:
     """Reckon what has come into each queue from what has ended within these seconds, and how its level has changed."""
     instants = sorted(levels)
     first, last = (levels[instants[0]], levels[instants[-1]]) if instants else ({}, {})
     minutes = (instants[-1] - instants[0]) / MINUTE if instants else 0.0
     found = {}
-    for queue in sorted({*first, *last, *(queue for queue, _, _ in figures)} - {_FAILED}):
-        count = figures.total(queue=queue).ended
+    for queue in sorted({*first, *last, *(queue for queue, _, _ in stats)} - {_FAILED}):
+        count = stats.total(queue=queue).ended
         ended = count * MINUTE / (seconds if count >= _FEWEST_JOBS else max(seconds, MINUTE))
         grown = _total(last.get(queue)) - _total(first.get(queue))
         found[queue] = QueueRates(ended, max(0.0, ended + grown / minutes) if minutes >= 1.0 else None)
     return found
 
 
-def bounded_levels(
+def measure_queues(
     driver: Inspectable, queues: Collection[str], noted: Mapping[float, Mapping[str, Sizes]] | None = None
 ) -> Mapping[str, Levels | None]:
     """Return how full and how late each queue is, in a time that does not grow with the queues.
 
     Of a queue with many jobs this is the last level that was noted. If there is none, or the queue was short then,
-    all its jobs are counted. None if the driver cannot measure queues. `noted` is the answer of `recent_levels`, if the
+    all its jobs are counted. None if the driver cannot measure queues. `noted` is the answer of `recent_queue_sizes`, if the
     caller has read it already.
     """
     if not isinstance(driver, MeasuresQueues):
@@ -153,7 +153,7 @@ def bounded_levels(
     found = dict(driver.levels_of(queues, upto=upto))
     long = [] if driver.counts_all else [queue for queue in found if max(astuple(found[queue].sizes)) >= upto]
     if long:
-        last = _last_noted(driver, noted)
+        last = _last_recorded(driver, noted)
         sizes = {queue: _complete(found[queue].sizes, last.get(queue, Sizes()), upto) for queue in long}
         found |= {queue: Levels(size, found[queue].oldest) for queue, size in sizes.items() if size is not None}
         if unknown := [queue for queue in long if sizes[queue] is None]:
@@ -177,16 +177,16 @@ def count_failed(
 ) -> int:
     """Return how many failed jobs there are, of one queue or of all. Of very many this is the last noted number.
 
-    `levels` is the answer of `recent_levels`, if the caller has read it already.
+    `levels` is the answer of `recent_queue_sizes`, if the caller has read it already.
     """
-    noted = None if queue is not None else _last_noted(driver, levels).get(_FAILED)
+    noted = None if queue is not None else _last_recorded(driver, levels).get(_FAILED)
     return driver.count_failed(queue=queue) if noted is None else noted.ready
 
 
-def _last_noted(driver: Driver, levels: Mapping[float, Mapping[str, Sizes]] | None) -> Mapping[str, Sizes]:
+def _last_recorded(driver: Driver, levels: Mapping[float, Mapping[str, Sizes]] | None) -> Mapping[str, Sizes]:
     """Return the latest levels, unless they are too old."""
     since = clock.now() - _TRUSTED_FOR
-    found = read_levels(driver, since=since) if levels is None else levels
+    found = read_queue_sizes(driver, since=since) if levels is None else levels
     return next((noted for at, noted in found.items() if at >= since), {})
 
 

@@ -1,6 +1,6 @@
-"""Orders of operators to supervisors: pause, resume or leave, and stop a running job.
+"""Commands of operators to supervisors: pause, resume or leave, and stop a running job.
 
-An order is a note that every supervisor reads within two seconds. One that no supervisor has followed ends after a
+A command is a note that every supervisor reads within two seconds. One that no supervisor has followed ends after a
 minute.
 """
 
@@ -14,20 +14,20 @@ from enum import Enum
 from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
 from ...errors import InvalidArgument
 from ...stored import State, StoredJob, StoredNote
-from .audit_log import Action, note_action
-from .heartbeats import SupervisorReport, WorkerReport, read_roster
-from .notes import CONTROL_COMMANDS, NoteReader
+from .audit_log import Action, record_action
+from .heartbeats import SupervisorReport, WorkerReport, read_heartbeats
+from .notes import CONTROL_COMMANDS, NoteStore
 
-_READ_ORDERS = 1_000
+_MAX_COMMANDS = 1_000
 
-# The key of an order is this and the id of the job, or a supervisor and "all" or the pid of one worker.
+# The key of a command is this and the id of the job, or a supervisor and "all" or the pid of one worker.
 _STOP = "stop/"
 
 EVERY_SUPERVISOR = "*"
 """In place of the key of one supervisor."""
 
 
-class WorkerOrder(Enum):
+class ControlCommand(Enum):
     """What workers can be told to do."""
 
     PAUSE = "pause"
@@ -41,24 +41,24 @@ class WorkerOrder(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class ReceivedOrder:
-    """An order to a supervisor, or to the one of its workers with this pid.
+class ReceivedCommand:
+    """A command to a supervisor, or to the one of its workers with this pid.
 
-    `id` tells the order from all earlier ones. `supervisor` is its key in the roster, or `EVERY_SUPERVISOR`. `age` is
+    `id` tells the command from all earlier ones. `supervisor` is its key in the roster, or `EVERY_SUPERVISOR`. `age` is
     in seconds.
     """
 
     id: tuple[str, float]
     supervisor: str
-    order: WorkerOrder
+    command: ControlCommand
     pid: int | None
     by: str
     age: float
 
 
 @dataclass(frozen=True, slots=True)
-class StopOrder:
-    """The order to stop this attempt of a job."""
+class StopRequest:
+    """The command to stop this attempt of a job."""
 
     job_id: str
     attempt: int
@@ -66,14 +66,14 @@ class StopOrder:
 
 
 @dataclass(frozen=True, slots=True)
-class Orders:
-    """All orders of the last minute: those to workers, the oldest first, and by id the jobs to stop."""
+class Commands:
+    """All commands of the last minute: those to workers, the oldest first, and by id the jobs to stop."""
 
-    workers: Sequence[ReceivedOrder] = ()
-    stops: Mapping[str, StopOrder] = field(default_factory=dict)
+    workers: Sequence[ReceivedCommand] = ()
+    stops: Mapping[str, StopRequest] = field(default_factory=dict)
 
-    def stop_of(self, job: StoredJob) -> StopOrder | None:
-        """Return the order that the running attempt of this job is about to follow."""
+    def stop_of(self, job: StoredJob) -> StopRequest | None:
+        """Return the command that the running attempt of this job is about to follow."""
         stop = self.stops.get(job.envelope.id)
         is_meant = stop is not None and job.state is State.RESERVED and stop.attempt == job.counters.attempts
         return stop if is_meant else None
@@ -99,7 +99,7 @@ def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
     That is a host, the `--name` of a `flask jobs work`, or the pid of a supervisor or worker, also as ``host:pid``.
     Raises `InvalidArgument` if there are none.
     """
-    live = [report for report in read_roster(driver) if not report.is_silent]
+    live = [report for report in read_heartbeats(driver) if not report.is_silent]
     host, _, pid = text.rpartition(":")
     chosen = [ChosenWorkers(report) for report in live if text in (report.host, report.name)]
     for report in live if not chosen else ():
@@ -117,34 +117,34 @@ def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
     return chosen
 
 
-def order_workers(
-    driver: KeepsNotes, chosen: Sequence[ChosenWorkers], order: WorkerOrder, *, by: str, why: str = ""
+def send_command(
+    driver: KeepsNotes, chosen: Sequence[ChosenWorkers], command: ControlCommand, *, by: str, why: str = ""
 ) -> None:
     """Tell these workers to pause, to resume, or to leave after their present jobs.
 
     A supervisor that is told to leave ends with all its workers. A single worker that leaves is replaced.
     """
-    text = json.dumps({"order": order.value, "by": by})
+    text = json.dumps({"order": command.value, "by": by})
     driver.write_notes([CONTROL_COMMANDS.note(_address(each), text) for each in chosen])
     for each in chosen:
-        note_action(driver, Action(by, order.value, str(each), why=why))
+        record_action(driver, Action(by, command.value, str(each), why=why))
 
 
-def order_restart(driver: Driver, *, by: str) -> None:
+def broadcast_restart(driver: Driver, *, by: str) -> None:
     """Tell all supervisors that run now to end after their present jobs. Nothing is done if the driver keeps no notes.
 
     They see this at once, and the mark that `worker.stopping.request_restart` makes a little later.
     """
-    text = json.dumps({"order": WorkerOrder.RESTART.value, "by": by})
-    NoteReader(driver).write_if_possible(CONTROL_COMMANDS, {f"{EVERY_SUPERVISOR}/all": text})
+    text = json.dumps({"order": ControlCommand.RESTART.value, "by": by})
+    NoteStore(driver).write_if_possible(CONTROL_COMMANDS, {f"{EVERY_SUPERVISOR}/all": text})
 
 
-def read_orders(driver: Driver) -> Orders:
-    """Read all orders of the last minute. There are none if the driver keeps no notes, or its tables have none yet."""
-    notes = NoteReader(driver).newest(CONTROL_COMMANDS, limit=_READ_ORDERS)
+def read_commands(driver: Driver) -> Commands:
+    """Read all commands of the last minute. There are none if the driver keeps no notes, or its tables have none yet."""
+    notes = NoteStore(driver).newest(CONTROL_COMMANDS, limit=_MAX_COMMANDS)
     stops = [stop for note in notes if note.key.startswith(_STOP) and (stop := _stop(note)) is not None]
-    workers = [order for note in notes if (order := _received(note)) is not None]
-    return Orders(workers[::-1], {stop.job_id: stop for stop in stops})
+    workers = [command for note in notes if (command := _received(note)) is not None]
+    return Commands(workers[::-1], {stop.job_id: stop for stop in stops})
 
 
 def request_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, by: str) -> None:
@@ -164,11 +164,11 @@ class StopOutcome(Enum):
 
 
 def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
-    """Return what has become of a job since `stop_jobs`. An order for an attempt that is over is withdrawn."""
-    job, orders = driver.find(job_id), read_orders(driver)
-    if job is not None and orders.stop_of(job) is not None:
+    """Return what has become of a job since `stop_jobs`. A command for an attempt that is over is withdrawn."""
+    job, commands = driver.find(job_id), read_commands(driver)
+    if job is not None and commands.stop_of(job) is not None:
         return StopOutcome.RUNNING
-    if job_id in orders.stops and isinstance(driver, KeepsNotes):
+    if job_id in commands.stops and isinstance(driver, KeepsNotes):
         driver.delete_notes(CONTROL_COMMANDS.name, [_STOP + job_id])
     failed = driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else None
     was_stopped = failed is not None and failed.error.type.endswith(".JobStopped")
@@ -180,19 +180,19 @@ def _address(chosen: ChosenWorkers) -> str:
     return f"{chosen.supervisor.key}/{pid}"
 
 
-def _received(note: StoredNote) -> ReceivedOrder | None:
-    """Return the order to workers, or None for any other note and for an order that only a newer release knows."""
+def _received(note: StoredNote) -> ReceivedCommand | None:
+    """Return the command to workers, or None for any other note and for a command that only a newer release knows."""
     try:
         values, (supervisor, _, pid) = json.loads(note.text), note.key.rpartition("/")
-        order, pid_ = WorkerOrder(values["order"]), None if pid == "all" else int(pid)
-        return ReceivedOrder((note.key, note.at), supervisor, order, pid_, str(values["by"]), note.age)
+        command, pid_ = ControlCommand(values["order"]), None if pid == "all" else int(pid)
+        return ReceivedCommand((note.key, note.at), supervisor, command, pid_, str(values["by"]), note.age)
     except (ValueError, KeyError, TypeError):
         return None
 
 
-def _stop(note: StoredNote) -> StopOrder | None:
+def _stop(note: StoredNote) -> StopRequest | None:
     try:
         values = json.loads(note.text)
-        return StopOrder(note.key.removeprefix(_STOP), int(values["attempt"]), str(values["by"]))
+        return StopRequest(note.key.removeprefix(_STOP), int(values["attempt"]), str(values["by"]))
     except (ValueError, KeyError, TypeError):
         return None

@@ -1,10 +1,10 @@
-"""Figures: how many attempts ended how, how long their jobs had waited, and how long they ran.
+"""Stats: how many attempts ended how, how long their jobs had waited, and how long they ran.
 
 Workers tell their supervisor how each attempt ended. Every ten seconds a supervisor writes what it has added up, as a
-note of its own. The supervisor on duty adds these notes up for each minute and each hour (see `fold`), so that reading
+note of its own. The leader adds these notes up for each minute and each hour (see `roll_up`), so that reading
 the last hour costs the same however many supervisors there are.
 
-`read_figures` reads a span of time from the store. `Recorder.totals` has the figures of one supervisor since its start.
+`read_stats` reads a span of time from the store. `Recorder.totals` has the stats of one supervisor since its start.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ...envelope import At
 from ...execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED, EndedAttempt
 from ...pushes import LONGEST_NOTE, Note
 from ...stored import StoredNote
-from .notes import HOUR_STATS, MINUTE_STATS, RAW_STATS, NoteKind, NoteReader
+from .notes import HOUR_STATS, MINUTE_STATS, RAW_STATS, NoteKind, NoteStore
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1_800.0, 7_200.0)
 """The upper bounds, in seconds, of the classes into which wait and run times are counted. A last class has the rest."""
@@ -41,7 +41,7 @@ _ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
 # A sum names the rows that it has just got, so that a fold that ended between its two writes can be repeated. Its size
 # is limited.
-_FOLDED_AT_ONCE = 300
+_ROLLUP_CHUNK = 300
 
 # Skipped and released attempts say nothing about the time that a job takes.
 _TIMED = {DONE, FAILED, RETRIED}
@@ -88,8 +88,8 @@ class Histogram:
 
 
 @dataclass(slots=True)
-class JobFigures:
-    """The figures of the jobs with one name in one queue. `outcomes` are those of `attempt_log`."""
+class JobStats:
+    """The stats of the jobs with one name in one queue. `outcomes` are those of `attempt_log`."""
 
     outcomes: Counter[str] = field(default_factory=Counter)
     waits: Histogram = field(default_factory=Histogram)
@@ -100,15 +100,15 @@ class JobFigures:
         """How many jobs have left their queue for good."""
         return sum(self.outcomes[outcome] for outcome in (DONE, SKIPPED, FAILED))
 
-    def merge(self, other: JobFigures) -> None:
-        """Add other figures."""
+    def merge(self, other: JobStats) -> None:
+        """Add other stats."""
         self.outcomes.update(other.outcomes)
         self.waits.merge(other.waits)
         self.runs.merge(other.runs)
 
 
-class Figures:
-    """Figures by queue and name. `lost` attempts were not recorded, because their workers were too fast.
+class Stats:
+    """Stats by queue and name. `lost` attempts were not recorded, because their workers were too fast.
 
     `causes` has the number of jobs that have failed for good, by cause.
     """
@@ -116,11 +116,11 @@ class Figures:
     def __init__(self) -> None:
         self.lost = 0
         self.causes: Counter[str] = Counter()
-        self._jobs: dict[tuple[str, str], JobFigures] = {}
+        self._jobs: dict[tuple[str, str], JobStats] = {}
 
-    def __iter__(self) -> Iterator[tuple[str, str, JobFigures]]:
-        """Yield queue, name and figures."""
-        return iter([(queue, name, figures) for (queue, name), figures in list(self._jobs.items())])
+    def __iter__(self) -> Iterator[tuple[str, str, JobStats]]:
+        """Yield queue, name and stats."""
+        return iter([(queue, name, stats) for (queue, name), stats in list(self._jobs.items())])
 
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
         """Count attempts."""
@@ -128,8 +128,8 @@ class Figures:
         # Without calls of our own, because the supervisor does this for each job of its workers.
         for _, name, queue, outcome, _, due, started, seconds, cause, _ in attempts:
             if last != (queue, name):
-                last, figures = (queue, name), self._at(queue, name)
-                outcomes, waits, runs = figures.outcomes, figures.waits, figures.runs
+                last, stats = (queue, name), self._at(queue, name)
+                outcomes, waits, runs = stats.outcomes, stats.waits, stats.runs
             outcomes[outcome] += 1
             if outcome in _TIMED:
                 runs.counts[bisect_left(BOUNDS, seconds)] += 1
@@ -142,23 +142,23 @@ class Figures:
             if cause:
                 self.causes[cause] += 1
 
-    def merge(self, other: Figures) -> None:
-        """Add other figures."""
+    def merge(self, other: Stats) -> None:
+        """Add other stats."""
         self.lost += other.lost
         self.causes.update(other.causes)
-        for queue, name, figures in other:
-            self._at(queue, name).merge(figures)
+        for queue, name, stats in other:
+            self._at(queue, name).merge(stats)
 
-    def total(self, *, queue: str | None = None, name: str | None = None) -> JobFigures:
+    def total(self, *, queue: str | None = None, name: str | None = None) -> JobStats:
         """Return the sum for a queue, a job name, both, or all jobs."""
-        total = JobFigures()
-        for its_queue, its_name, figures in self:
+        total = JobStats()
+        for its_queue, its_name, stats in self:
             if queue in (None, its_queue) and name in (None, its_name):
-                total.merge(figures)
+                total.merge(stats)
         return total
 
     def text(self, *sources: str) -> str:
-        """Return the figures as the text of a note. Too many become `OTHERS`, those with the fewest attempts first.
+        """Return the stats as the text of a note. Too many become `OTHERS`, those with the fewest attempts first.
 
         `sources` are the keys of notes that are contained.
         """
@@ -173,33 +173,33 @@ class Figures:
             most //= 2
         return text
 
-    def _at(self, queue: str, name: str) -> JobFigures:
+    def _at(self, queue: str, name: str) -> JobStats:
         found = self._jobs.get((queue, name))
         if found is None:
             if len(self._jobs) >= MOST_JOBS:
                 queue, name = (queue if len(self._jobs) < 2 * MOST_JOBS else OTHERS), OTHERS
-            found = self._jobs.setdefault((queue, name), JobFigures())
+            found = self._jobs.setdefault((queue, name), JobStats())
         return found
 
 
-def _rows(rows: Sequence[tuple[str, str, JobFigures]], most: int) -> list[list[Any]]:
+def _rows(rows: Sequence[tuple[str, str, JobStats]], most: int) -> list[list[Any]]:
     kept = [*rows[:most]]
     if rest := rows[most:]:
-        others = JobFigures()
-        for _, _, figures in rest:
-            others.merge(figures)
+        others = JobStats()
+        for _, _, stats in rest:
+            others.merge(stats)
         kept.append((OTHERS, OTHERS, others))
     return [
         [
             queue,
             name,
-            figures.outcomes,
-            _trimmed(figures.waits.counts),
-            round(figures.waits.seconds, 3),
-            _trimmed(figures.runs.counts),
-            round(figures.runs.seconds, 3),
+            stats.outcomes,
+            _trimmed(stats.waits.counts),
+            round(stats.waits.seconds, 3),
+            _trimmed(stats.runs.counts),
+            round(stats.runs.seconds, 3),
         ]
-        for queue, name, figures in kept
+        for queue, name, stats in kept
     ]
 
 
@@ -208,81 +208,81 @@ def _trimmed(counts: Sequence[int]) -> Sequence[int]:
     return counts[:used]
 
 
-def _parse(note: StoredNote) -> tuple[Figures, list[str]]:
-    """Return the figures of a note and their sources; none for a note that another release has written otherwise."""
-    figures = Figures()
+def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
+    """Return the stats of a note and their sources; none for a note that another release has written otherwise."""
+    stats = Stats()
     try:
         document = json.loads(note.text)
         for queue, name, outcomes, *numbers in document["jobs"]:
-            figures._at(queue, name).merge(
-                JobFigures(Counter(outcomes), _histogram(*numbers[:2]), _histogram(*numbers[2:4]))
+            stats._at(queue, name).merge(
+                JobStats(Counter(outcomes), _histogram(*numbers[:2]), _histogram(*numbers[2:4]))
             )
-        figures.lost = int(document.get("lost", 0))
-        figures.causes.update(document.get("causes", {}))
-        return figures, list(document.get("sources", ()))
+        stats.lost = int(document.get("lost", 0))
+        stats.causes.update(document.get("causes", {}))
+        return stats, list(document.get("sources", ()))
     except (ValueError, KeyError, TypeError, AttributeError):
-        return Figures(), []
+        return Stats(), []
 
 
 def _histogram(counts: Sequence[int], seconds: float) -> Histogram:
     return Histogram([*counts, *[0] * (len(BOUNDS) + 1 - len(counts))], seconds)
 
 
-def row(key: str, minute: float, figures: Figures) -> Note:
-    """Return the note with a supervisor's figures of some seconds of this minute. `key` is new each time."""
-    return RAW_STATS.note(key, figures.text(), At(minute))
+def raw_note(key: str, minute: float, stats: Stats) -> Note:
+    """Return the note with a supervisor's stats of some seconds of this minute. `key` is new each time."""
+    return RAW_STATS.note(key, stats.text(), At(minute))
 
 
-def fold(driver: KeepsNotes) -> None:
+def roll_up(driver: KeepsNotes) -> None:
     """Add the notes of all supervisors to the sums by minute and by hour. Called by one supervisor at a time."""
-    while rows := driver.notes(RAW_STATS.name, limit=_FOLDED_AT_ONCE):
-        driver.write_notes([note for span in _ROLLUPS for note in _folded(driver, rows, span)])
+    while rows := driver.notes(RAW_STATS.name, limit=_ROLLUP_CHUNK):
+        driver.write_notes([note for span in _ROLLUPS for note in _rolled_up(driver, rows, span)])
         driver.delete_notes(RAW_STATS.name, [note.key for note in rows])
-        if len(rows) < _FOLDED_AT_ONCE:
+        if len(rows) < _ROLLUP_CHUNK:
             return
 
 
-def _folded(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> Iterator[Note]:
+def _rolled_up(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> Iterator[Note]:
     """Yield the changed notes of all spans of this length."""
-    figures = _read(NoteReader(driver), span, since=min(note.at for note in rows), rows=rows)
+    stats = _read(NoteStore(driver), span, since=min(note.at for note in rows), rows=rows)
     sources: defaultdict[float, list[str]] = defaultdict(list)
     for note in rows:
         sources[note.at // span * span].append(note.key)
     for begins, keys in sources.items():
-        yield _ROLLUPS[span].note(f"{begins:.0f}", figures[begins].text(*keys), At(begins))
+        yield _ROLLUPS[span].note(f"{begins:.0f}", stats[begins].text(*keys), At(begins))
 
 
-def ahead(span: float, count: int) -> Mapping[NoteKind, int]:
-    """Return what a `NoteReader` reads ahead for the figures of the last `count` spans of this length."""
+def prefetch_limits(span: float, count: int) -> Mapping[NoteKind, int]:
+    """Return what a `NoteStore` reads ahead for the stats of the last `count` spans of this length."""
     return {RAW_STATS: PORTION, _ROLLUPS[span]: count + 1}
 
 
-def read_figures(source: Driver | NoteReader, *, since: float, span: float = MINUTE) -> Mapping[float, Figures]:
-    """Return the figures of all supervisors by minute or by hour, from the one on that contains this instant.
+def read_stats(source: Driver | NoteStore, *, since: float, span: float = MINUTE) -> Mapping[float, Stats]:
+    """Return the stats of all supervisors by minute or by hour, from the one on that contains this instant.
 
     The keys are the instants at which the spans begin. Minutes are kept for six hours, hours for two weeks. Empty if
     the driver keeps no notes, or nothing has ended.
     """
-    reader = NoteReader.of(source)
+    reader = NoteStore.of(source)
     # Read first, so that a row that is added up meanwhile is found at least once.
     rows = reader.newest(RAW_STATS, since=since // span * span, limit=PORTION)
     return _read(reader, span, since=since, rows=rows)
 
 
-def _read(reader: NoteReader, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Figures]:
+def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Stats]:
     """Read the sums for spans of this length, and add to them those rows that they do not contain yet."""
     notes = reader.newest(_ROLLUPS[span], since=since // span * span, limit=PORTION)
     sums = {note.at: _parse(note) for note in notes}
     for note in rows:
-        figures, contained = sums.setdefault(note.at // span * span, (Figures(), []))
+        stats, contained = sums.setdefault(note.at // span * span, (Stats(), []))
         if note.key not in contained:
-            figures.merge(_parse(note)[0])
+            stats.merge(_parse(note)[0])
     return {begins: sums[begins][0] for begins in sorted(sums)}
 
 
-def summed(figures: Iterable[Figures]) -> Figures:
-    """Return the sum of several figures."""
-    total = Figures()
-    for each in figures:
+def sum_stats(stats: Iterable[Stats]) -> Stats:
+    """Return the sum of several stats."""
+    total = Stats()
+    for each in stats:
         total.merge(each)
     return total

@@ -1,6 +1,6 @@
 """Forks workers from a process that has loaded the application, for `flask jobs work --preload`.
 
-A process that has loaded the application and opened nothing calls `leave_template`. That forks the template: a process
+A process that has loaded the application and opened nothing calls `spawn_fork_server`. That forks the fork server: a process
 which waits for requests of the supervisor, and forks one worker for each. It ends when the supervisor is gone.
 
 All these processes become children of the supervisor (`adopt_descendants`), which watches a forked worker exactly as it
@@ -27,8 +27,8 @@ from .fork_safety import detach_from_parent, flush_streams, renew_random_state, 
 
 logger = logging.getLogger(__name__)
 
-TEMPLATE_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
-"""The environment variable that names the connection on which a new worker process is to leave a template."""
+FORK_SERVER_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
+"""The environment variable that names the connection on which a new worker process is to leave a fork server."""
 
 # How long the supervisor waits for a forked worker, in seconds. A fork takes some milliseconds.
 _PATIENCE = 5.0
@@ -49,7 +49,7 @@ def adopt_descendants() -> None:
 
 
 class ForkedProcess:
-    """A worker process that the template has forked; a child of this process."""
+    """A worker process that the fork server has forked; a child of this process."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -62,8 +62,8 @@ class ForkedProcess:
         return 0
 
 
-class Template:
-    """The template as its supervisor sees it. If there is none, the next worker that loads the app leaves one."""
+class ForkServer:
+    """The fork server as its supervisor sees it. If there is none, the next worker that loads the app leaves one."""
 
     def __init__(self) -> None:
         self.pid = 0
@@ -71,19 +71,19 @@ class Template:
         self._connection: socket.socket | None = None
 
     def connect(self) -> socket.socket:
-        """Return the end of a new connection that a template is to serve. The caller closes it."""
+        """Return the end of a new connection that a fork server is to serve. The caller closes it."""
         self.discard()
         self._connection, served = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         return served
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a process that loads the application has yet to leave the template."""
+        """Whether a process that loads the application has yet to leave the fork server."""
         return self._connection is not None and not self.is_ready
 
     @property
     def is_ready(self) -> bool:
-        """Whether the template can fork workers."""
+        """Whether the fork server can fork workers."""
         if self._connection is not None and not self.pid:
             with suppress(BlockingIOError):
                 self.pid = _number(self._connection, socket.MSG_DONTWAIT)
@@ -92,12 +92,12 @@ class Template:
         return self.pid != 0
 
     def wait(self) -> None:
-        """Wait until the template, which was just forked, is ready."""
+        """Wait until the fork server, which was just forked, is ready."""
         if self._connection is not None:
             self.pid = _number(self._connection)
 
     def fork(self, handle: SupervisorHandle) -> ForkedProcess | None:
-        """Fork a worker process with this handle. None: the template is gone. Raises OSError if the fork has failed."""
+        """Fork a worker process with this handle. None: the fork server is gone. Raises OSError if the fork has failed."""
         assert self._connection is not None
         pid = 0
         with suppress(OSError):  # also if the time is up
@@ -115,22 +115,22 @@ class Template:
         return ForkedProcess(pid)
 
     def discard(self) -> None:
-        """End the template. Its workers go on."""
+        """End the fork server. Its workers go on."""
         if self._connection is not None:
             self._connection.close()
         self._connection, self.pid = None, 0
 
 
 def requested_connection(environment: MutableMapping[str, str] = os.environ) -> socket.socket | None:
-    """Return the connection on which this worker process is to leave a template; None if it is to leave none."""
-    text = environment.pop(TEMPLATE_VARIABLE, None)
+    """Return the connection on which this worker process is to leave a fork server; None if it is to leave none."""
+    text = environment.pop(FORK_SERVER_VARIABLE, None)
     return None if text is None else socket.socket(fileno=int(text))
 
 
-def leave_template(connection: socket.socket, *, release: Callable[[], object]) -> SupervisorHandle | None:
-    """Fork a template that serves the connection. Returns None, and in each worker that it forks later its handle.
+def spawn_fork_server(connection: socket.socket, *, release: Callable[[], object]) -> SupervisorHandle | None:
+    """Fork a fork server that serves the connection. Returns None, and in each worker that it forks later its handle.
 
-    `release` is called in the template, to close the files that belong to this process alone.
+    `release` is called in the fork server, to close the files that belong to this process alone.
     """
     with connection:
         flush_streams()

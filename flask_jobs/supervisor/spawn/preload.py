@@ -8,13 +8,13 @@ from ... import log
 from ...errors import ConfigurationError
 from ...worker.process import SupervisorHandle
 from .fork_safety import close_idle_connections, find_obstacles
-from .fork_server import Template, adopt_descendants, leave_template, requested_connection
+from .fork_server import ForkServer, adopt_descendants, requested_connection, spawn_fork_server
 
 logger = logging.getLogger(__name__)
 
 
-def start_template() -> tuple[Template, SupervisorHandle | None]:
-    """Fork the template of this supervisor. In a worker that is forked from it later, also return the worker's handle.
+def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
+    """Fork the fork server of this supervisor. In a worker that is forked from it later, also return the worker's handle.
 
     Raises a usage error if the application has started threads or opened connections.
     """
@@ -28,15 +28,15 @@ def start_template() -> tuple[Template, SupervisorHandle | None]:
         adopt_descendants()
     except (OSError, AttributeError) as error:
         raise ConfigurationError(f"--preload is not possible on this system: {error}") from error
-    template = Template()
-    forked = leave_template(template.connect(), release=template.discard)
+    fork_server = ForkServer()
+    forked = spawn_fork_server(fork_server.connect(), release=fork_server.discard)
     if forked is None:
-        template.wait()
-    return template, forked
+        fork_server.wait()
+    return fork_server, forked
 
 
-def renew_template(handle: SupervisorHandle) -> SupervisorHandle:
-    """Leave a template in this new worker process if its supervisor has none. In workers forked from it, as above."""
+def renew_fork_server(handle: SupervisorHandle) -> SupervisorHandle:
+    """Leave a fork server in this new worker process if its supervisor has none. In workers forked from it, as above."""
     connection = requested_connection()
     if connection is None:
         return handle
@@ -46,4 +46,4 @@ def renew_template(handle: SupervisorHandle) -> SupervisorHandle:
         message = "Workers cannot be forked (--preload) and load the app themselves. Loading it has left open: %s."
         log.write(logger, logging.WARNING, message, ", ".join(obstacles))
         return handle
-    return leave_template(connection, release=handle.close) or handle
+    return spawn_fork_server(connection, release=handle.close) or handle

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.cli import jobs_cli
-from flask_jobs.operations.records.heartbeats import RosterEntry, SupervisorReport
+from flask_jobs.operations.records.heartbeats import SupervisorHeartbeat, SupervisorReport
 from tests.processes import wait_until
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
@@ -111,7 +111,7 @@ def test_status_and_explain_tell_whether_a_living_worker_serves_a_queue(shop: An
 def test_explain_names_the_queue_with_workers_that_was_probably_meant(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), queue="dfault")
 
-    with shop.driver() as driver, RosterEntry(driver, lambda: SupervisorReport("web-1", 7, ("default",), 1.0)):
+    with shop.driver() as driver, SupervisorHeartbeat(driver, lambda: SupervisorReport("web-1", 7, ("default",), 1.0)):
         wait_until(lambda: shop.json("workers")["supervisors"], what="the worker reports")
         document = shop.json("explain", job_id)
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import queue_paused, queue_resumed
-from flask_jobs.operations.records.heartbeats import RosterEntry, SupervisorReport
+from flask_jobs.operations.records.heartbeats import SupervisorHeartbeat, SupervisorReport
 from tests.processes import wait_until
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
@@ -199,7 +199,7 @@ def test_a_misspelt_queue_is_said(shop: Any, command: list[str]) -> None:
 
 
 def test_a_pause_of_a_misspelt_queue_says_that_the_other_one_goes_on(shop: Any) -> None:
-    with shop.driver() as driver, RosterEntry(driver, lambda: SupervisorReport("web-1", 7, ("mail",), 1.0)):
+    with shop.driver() as driver, SupervisorHeartbeat(driver, lambda: SupervisorReport("web-1", 7, ("mail",), 1.0)):
         wait_until(lambda: shop.json("workers")["supervisors"], what="the worker reports")
         misspelt, new, empty = (shop.invoke("pause", queue) for queue in ("maill", "reports", "mail"))
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import finding_opened
-from flask_jobs.operations.records.stats import read_figures, summed
+from flask_jobs.operations.records.stats import read_stats, sum_stats
 from flask_jobs.supervisor import leader
 from tests.processes import wait_until
 
@@ -17,7 +17,7 @@ from tests.processes import wait_until
 def outcomes(shop: Any) -> dict[str, int]:
     """How the attempts of all jobs have ended."""
     with shop.driver() as driver:
-        return dict(summed(read_figures(driver, since=0.0).values()).total().outcomes)
+        return dict(sum_stats(read_stats(driver, since=0.0).values()).total().outcomes)
 
 
 def test_the_attempts_of_all_worker_processes_are_counted_also_those_of_a_killed_one(shop: Any) -> None:

@@ -53,7 +53,7 @@ def test_a_job_that_ends_while_the_server_is_away_is_settled_when_it_is_back(sit
 
     store.server.stop()
     site.open_gate("long", 1)
-    wait_for(lambda: "The store is away" in worker.log)
+    wait_for(lambda: "The store is unavailable" in worker.log)
     store.server.start()
 
     assert worker.ended() == 0, worker.log
@@ -89,7 +89,7 @@ def test_a_server_that_stays_away_ends_the_worker_with_a_code_of_its_own(site: S
 
     assert worker.ended() == 3, worker.log
     assert time.monotonic() - stopped >= 1
-    assert "Giving up: the store has been away for" in worker.lines("ERROR")[0]
+    assert "Giving up: the store has been unavailable for" in worker.lines("ERROR")[0]
     assert "the store was away for longer than it was to wait" in worker.log
 
 
@@ -100,7 +100,7 @@ def test_a_worker_that_is_started_while_the_server_is_away_waits_for_it(site: Si
     store.server.stop()
 
     worker = site.flask("jobs", "work", mode, "--stop-when-empty")
-    wait_for(lambda: "The store is away" in worker.log)
+    wait_for(lambda: "The store is unavailable" in worker.log)
     store.server.start()
 
     assert worker.ended() == 0, worker.log
@@ -120,7 +120,7 @@ def test_a_worker_that_is_started_while_the_server_is_away_gives_up_as_any_other
     worker = site.flask("jobs", "work", mode, "--give-up-after", "1")
 
     assert worker.ended() == 3, worker.log
-    assert "Giving up: the store has been away for" in worker.lines("ERROR")[0]
+    assert "Giving up: the store has been unavailable for" in worker.lines("ERROR")[0]
 
 
 IDLE_LIMITS = {

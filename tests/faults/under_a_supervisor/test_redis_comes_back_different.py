@@ -61,7 +61,7 @@ def test_what_a_worker_has_finished_but_had_no_time_to_settle_is_settled_for_it(
         worker.send(signal.SIGTERM)
         server.stop()
         site.open_gate("one", 1)
-        wait_for(lambda: site.ledger("end") and "The store is away" in worker.log)
+        wait_for(lambda: site.ledger("end") and "The store is unavailable" in worker.log)
 
         worker.send(signal.SIGTERM)
         wait_for(lambda: not worker.children)
@@ -88,7 +88,7 @@ def test_a_store_that_is_away_for_too_long_ends_the_command_with_a_code_of_its_o
         server.kill()
 
         assert worker.ended(25) == 3  # well before the grace of running jobs is over
-        assert [line for line in worker.lines("ERROR") if "Giving up: the store has been away" in line]
+        assert [line for line in worker.lines("ERROR") if "Giving up: the store has been unavailable" in line]
         assert "Traceback" not in worker.log
         site.renew()
 
@@ -107,7 +107,7 @@ def test_what_a_dead_worker_held_does_not_keep_a_command_that_has_given_its_stor
 
         server.kill()
         os.kill(begun["pid"], signal.SIGKILL)
-        wait_for(lambda: "Giving up: the store has been away" in worker.log)
+        wait_for(lambda: "Giving up: the store has been unavailable" in worker.log)
 
         assert worker.ended(8) == 3
         assert "they become available when their leases expire" in worker.log

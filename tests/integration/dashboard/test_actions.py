@@ -17,7 +17,7 @@ from flask_jobs.envelope import Room
 from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.bulk import once
 from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerReport
-from flask_jobs.operations.records.remote_control import WorkerOrder, read_orders
+from flask_jobs.operations.records.remote_control import ControlCommand, read_commands
 from flask_jobs.store import Holder
 from flask_jobs.stored import State
 from tests.apps import Burst, Note, Shop
@@ -196,8 +196,8 @@ def test_workers_are_told_to_leave(ops: Shop, browser: Browser) -> None:
     after = browser.press(browser.open("workers"), "Let them leave")
 
     assert "The workers of supervisor 4711 on web-1 will leave after the present job." in after.text
-    (order,) = read_orders(ops.driver()).workers
-    assert (order.order, order.by) == (WorkerOrder.LEAVE, "ada@shop")
+    (order,) = read_commands(ops.driver()).workers
+    assert (order.order, order.by) == (ControlCommand.LEAVE, "ada@shop")
 
 
 def test_the_log_tells_who_did_what(ops: Shop, browser: Browser) -> None:

@@ -37,7 +37,7 @@ class Terminal(io.BytesIO):
 def grow_after_count(shop: Shop, monkeypatch: pytest.MonkeyPatch, *, counted: int, added: int) -> None:
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
     shop.jobs.batch([Note("old")] * counted, queue="mail")
-    queue_sizes.LevelKeeper(shop.driver())()
+    queue_sizes.QueueSizeRecorder(shop.driver())()
     shop.jobs.batch([Note("new")] * added, queue="mail")
 
 

@@ -17,8 +17,8 @@ from flask_jobs.execution.attempt_log import FAILED, EndedAttempt
 from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.actions import pause_queue
 from flask_jobs.operations.jobs.bulk import once
-from flask_jobs.operations.records.queue_sizes import LevelKeeper
-from flask_jobs.operations.records.stats import MINUTE, Figures, row
+from flask_jobs.operations.records.queue_sizes import QueueSizeRecorder
+from flask_jobs.operations.records.stats import MINUTE, Stats, raw_note
 from tests.databases import MARIADB, POSTGRESQL
 from tests.servers import own_prefix, required_redis
 
@@ -48,10 +48,10 @@ class Desk:
         while self.driver.group_failed():
             pass
         (latest,) = self.driver.failed(limit=1)
-        cause, now, figures = cause_of(latest.name, latest.error), clock.now(), Figures()
+        cause, now, figures = cause_of(latest.name, latest.error), clock.now(), Stats()
         ended = EndedAttempt(latest.envelope.id, latest.name, "first", FAILED, 1, now, now, 0.1, cause)
         figures.add([ended] * count)
-        self.driver.write_notes([row(new_id(), now // MINUTE * MINUTE, figures)])
+        self.driver.write_notes([raw_note(new_id(), now // MINUTE * MINUTE, figures)])
 
     def browser(self) -> Browser:
         return Browser(self.app, "/ops/")
@@ -88,7 +88,7 @@ def desk(
 def test_no_page_asks_for_more_with_many_queues_and_jobs(desk: Desk) -> None:
     while desk.driver.group_failed():
         pass
-    LevelKeeper(desk.driver)()
+    QueueSizeRecorder(desk.driver)()
     browser, asked = desk.browser(), {}
     for name, address in addresses(desk.driver, desk.amounts.names[-1]).items():
         browser.open(address)  # the first page also looks for tables
@@ -115,7 +115,7 @@ def test_fresh_failures_and_a_pause_let_no_page_ask_for_more(desk: Desk, address
         "first",
         by="ada",
     )
-    LevelKeeper(desk.driver)()
+    QueueSizeRecorder(desk.driver)()
     browser = desk.browser()
     for first in (address, "failures"):  # the first pages also look for tables
         browser.open(first)

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -22,8 +23,8 @@ from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.browsing import read_causes
 from flask_jobs.operations.records.deploys import DeployLog
 from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
-from flask_jobs.operations.records.queue_sizes import LevelKeeper
-from flask_jobs.operations.records.stats import MINUTE, Figures, row
+from flask_jobs.operations.records.queue_sizes import QueueSizeRecorder
+from flask_jobs.operations.records.stats import MINUTE, Stats, raw_note
 from tests.apps import Burst, Note, Shop
 
 from .conftest import Browser
@@ -333,13 +334,13 @@ def test_a_page_without_news_is_answered_from_one_row(
 
     for queue in ops.driver().queues():
         ops.driver().clear(queue)  # the page tells the age of the oldest job, which changes every second
-    LevelKeeper(ops.driver())()
+    QueueSizeRecorder(ops.driver())()
     first = ask("")
     with monkeypatch.context() as patch:
         patch.setattr(type(ops.driver()), "queues", lambda driver: pytest.fail("The queues were read."))
         second = ask(first.headers["ETag"])
     ops.driver().pause("default")
-    LevelKeeper(ops.driver())()
+    QueueSizeRecorder(ops.driver())()
     third = ask(first.headers["ETag"])
     fourth = ask(third.headers["ETag"].replace("/", "/before "))
 
@@ -348,9 +349,9 @@ def test_a_page_without_news_is_answered_from_one_row(
 
 def ended(ops: Shop, outcome: str, count: int, name: str = "burst") -> None:
     """Note that so many jobs have just ended."""
-    now, counted = clock.now(), Figures()
+    now, counted = clock.now(), Stats()
     counted.add([EndedAttempt("id", name, "default", outcome, 1, now, now, 0.1)] * count)
-    ops.driver().write_notes([row("web-1:1", now // MINUTE * MINUTE, counted)])
+    ops.driver().write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, counted)])
 
 
 def report_workers(ops: Shop, *workers: WorkerReport, up: float = 3_600.0) -> None:
@@ -378,9 +379,9 @@ def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: Shop
     DeployLog(driver).record([SupervisorReport("web-1", 7, ("default",), 0, version="<4f2c1e>")])
     ops.jobs.dispatch(Burst("three"))
     ops.work()
-    (cause,), now, counted = read_causes(driver), clock.now(), Figures()
+    (cause,), now, counted = read_causes(driver), clock.now(), Stats()
     counted.add([EndedAttempt("id", "burst", "default", FAILED, 3, now, now, 0.1, cause.key, "")] * 3)
-    driver.write_notes([row("web-1:1", now // MINUTE * MINUTE, counted)])
+    driver.write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, counted)])
 
     failures, overview = browser.open("failures"), browser.open()
 

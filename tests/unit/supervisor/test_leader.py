@@ -4,16 +4,16 @@ import pytest
 
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.supervisor import leader
-from flask_jobs.supervisor.leader import Duty
+from flask_jobs.supervisor.leader import LeaderElection
 from tests.processes import wait_until
 
 
-def test_one_supervisor_is_on_duty_and_another_one_follows_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_supervisor_is_the_leader_and_another_one_follows_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "ROUND_EVERY", 0.001)
     driver, done = MemoryDriver(), list[str]()
-    second = Duty(driver, [lambda: done.append("second")], last=lambda: done.append("last of second"))
+    second = LeaderElection(driver, [lambda: done.append("second")], last=lambda: done.append("last of second"))
 
-    with Duty(driver, [lambda: done.append("first")], last=lambda: done.append("last of first")):
+    with LeaderElection(driver, [lambda: done.append("first")], last=lambda: done.append("last of first")):
         wait_until(lambda: done, what="the first round")
         second.__enter__()
         seen = len(done)
@@ -30,7 +30,7 @@ def test_one_supervisor_is_on_duty_and_another_one_follows_when_it_ends(monkeypa
 def test_a_command_that_ends_before_the_first_round_still_does_the_last_task() -> None:
     done = list[str]()
 
-    with Duty(MemoryDriver(), [lambda: done.append("round")], last=lambda: done.append("last")):
+    with LeaderElection(MemoryDriver(), [lambda: done.append("round")], last=lambda: done.append("last")):
         pass
 
     assert done == ["last"]

@@ -235,7 +235,7 @@ class World:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, rules: PoolRules) -> None:
         monkeypatch.setattr(pool_module, "CallThread", CallNow)
-        monkeypatch.setattr(pool_module, "read_roster", self.read)
+        monkeypatch.setattr(pool_module, "read_heartbeats", self.read)
         self.time = Time(monkeypatch)
         self.rules = rules
         self.is_away = False

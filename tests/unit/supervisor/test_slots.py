@@ -73,7 +73,7 @@ def test_a_slot_whose_worker_was_to_end_is_closed() -> None:
 def test_code_that_cannot_be_loaded_is_tried_again_after_a_change_and_else_seldom() -> None:
     slot, settings = ProcessSlot(1), WorkSettings(WorkerSettings(("default",)), reload=True)
     hooks, shutdown = create_autospec(HookQueue), create_autospec(Shutdown)
-    starter = WorkerStarter([slot], [], settings, template=None, hook_queue=hooks, shutdown=shutdown)
+    starter = WorkerStarter([slot], [], settings, fork_server=None, hook_queue=hooks, shutdown=shutdown)
     starter.note_ready()
 
     starter.count_failed_start(create_autospec(WorkerProcess, started_at=100.0), has_exited=True)

@@ -25,7 +25,10 @@ def test_a_pop_that_fails_is_tried_again_and_logged_once(bench: Bench, caplog: p
     assert reason is StopReason.EMPTY
     assert bench.store.size("default") == Sizes()
     lines = [record.getMessage() for record in caplog.records if record.name == "flask_jobs.worker.outage"]
-    assert [line[:17] for line in lines] == ["The store is away", "The store is back"]
+    assert [" ".join(line.split()[:4]).rstrip(";,.") for line in lines] == [
+        "The store is unavailable",
+        "The store is back",
+    ]
 
 
 def test_a_lost_reply_is_recovered_before_the_next_pop_and_charges_nothing(bench: Bench) -> None:

@@ -11,9 +11,9 @@ from flask_jobs.envelope import ErrorRecord
 from flask_jobs.events import ConnectionEvents, finding_closed, finding_opened
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
-from flask_jobs.operations.health.anomalies import Habits, check_failures, check_runs, deployed_ago, habits_of
+from flask_jobs.operations.health.anomalies import Baseline, check_failures, check_runs, compute_baseline, deployed_ago
 from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
-from flask_jobs.operations.records.stats import HOUR, Figures
+from flask_jobs.operations.records.stats import HOUR, Stats
 from flask_jobs.stored import FailureCause
 from flask_jobs.supervisor import leader
 from flask_jobs.supervisor.leader import FindingWatch
@@ -46,7 +46,7 @@ def supervisor(*, up: float = 600.0, version: str | None = "v2", jobs: tuple[Run
 def test_a_failure_needs_attention_if_it_is_new_since_the_deploy_or_rises(
     recent: int, day: int, first_ago: float, deployed: float | None, known: bool, expected: str | None
 ) -> None:
-    habits = Habits({"c1": day}, {"c1": recent}, known_before=frozenset({"c1"} if known else ()))
+    habits = Baseline({"c1": day}, {"c1": recent}, known_before=frozenset({"c1"} if known else ()))
 
     found = [finding.kind for finding in check_failures([failure(first_ago)], habits, deployed=deployed, now=NOW)]
 
@@ -54,7 +54,7 @@ def test_a_failure_needs_attention_if_it_is_new_since_the_deploy_or_rises(
 
 
 def test_the_finding_names_the_job_the_error_and_the_place() -> None:
-    (finding,) = check_failures([failure()], Habits({}, {"c1": 412}), deployed=None, now=NOW)
+    (finding,) = check_failures([failure()], Baseline({}, {"c1": 412}), deployed=None, now=NOW)
 
     assert finding.problem == (
         "billing.charge has failed 412 times in the last ten minutes with PaymentError in payments.py, charge."
@@ -70,7 +70,7 @@ def test_a_job_runs_unusually_long_after_a_minute_and_ten_times_the_usual(
     seconds: float, usual: float | None, is_found: bool
 ) -> None:
     running = supervisor(jobs=(RunningJob("id", "report", "default", 1, seconds),))
-    habits = Habits(runs_p95={} if usual is None else {"report": usual})
+    habits = Baseline(runs_p95={} if usual is None else {"report": usual})
 
     assert [finding.kind for finding in check_runs([running], habits)] == (["long-job"] if is_found else [])
 
@@ -83,14 +83,14 @@ def test_the_deploy_is_when_the_first_supervisor_began_with_the_newest_version()
 
 
 def test_what_is_usual_is_read_from_the_figures() -> None:
-    def figures(cause: str, seconds: float, count: int) -> Figures:
-        made = Figures()
+    def figures(cause: str, seconds: float, count: int) -> Stats:
+        made = Stats()
         made.add([EndedAttempt("id", "report", "q", "failed", 1, 1.0, 1.0, seconds, cause)] * count)
         return made
 
-    hours: Mapping[float, Figures] = {NOW - 3 * HOUR: figures("old", 0.02, 30), NOW - HOUR: figures("new", 0.02, 5)}
+    hours: Mapping[float, Stats] = {NOW - 3 * HOUR: figures("old", 0.02, 30), NOW - HOUR: figures("new", 0.02, 5)}
 
-    habits = habits_of(hours, figures("new", 1.0, 2), deployed_at=NOW - HOUR)
+    habits = compute_baseline(hours, figures("new", 1.0, 2), deployed_at=NOW - HOUR)
 
     assert (habits.failures, habits.recent, habits.known_before) == ({"old": 30, "new": 5}, {"new": 2}, {"old"})
     assert habits.runs_p95["report"] == pytest.approx(0.024, abs=0.002)

@@ -15,9 +15,11 @@ from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.metrics import metrics, metrics_of_all_hosts
 from flask_jobs.operations.health.status import StoreStatus
 from flask_jobs.operations.queues import QueueStatus
-from flask_jobs.operations.records.stats import Figures, row
+from flask_jobs.operations.records.stats import Stats, raw_note
 from flask_jobs.stored import Sizes
+from flask_jobs.supervisor.leader import LeaderTasks
 from tests.apps import Note, Shop
+from tests.processes import wait_until
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
@@ -31,8 +33,8 @@ def samples(text: str) -> Samples:
     }
 
 
-def figures(*outcomes: str) -> Figures:
-    found = Figures()
+def figures(*outcomes: str) -> Stats:
+    found = Stats()
     found.add(EndedAttempt(new_id(), "shop.greet", "mail", outcome, 1, 100.0, 100.2, 0.7) for outcome in outcomes)
     return found
 
@@ -73,7 +75,7 @@ def test_a_hundred_deploys_add_no_time_series(jobs_shop: Shop) -> None:
     driver, series = jobs_shop.driver(), set()
 
     for number in range(100):  # each on hosts of its own, as containers have them
-        driver.write_notes([row(f"web-{number}", clock.now(), figures("done", "failed"))])
+        driver.write_notes([raw_note(f"web-{number}", clock.now(), figures("done", "failed"))])
         answer = metrics_of_all_hosts(
             BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
         )
@@ -86,7 +88,7 @@ def test_without_the_extra_the_answer_names_it(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.delitem(sys.modules, "flask_jobs.operations.health.exposition", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
 
-    answer = metrics(Figures(), {})
+    answer = metrics(Stats(), {})
 
     assert answer.status == 501
     assert 'extra "metrics"' in answer.text
@@ -96,7 +98,7 @@ def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: Shop) -> Non
     jobs_shop.jobs.dispatch(Note("one"))
     driver = jobs_shop.driver()
     for host in ("one", "two"):
-        driver.write_notes([row(host, clock.now(), figures("done"))])
+        driver.write_notes([raw_note(host, clock.now(), figures("done"))])
 
     answer = metrics_of_all_hosts(BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver))
 
@@ -107,14 +109,16 @@ def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: Shop) -> Non
     assert labels <= {"queue", "name", "outcome", "le", "pool", "state", "kind"}
 
 
-def test_a_supervisor_that_is_no_longer_on_duty_forgets_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    now = 1_000.0
-    monkeypatch.setattr(clock, "monotonic", lambda: now)
-    latest = LatestStatus()
-    assert latest.read() is None
+def test_a_former_leader_stops_reporting_the_store(jobs_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 0.01)
+    leader = LeaderTasks(
+        BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), jobs_shop.driver())
+    )
+    assert leader.status is None
 
-    latest.note(STATUS)
-    now += 29
-    assert latest.read() is STATUS
-    now += 1
-    assert latest.read() is None
+    with leader.join_election():
+        wait_until(lambda: leader.status, what="the first round")
+    later = clock.monotonic() + 30
+    monkeypatch.setattr(clock, "monotonic", lambda: later)
+
+    assert leader.status is None

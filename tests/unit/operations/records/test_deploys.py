@@ -8,7 +8,7 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import ErrorRecord
 from flask_jobs.operations.records.deploys import Deploy, DeployLog, read_deploys, version_since
 from flask_jobs.operations.records.heartbeats import SupervisorReport
-from flask_jobs.operations.records.stats import HOUR, Figures
+from flask_jobs.operations.records.stats import HOUR, Stats
 from flask_jobs.stored import FailureCause
 
 
@@ -33,9 +33,9 @@ def test_each_new_version_is_noted_once_by_all_supervisors_together() -> None:
     assert 880 < latest.at - before.at < 900
 
 
-def hours(**causes: int) -> dict[float, Figures]:
-    """Figures of two hours; a cause was counted in the one that begins at so many hours."""
-    found = {9 * HOUR: Figures(), 10 * HOUR: Figures()}
+def hours(**causes: int) -> dict[float, Stats]:
+    """Stats of two hours; a cause was counted in the one that begins at so many hours."""
+    found = {9 * HOUR: Stats(), 10 * HOUR: Stats()}
     for key, hour in causes.items():
         found[hour * HOUR].causes = Counter([key])
     return found
@@ -52,7 +52,7 @@ def hours(**causes: int) -> dict[float, Figures]:
     ],
 )
 def test_a_cause_came_with_the_latest_deploy_before_it_unless_it_was_known(
-    first_at: float, counted: dict[float, Figures], expected: str | None
+    first_at: float, counted: dict[float, Stats], expected: str | None
 ) -> None:
     cause = FailureCause("key", "shop.note", 3, first_at * HOUR, 11 * HOUR, "id", ErrorRecord("KeyError", "'vat'"))
     deploys = [Deploy("new", 10.5 * HOUR), Deploy("old", 10.2 * HOUR), Deploy("forgotten", 8 * HOUR)]

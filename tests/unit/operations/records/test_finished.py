@@ -7,13 +7,13 @@ import pytest
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.records.finished import (
-    MOST_FINISHED,
+    MAX_FINISHED,
     FinishedBodies,
     FinishedNotes,
-    chosen_jobs,
     find_finished,
     finished_body,
     finished_jobs,
+    sample_jobs,
 )
 
 
@@ -26,15 +26,15 @@ def attempt(number: int, *, name: str = "mail", seconds: float = 0.5, now: float
 def test_all_jobs_are_chosen_if_there_is_room() -> None:
     finished = [attempt(number) for number in range(10)]
 
-    assert chosen_jobs(finished, 10, Counter()) == finished
+    assert sample_jobs(finished, 10, Counter()) == finished
 
 
 def test_of_too_many_jobs_some_of_each_name_are_chosen_the_slowest_first() -> None:
     finished = [attempt(number, name="mail", seconds=number) for number in range(100)]
     finished += [attempt(200, name="report", seconds=0.1)]
 
-    assert {each.id for each in chosen_jobs(finished, 3, Counter())} == {"id-99", "id-98", "id-200"}
-    assert [each.id for each in chosen_jobs(finished, 1, Counter(mail=7))] == ["id-200"]
+    assert {each.id for each in sample_jobs(finished, 3, Counter())} == {"id-99", "id-98", "id-200"}
+    assert [each.id for each in sample_jobs(finished, 1, Counter(mail=7))] == ["id-200"]
 
 
 def test_the_jobs_of_several_supervisors_are_read_from_the_latest_on() -> None:
@@ -56,10 +56,10 @@ def test_a_supervisor_keeps_a_limited_number_however_many_end() -> None:
     driver, notes = MemoryDriver(), FinishedNotes("a", host="a", keep=3_600.0)
     now = driver.write_notes([])
 
-    for start in range(0, 3 * MOST_FINISHED, 1_000):
+    for start in range(0, 3 * MAX_FINISHED, 1_000):
         driver.write_notes(notes.add([attempt(start + number, now=now) for number in range(1_000)]))
 
-    assert MOST_FINISHED / 2 <= sum(1 for _ in finished_jobs(driver)) <= MOST_FINISHED / 2 + 100
+    assert MAX_FINISHED / 2 <= sum(1 for _ in finished_jobs(driver)) <= MAX_FINISHED / 2 + 100
 
 
 def test_a_finished_job_is_found_by_its_id_with_its_body_if_that_is_kept() -> None:

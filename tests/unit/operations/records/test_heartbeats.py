@@ -8,13 +8,13 @@ import pytest
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.operations.queues import read_queues
 from flask_jobs.operations.records.heartbeats import (
-    RosterEntry,
     RunningJob,
+    SupervisorHeartbeat,
     SupervisorReport,
     WorkerDeath,
     WorkerReport,
-    check_roster,
-    read_roster,
+    check_heartbeats,
+    read_heartbeats,
 )
 from flask_jobs.pushes import Note
 from tests.processes import wait_until
@@ -25,7 +25,7 @@ def report(host: str = "web-1", pid: int = 7, up: float = 3_000.0, ago: float = 
 
 
 def found(*reports: SupervisorReport) -> list[str]:
-    return [str(finding) for finding in check_roster(reports, retry_after=90)]
+    return [str(finding) for finding in check_heartbeats(reports, retry_after=90)]
 
 
 def test_a_report_is_read_as_it_was_written_and_goes_with_its_supervisor() -> None:
@@ -34,10 +34,10 @@ def test_a_report_is_read_as_it_was_written_and_goes_with_its_supervisor() -> No
     worker = WorkerReport(1, 8, True, (job,), memory=50_000_000, done=7)
     written = report("wärter " * 40, ago=0.0, version="4f2c1e", workers=(worker,))
 
-    with RosterEntry(driver, lambda: written):
-        wait_until(lambda: read_roster(driver), what="the report")
-        (read,) = read_roster(driver)
-    gone = read_roster(driver)
+    with SupervisorHeartbeat(driver, lambda: written):
+        wait_until(lambda: read_heartbeats(driver), what="the report")
+        (read,) = read_heartbeats(driver)
+    gone = read_heartbeats(driver)
 
     assert read.seconds_ago < 10
     assert (read.host, read.version, read.workers) == (written.host, "4f2c1e", written.workers)
@@ -48,9 +48,9 @@ def test_a_report_that_is_too_long_leaves_out_the_jobs() -> None:
     driver = MemoryDriver()
     jobs = tuple(RunningJob(str(number), "x" * 120, "default", 1, 0.0) for number in range(1_000))
 
-    with RosterEntry(driver, lambda: report(workers=(WorkerReport(1, 8, True, jobs),))):
-        wait_until(lambda: read_roster(driver), what="the report")
-        (read,) = read_roster(driver)
+    with SupervisorHeartbeat(driver, lambda: report(workers=(WorkerReport(1, 8, True, jobs),))):
+        wait_until(lambda: read_heartbeats(driver), what="the report")
+        (read,) = read_heartbeats(driver)
 
     assert read.workers == (WorkerReport(1, 8),)
 
@@ -60,7 +60,7 @@ def test_a_report_that_this_release_cannot_read_is_left_out(text: str) -> None:
     driver = MemoryDriver()
     driver.write_notes([Note("roster", "web-1:7", text, 60.0)])
 
-    assert read_roster(driver) == []
+    assert read_heartbeats(driver) == []
 
 
 def test_workers_in_order_give_no_finding() -> None:

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from flask_jobs.drivers.memory.store import MemoryStore
-from flask_jobs.operations.records.heartbeats import MARK_SECONDS, Marks, Presence, is_served
+from flask_jobs.operations.records.heartbeats import MARK_SECONDS, Marks, QueueHeartbeat, is_served
 from tests.unit.support.worker_harness import eventually
 
 
@@ -30,8 +30,8 @@ def test_a_worker_of_one_queue_serves_no_other() -> None:
 
 def test_a_queue_is_served_until_the_last_worker_that_stops_cleanly_has_signed_off() -> None:
     store = MemoryStore()
-    with Presence(store, ["mail", "default"]):
-        with Presence(store, ["mail"]):
+    with QueueHeartbeat(store, ["mail", "default"]):
+        with QueueHeartbeat(store, ["mail"]):
             eventually(lambda: is_served(store, "default"))
             Marks(store).add("killed")
         was_served = [is_served(store, queue) for queue in ("mail", "default")]

@@ -12,22 +12,22 @@ from flask_jobs.operations.records import queue_sizes
 from flask_jobs.operations.records.heartbeats import SupervisorReport
 from flask_jobs.operations.records.notes import store_time
 from flask_jobs.operations.records.queue_sizes import (
-    LevelKeeper,
     QueueRates,
-    bounded_levels,
+    QueueSizeRecorder,
     count_failed,
+    measure_queues,
     rates,
-    read_levels,
+    read_queue_sizes,
     read_rates,
 )
-from flask_jobs.operations.records.stats import Figures
+from flask_jobs.operations.records.stats import Stats
 from flask_jobs.pushes import Push
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.failed_jobs import failed_jobs
 
 
-def ended(queue: str, count: int, outcome: str = "done") -> Figures:
-    figures = Figures()
+def ended(queue: str, count: int, outcome: str = "done") -> Stats:
+    figures = Stats()
     figures.add([EndedAttempt("id", "mail", queue, outcome, 1, 0.0, 0.0, 0.1)] * count)
     return figures
 
@@ -49,7 +49,7 @@ def test_the_time_before_the_first_worker_does_not_make_the_rate_smaller() -> No
     driver, now = MemoryDriver(), 1_000_000 * 60.0 + 30.0
     minutes = {now - 30.0: ended("mail", 100)}
 
-    def rate(up: float, minutes: Mapping[float, Figures] = minutes) -> float:
+    def rate(up: float, minutes: Mapping[float, Stats] = minutes) -> float:
         started = SupervisorReport("web-1", 7, ("mail",), up)
         return read_rates(driver, now=now, supervisors=[started], minutes=minutes)["mail"].ended
 
@@ -74,17 +74,17 @@ def test_a_long_queue_is_shown_as_it_was_counted_last(monkeypatch) -> None:  # t
     driver = MemoryDriver()
     driver.push([Push(Envelope(new_id(), "mail", "long", "{}")) for _ in range(5)])
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
-    counted_now = bounded_levels(driver, ["long"])["long"]
-    LevelKeeper(driver)()
+    counted_now = measure_queues(driver, ["long"])["long"]
+    QueueSizeRecorder(driver)()
     driver.clear("long", limit=1)
 
-    noted = bounded_levels(driver, ["long", "other"])
+    noted = measure_queues(driver, ["long", "other"])
 
     assert counted_now is not None
     assert noted["long"] is not None
     assert noted["other"] is not None
     assert (counted_now.sizes.ready, noted["long"].sizes.ready, noted["other"].sizes) == (5, 5, Sizes())
-    assert list(read_levels(driver, since=0.0).values()) == [{"long": Sizes(ready=5)}]
+    assert list(read_queue_sizes(driver, since=0.0).values()) == [{"long": Sizes(ready=5)}]
 
 
 def test_very_many_failed_jobs_are_as_many_as_were_counted_last(monkeypatch) -> None:  # type: ignore[no-untyped-def]
@@ -92,7 +92,7 @@ def test_very_many_failed_jobs_are_as_many_as_were_counted_last(monkeypatch) -> 
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
     failed_jobs(driver, 5)
     counted_now = count_failed(driver)
-    LevelKeeper(driver)()
+    QueueSizeRecorder(driver)()
     failed_jobs(driver, 1)
 
     assert (counted_now, count_failed(driver), driver.count_failed()) == (5, 5, 6)

@@ -12,12 +12,12 @@ from flask_jobs.operations.records.stats import (
     HOUR,
     MOST_JOBS,
     OTHERS,
-    Figures,
     Histogram,
-    fold,
-    read_figures,
-    row,
-    summed,
+    Stats,
+    raw_note,
+    read_stats,
+    roll_up,
+    sum_stats,
 )
 from flask_jobs.pushes import LONGEST_NOTE
 from flask_jobs.supervisor.recorder import Recorder
@@ -30,8 +30,8 @@ def attempt(
     return EndedAttempt("id", name, queue, outcome, 1, 1_000.0, 1_000.0 + wait, seconds)
 
 
-def figures(*attempts: EndedAttempt) -> Figures:
-    made = Figures()
+def figures(*attempts: EndedAttempt) -> Stats:
+    made = Stats()
     made.add(attempts)
     return made
 
@@ -81,14 +81,16 @@ def test_names_beyond_the_limit_are_counted_as_others() -> None:
 
 def test_the_rows_of_all_supervisors_are_added_up_once_by_minute_and_by_hour() -> None:
     driver, minute = MemoryDriver(), driver_minute()
-    driver.write_notes([row("a:1", minute, figures(attempt(), attempt())), row("b:1", minute, figures(attempt()))])
-    driver.write_notes([row("a:2", minute + 60, figures(attempt("failed")))])
-    before = read_figures(driver, since=minute)
-    fold(driver)
-    driver.write_notes([row("a:3", minute, figures(attempt()))])
+    driver.write_notes(
+        [raw_note("a:1", minute, figures(attempt(), attempt())), raw_note("b:1", minute, figures(attempt()))]
+    )
+    driver.write_notes([raw_note("a:2", minute + 60, figures(attempt("failed")))])
+    before = read_stats(driver, since=minute)
+    roll_up(driver)
+    driver.write_notes([raw_note("a:3", minute, figures(attempt()))])
 
-    after = read_figures(driver, since=minute)
-    fold(driver)
+    after = read_stats(driver, since=minute)
+    roll_up(driver)
 
     assert {at: each.total().outcomes for at, each in before.items()} == {
         minute: {"done": 3},
@@ -98,8 +100,8 @@ def test_the_rows_of_all_supervisors_are_added_up_once_by_minute_and_by_hour() -
         minute: {"done": 4},
         minute + 60: {"failed": 1},
     }
-    assert read_figures(driver, since=minute).keys() == after.keys()
-    hours = read_figures(driver, since=minute, span=HOUR)
+    assert read_stats(driver, since=minute).keys() == after.keys()
+    hours = read_stats(driver, since=minute, span=HOUR)
     assert sum(each.total().outcomes["done"] for each in hours.values()) == 4
 
 
@@ -109,22 +111,22 @@ def test_rows_whose_deletion_has_failed_are_not_added_again() -> None:
             raise InterruptedError
 
     driver, minute = Interrupted(), driver_minute()
-    driver.write_notes([row("a:1", minute, figures(attempt()))])
+    driver.write_notes([raw_note("a:1", minute, figures(attempt()))])
     for _ in range(2):
         with pytest.raises(InterruptedError):
-            fold(driver)
+            roll_up(driver)
 
-    assert read_figures(driver, since=minute)[minute].total().outcomes == {"done": 1}
+    assert read_stats(driver, since=minute)[minute].total().outcomes == {"done": 1}
 
 
 def test_figures_of_any_size_fit_into_a_note() -> None:
     driver, minute = MemoryDriver(), driver_minute()
     made = figures(*(attempt(name=f"{'x' * 110}-{number}", queue="q" * 80) for number in range(MOST_JOBS)))
 
-    driver.write_notes([row("a:1", minute, made)])
+    driver.write_notes([raw_note("a:1", minute, made)])
 
     assert len(made.text()) <= LONGEST_NOTE
-    assert read_figures(driver, since=minute)[minute].total().outcomes == {"done": MOST_JOBS}
+    assert read_stats(driver, since=minute)[minute].total().outcomes == {"done": MOST_JOBS}
 
 
 def driver_minute() -> float:
@@ -146,7 +148,7 @@ def test_the_first_figures_and_failed_jobs_do_not_wait_for_others() -> None:
     driver = MemoryDriver()
 
     def outcomes() -> dict[str, int]:
-        return dict(summed(read_figures(driver, since=0.0).values()).total().outcomes)
+        return dict(sum_stats(read_stats(driver, since=0.0).values()).total().outcomes)
 
     present = attempt()._replace(started=clock.now())
     with Recorder(driver, host="web-1") as recorder:
