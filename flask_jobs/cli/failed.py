@@ -256,7 +256,7 @@ def flush_failed(target: CommandTarget, selection: Selection, interruption: Inte
         progress(f"{counted_jobs(done, 'failed')} deleted")
         return interruption.allows_next_step()
 
-    return forget_selected(target, selection, go_on=go_on, by=target.operator).done
+    return forget_selected(target, selection, should_continue=go_on, by=target.operator).done
 
 
 @dataclass(slots=True)
@@ -301,7 +301,9 @@ class RetryRun:
         """Retry the selected jobs in portions."""
         target = self.target
         while not selection.is_over and self.interruption.allows_next_step():
-            selection, portion = retry_selected(target, selection, go_on=once, by=target.operator, why=self.why)
+            selection, portion = retry_selected(
+                target, selection, should_continue=once, by=target.operator, why=self.why
+            )
             yield from portion
             if portion and selection.done < (selection.total or 0):
                 progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")

@@ -175,4 +175,4 @@ def _clear(target: CommandTarget, selection: Selection, interruption: Interrupti
 
     if interruption.requested:
         return 0
-    return cancel_selected(target, selection, go_on=go_on, by=target.operator).done
+    return cancel_selected(target, selection, should_continue=go_on, by=target.operator).done

@@ -1,1 +1,1 @@
-"""What operators need to know about an app's jobs, in sentences that commands, logs and pages share."""
+"""Queries and actions for operators, shared by the CLI, the dashboard and the supervisor."""

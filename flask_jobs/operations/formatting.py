@@ -9,14 +9,14 @@ _FIRST, _LAST = -62_135_596_800.0, 253_402_300_799.0
 
 
 def short(seconds: float) -> str:
-    """A duration that may be below a second: "3 ms", "0.25 s", "12 s"."""
+    """Format a duration that may be under a second: "3 ms", "0.25 s", "12 s"."""
     if seconds < 0.1:
         return f"{seconds * 1_000:.2g} ms"
     return f"{seconds:.2g} s" if seconds < 10 else duration(seconds)
 
 
 def relative(instant: float, now: float) -> str:
-    """The instant relative to `now`: "in 5 min", "2 h ago", "now"."""
+    """Format a timestamp relative to `now`: "in 5 min", "2 h ago", "now"."""
     if abs(instant - now) < 1:
         return "now"
     return f"in {duration(instant - now)}" if instant > now else f"{duration(now - instant)} ago"
@@ -35,7 +35,7 @@ def duration(seconds: float) -> str:
 
 
 def iso(instant: float | None) -> str | None:
-    """The instant in ISO 8601 and UTC, to the millisecond."""
+    """Format a timestamp as ISO 8601 in UTC, with millisecond precision."""
     if instant is None:
         return None
     text = clock.as_datetime(min(max(instant, _FIRST), _LAST)).isoformat(timespec="milliseconds")
@@ -43,7 +43,7 @@ def iso(instant: float | None) -> str | None:
 
 
 def plain(value: object, *, keep: str = "") -> str:
-    """The value as text without control characters: they are shown as escapes, except those in `keep`."""
+    """Convert the value to text, escaping all control characters except those in `keep`."""
     text = "-" if value is None else str(value)
     if text.isprintable():
         return text

@@ -18,7 +18,7 @@ from ..stored import StoredJob
 from .records.audit_log import Action, record_action
 
 SUPERVISOR = "supervisor"
-"""The holder of the lock of the leader, in place of a job."""
+"""The job id under which the leader holds its lock."""
 
 _PAGE = 1_000
 

@@ -1,4 +1,4 @@
-"""Fires schedules: keeps their notes up to date, and pushes the job of each tick in one step with its note."""
+"""The scheduler. It dispatches each due job and advances its schedule in one atomic step."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KIND = "schedule"
 """The kind of the notes that hold schedules. Their keys are the names."""
 
 LOOK_EVERY = 30.0
-"""The most seconds between two looks at the notes."""
+"""The maximum polling interval for stored schedules, in seconds."""
 
 CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
 """The stored problem of a schedule whose job has been under construction for `_HANGS_AFTER` seconds."""
@@ -44,19 +44,19 @@ _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 # If no supervisor claims the timing in force for so many seconds, another one declares its own.
 _UNCLAIMED = 3 * LOOK_EVERY
 
-# Pauses between two tries to make the job of a tick, in seconds.
+# Backoff limits after a constructor error, in seconds.
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
 
-# How often a change is tried again because a supervisor was faster.
+# Maximum attempts for an update that conflicts with a supervisor.
 _ATTEMPTS = 20
 
-# Characters that are kept of an error.
+# Maximum length of a stored error.
 _PROBLEM = 500
 
-# Seconds until the next look after an error of the store, and after another supervisor was faster.
+# Retry delays after a store error and after a conflict, in seconds.
 _AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
 
-# How long the block waits for its first look, and its end for the last one and for receivers of signals, in seconds.
+# Timeouts in seconds: the first poll at startup, then the last poll and signal receivers at shutdown.
 _FIRST_LOOK, _LAST_LOOK, _LAST_REPORTS = 5.0, 1.0, 1.0
 
 # Seconds by which a slow constructor may delay the other schedules.
@@ -64,11 +64,10 @@ _CONSTRUCTOR_WAIT = 0.25
 
 
 class ScheduleKeeper:
-    """Fires the schedules of one connection.
+    """Fires the schedules of one connection, reloading their state every `read_every` seconds.
 
-    `build` makes the job of a schedule for a tick, and its push with the given id. It calls code of the application.
-    `report` is called with each push and its answer. `zone` is the time zone of schedules that name none. `missed`
-    replaces what the schedules say themselves. The notes are read again after `read_every` seconds.
+    `build` constructs a tick's push with the given id, which runs application code. `report` receives each push and its
+    result. `zone` is the default time zone. `missed` overrides the schedules' catch-up policy.
     """
 
     def __init__(
@@ -111,7 +110,7 @@ class ScheduleKeeper:
             is_done = self._take([step for entry in entries for step in self._steps(entry, now, timeout)])
         except Exception:
             for entry in self._entries:
-                entry.unclaimed = None  # no supervisor can claim a timing while the store is away
+                entry.unclaimed = None  # no supervisor can claim a timing while the store is unavailable
             raise
         finally:
             if not is_done:
@@ -119,7 +118,7 @@ class ScheduleKeeper:
         return is_done
 
     def wait(self) -> float:
-        """Return after how many seconds the next tick is due, at most `LOOK_EVERY`."""
+        """Return the seconds until the next tick, at most `LOOK_EVERY`."""
         instants = (max(entry.next_tick - self._ahead, entry.retry_at) for entry in self._entries)
         return max(0.0, min([LOOK_EVERY, *(instant - clock.monotonic() for instant in instants)]))
 
@@ -159,17 +158,17 @@ class ScheduleKeeper:
             yield _Step(entry, stored)
 
     def _take(self, steps: Sequence[_Step]) -> bool:
-        """Take the steps. Return False if another process was faster with one of them."""
+        """Apply the steps. Return False if one conflicted with another process."""
         is_done = True
         for start in range(0, len(steps), PORTION):
-            portion = steps[start : start + PORTION]
-            texts = {step.entry.schedule.name: step.entry.text for step in portion}
+            chunk = steps[start : start + PORTION]
+            texts = {step.entry.schedule.name: step.entry.text for step in chunk}
             changes = []
-            for step in portion:
+            for step in chunk:
                 name = step.entry.schedule.name
                 changes.append(_schedule_step(name, texts[name], step.stored, step.push))
                 texts[name] = changes[-1].note.text
-            for step, change, answer in zip(portion, changes, self._driver.advance(changes), strict=True):
+            for step, change, answer in zip(chunk, changes, self._driver.advance(changes), strict=True):
                 is_done = is_done and answer is not False
                 if answer is not False:
                     _log_irregularities(step)
@@ -242,7 +241,7 @@ class _Entry:
         return self.build is None and now < self.next_tick < math.inf
 
     def read(self, text: str | None, *, at: float) -> None:
-        """Take over the text of the note."""
+        """Update the cached state from a note's text."""
         if text != self.text:
             self.text, self.stored = text, None if text is None else StoredSchedule.load(text)
         since = None if self.stored is None else self.stored.unclaimed_since
@@ -252,7 +251,7 @@ class _Entry:
             self.unclaimed = since, at
 
     def put_off(self, error: BaseException) -> str:
-        """Log that the job of a tick cannot be made, and try again after a pause. Return the error in words."""
+        """Log a constructor error, back off, and return the error's summary."""
         self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _LONGEST_PAUSE)
         self.retry_at = clock.monotonic() + self.pause
         message = "The job of the schedule %s cannot be made; trying again in %.0f s."
@@ -349,9 +348,9 @@ def change_schedule(
     name: str,
     change: Callable[[StoredSchedule | None, float], tuple[StoredSchedule, Push | None]],
 ) -> Pushed | bool:
-    """Change a schedule, also while supervisors fire it. Return the answer to the push, if there is one.
+    """Update a schedule with optimistic locking. Return the result of the push, if there is one.
 
-    `change` gets the stored schedule and the store's time, and returns the next state and a job to push with it.
+    `change` takes the stored schedule and the store's time, and returns the new state and an optional job to push.
     """
     for _ in range(_ATTEMPTS):
         note = driver.find_note(KIND, name)
@@ -379,12 +378,12 @@ def _written_text(step: ScheduleStep, answer: Pushed | bool) -> str:
 
 
 def _tick_id(name: str, tick: int) -> str:
-    """Return the id of the job for this tick: always the same, so that a repeated step stores no second job."""
+    """Return a deterministic job id, which makes firing a tick idempotent."""
     return derived_id(f"{name}\0{tick}", milliseconds=tick * 1_000)
 
 
 class Scheduler:
-    """Within the block, fires the schedules of the keeper that `make` returns for a function that it reports to."""
+    """Runs a `ScheduleKeeper` in a thread, so busy workers delay no tick. `make` builds it from a report callback."""
 
     def __init__(self, make: Callable[[Callable[[Push, Pushed], None]], ScheduleKeeper], events: JobEvents) -> None:
         self._events = events

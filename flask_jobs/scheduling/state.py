@@ -1,8 +1,7 @@
-"""What the store knows of a schedule, and which step comes next. Pure functions.
+"""The stored state of a schedule, and its transitions as pure functions.
 
-Each schedule has a note with its next tick. A supervisor that fires the tick writes the next one and pushes the job in
-one step, which fails if the note has changed meanwhile. So there is one job for each tick, also if several supervisors
-try.
+A note holds the schedule's next tick (scheduled time). Firing it advances the note and pushes the job in one
+compare-and-swap, so each tick yields one job however many supervisors compete.
 """
 
 from __future__ import annotations
@@ -16,17 +15,17 @@ from typing import Any
 from ..ticks import Timing
 
 KEPT_TICKS = 20
-"""How many of its last ticks a schedule remembers."""
+"""The length of a schedule's history."""
 
 MAX_CATCH_UP = 100
-"""The most ticks that are made up for at a time, the newest."""
+"""The maximum number of missed ticks to catch up on. The newest are fired."""
 
 ON_TIME = 60.0
-"""A tick that fires within so many seconds has not been missed."""
+"""Seconds that a tick may be late before it counts as missed."""
 
 
 class TickResult(Enum):
-    """What came of a tick."""
+    """The outcome of a tick."""
 
     PUSHED = "pushed"
     RUN_NOW = "run-now"
@@ -40,7 +39,7 @@ _RESULTS = frozenset(result.value for result in TickResult)
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """A tick that is over. `job_id` is None if it made no job. `DROPPED`: another job held the unique key."""
+    """A past tick. `job_id` is None if no job was dispatched. `DROPPED` means another job held the unique key."""
 
     at: int
     result: TickResult
@@ -49,7 +48,7 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class StoredSchedule:
-    """A schedule as its note has it.
+    """The stored state of a schedule.
 
     `timing` is the text of the timing in force, and `declared_at` when the supervisor started that has declared it.
     `replaced` has the timing before and its next tick, until a tick is over: a rollback goes on from there.
@@ -86,7 +85,7 @@ class StoredSchedule:
 
     @classmethod
     def load(cls, text: str) -> StoredSchedule | None:
-        """Read the text of the note; None if another program has damaged it."""
+        """Parse a note's text. Return None if it is corrupt."""
         try:
             parts: dict[str, Any] = json.loads(text)
             replaced, ticks = parts.pop("replaced", None), parts.pop("ticks", ())
@@ -107,11 +106,11 @@ class StoredSchedule:
             return None
 
     def noting(self, tick: Tick) -> StoredSchedule:
-        """Return the schedule with one more tick that is over."""
+        """Return a copy with the tick added to the history."""
         return replace(self, ticks=(*self.ticks, tick)[-KEPT_TICKS:])
 
     def after(self, tick: Tick, *, next_tick: int) -> StoredSchedule:
-        """Return the schedule when its next tick is over."""
+        """Return a copy advanced past this tick."""
         return replace(self.noting(tick), next=next_tick, replaced=None, problem="")
 
     def next_unfired(self, timing: Timing, after: float) -> int:

@@ -1,4 +1,4 @@
-"""What one supervisor of a connection does for all of them, such as adding up their stats."""
+"""Leader election, and the maintenance tasks that one supervisor per connection performs."""
 
 from __future__ import annotations
 
@@ -27,25 +27,22 @@ from ..scheduling.scheduler import expire_removed
 from ..store import Held, Holder
 
 ROUND_EVERY = 10.0
-"""Seconds between two rounds of the leader.
-
-A finding is told within 15 seconds, and what it is about may reach the store three seconds late.
-"""
+"""Seconds between rounds. Alerts are due within 15 seconds, and their data may reach the store three seconds late."""
 
 
-# For how long the leader may be silent before another one takes over, in seconds.
+# The leader lock, and the seconds after which another supervisor can take it over.
 _LOCK, _LOCK_SECONDS = "supervisor/duty", 20.0
 
 _KEY = "open"
 
 
-# After a look that took long, the next one waits for so many times as long.
+# Slow checks back off by this multiple of their duration.
 _TIMES_ITS_COST = 10.0
 
 _MOST = 100
 
 
-# Seconds between two checks of a database, which compare all its tables. Redis is asked one question in each round.
+# Seconds between schema checks. Redis is cheap enough to check in every round.
 _CHECK_TABLES_EVERY = 300.0
 
 # Seconds between two searches for schedules that were removed from the code.
@@ -56,10 +53,9 @@ _STATUS_VALID_FOR = 3 * ROUND_EVERY
 
 
 class LeaderElection(RunsPeriodically):
-    """Within the block, calls each task every few seconds, as long as no other supervisor of the connection does that.
+    """Competes for the leader lock, and runs the tasks in each round in which it holds the lock.
 
-    An error of one task is logged, and the tasks after it wait for the next round. `last` is called at the end of the
-    block. A command that runs for a few seconds calls nothing else.
+    An error is logged and skips the rest of the round. `last` runs on exit, even before the first round.
     """
 
     def __init__(
@@ -81,7 +77,7 @@ class LeaderElection(RunsPeriodically):
         )
 
     def _round(self) -> None:
-        with suppress(SchemaMissing):  # the start of the worker has said what the tables lack
+        with suppress(SchemaMissing):  # already reported at startup
             if self._has_lock():
                 for task in self._tasks:
                     task()
@@ -149,10 +145,7 @@ class LeaderTasks:
 
 
 class FindingWatch:
-    """Looks for findings each time it is called, and sends a signal for those that are new or gone.
-
-    The store remembers which findings are open, so that no other supervisor reports them again.
-    """
+    """Sends a signal when an alert opens or closes. Open alerts are stored, so a new leader does not repeat them."""
 
     def __init__(self, driver: KeepsNotes, events: ConnectionEvents, read: Callable[[], Sequence[Finding]]) -> None:
         self._driver = driver

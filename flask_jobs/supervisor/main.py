@@ -1,6 +1,6 @@
-"""`flask jobs work` as a supervisor, or as a worker without one: with schedules, records and findings.
+"""The entry point of a supervisor or standalone worker: starts heartbeats, scheduler, leader election and recorder.
 
-The worker processes of a supervisor start faster, because they do not import this module.
+Supervised workers must not import this module, which would slow down their startup.
 """
 
 from __future__ import annotations
@@ -77,10 +77,7 @@ def run(
 
 
 def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReason | None:
-    """Prepare the store for jobs, and wait for it while it is away. Return a reason to stop if that takes too long.
-
-    An error that the store answers with, such as a missing right to create tables, is raised at once.
-    """
+    """Prepare the store, retrying only while it is unavailable. Return a stop reason if that takes too long."""
     outage, began = Outage(), clock.monotonic()
 
     def stop_reason() -> StopReason | None:
@@ -108,7 +105,7 @@ def log_findings(bound: BoundConnection, settings: WorkSettings, *, grace: float
     state, driver = bound.state, bound.driver
     findings = [*check_jobs(state), *collect_warnings(state)]
     findings += check_time_limits(bound, timeout=settings.worker.defaults.timeout, grace=grace)
-    with suppress(ConnectionLost, StoreRefused):  # the workers log that the store is away
+    with suppress(ConnectionLost, StoreRefused):  # the workers log outages
         findings += check_clock(bound.name, driver)
     for finding in findings:
         log.write(logger, logging.WARNING, "%s", finding)
@@ -121,7 +118,7 @@ def _run_supervisor(
     probes: Probes,
     fork_server: ForkServer | None,
 ) -> int:
-    """Start workers with this command or from the fork server, supervise them until a stop, and return the exit code."""
+    """Supervise worker processes until shutdown, and return the exit code."""
     set_process_title(f"flask jobs: supervisor of {bound.name}")
     recorder = _recorder(bound)
     supervisor = Supervisor(
@@ -129,7 +126,7 @@ def _run_supervisor(
         bound.events,
         settings,
         command=command,
-        # `flask jobs restart` of this release also gives an order, which the supervisor reads sooner.
+        # The current `flask jobs restart` also sends a control command, which arrives sooner.
         stop_reason=_restart_request(bound, every=_CHECK_OLD_RESTART_EVERY),
         probes=probes,
         record=(lambda message: True) if recorder is None else recorder.add,
@@ -187,7 +184,7 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
 def _queue_heartbeat(
     bound: BoundConnection, settings: WorkSettings, is_serving: Callable[[], bool]
 ) -> AbstractContextManager[object]:
-    """Let `status` and `explain` know which queues are served, if the driver can store that."""
+    """Mark the queues as served, if the driver supports it."""
     driver = bound.driver
     return (
         QueueHeartbeat(driver.store, settings.worker.queues, is_serving)
@@ -197,7 +194,7 @@ def _queue_heartbeat(
 
 
 def _recorder(bound: BoundConnection) -> Recorder | None:
-    """Return what records how jobs have ended, if the driver can store that."""
+    """Return a recorder, if the driver supports notes."""
     driver, settings = bound.driver, bound.settings
     if not isinstance(driver, KeepsNotes):
         return None
@@ -207,7 +204,7 @@ def _recorder(bound: BoundConnection) -> Recorder | None:
 
 
 def _restart_request(bound: BoundConnection, every: float = _CHECK_RESTART_EVERY) -> Callable[[], StopReason | None]:
-    """Return a function that says whether a restart was requested since now. Never, if the driver cannot store that."""
+    """Return a function that polls for restart requests made from now on, if the driver supports them."""
     driver = bound.driver
     if not isinstance(driver, KeepsLocks):
         return lambda: None

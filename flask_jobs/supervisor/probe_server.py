@@ -1,4 +1,4 @@
-"""The HTTP server of the health port: small, and bounded in what it reads and how long that may take."""
+"""Serves health probes over HTTP, with limits on request size and time, and through the heartbeat file."""
 
 from __future__ import annotations
 
@@ -97,10 +97,7 @@ class ProbeServer:
 
 @contextmanager
 def serve_probes(probes: Probes, listener: socket.socket | None, heartbeat: Path | None) -> Iterator[None]:
-    """Within the block, answer probes at the port, and touch the file while the workers fetch or run jobs.
-
-    Raises `click.BadParameter` if the port cannot be opened.
-    """
+    """Within the block, serve probes on the socket, and touch the file while workers fetch or run jobs."""
     pages = {
         "/live": probes.live,
         "/ready": probes.ready,

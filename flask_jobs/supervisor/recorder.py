@@ -1,7 +1,4 @@
-"""Writes into the store how the jobs of a supervisor have ended: finished jobs each second, stats every ten.
-
-Stats that are the first for a while, or that contain failed jobs, do not wait so long.
-"""
+"""Records job outcomes in the store: finished jobs every second, statistics at least every ten seconds."""
 
 from __future__ import annotations
 
@@ -24,17 +21,17 @@ logger = logging.getLogger(__name__)
 
 _RECORD_EVERY, _STATS_EVERY, _COUNT_SUPERVISORS_EVERY = 1.0, 10.0, 60.0
 
-# The same with failed jobs, so that findings and the list of failed jobs agree with the stats.
+# Failures are flushed sooner, so that the statistics agree with alerts and the list of failed jobs.
 _FAILURES_EVERY = 2.0
 
-# For how many messages of workers there is room while the store is slow.
+# The number of worker messages buffered while the store is slow.
 _MOST_MESSAGES = 2_000
 
 
 class Recorder(RunsPeriodically):
-    """Within the block, records the attempts that it is told of, in a thread of its own.
+    """Records attempts in a background thread.
 
-    Finished jobs are kept for `keep_finished` seconds, with their bodies if `keep_fields` is set; 0 keeps none.
+    Finished jobs are retained for `keep_finished` seconds (0 disables this), with their bodies if `keep_fields` is set.
     """
 
     def __init__(
@@ -65,7 +62,7 @@ class Recorder(RunsPeriodically):
         )
 
     def add(self, message: bytes) -> bool:
-        """Take a message of an `AttemptLog`, and say whether there was room for it. Never waits."""
+        """Buffer an `AttemptLog` message without blocking. Return False if the buffer is full."""
         has_room = len(self._messages) < _MOST_MESSAGES
         if has_room:
             self._messages.append(message)
@@ -108,7 +105,9 @@ class Recorder(RunsPeriodically):
     def _add_stats(self) -> None:
         self._stats_at = clock.monotonic()
         if lost := sum(stats.lost for stats in self._minutes.values()):
-            message = "%d attempts are missing in the stats: the workers were faster than their supervisor could read."
+            message = (
+                "%d attempts are missing from the statistics: the workers were faster than their supervisor could read."
+            )
             log.write(logger, logging.WARNING, message, lost)
         for minute, stats in self._minutes.items():
             self._number += 1
@@ -116,8 +115,8 @@ class Recorder(RunsPeriodically):
         self._minutes.clear()
 
     def _write(self) -> None:
-        """Write the notes. After an error the same ones are written again, which changes nothing more."""
+        """Write the pending notes. The write is idempotent, so it is retried after an error."""
         while self._unwritten:
-            with suppress(SchemaMissing):  # the start of the worker has said what the tables lack
+            with suppress(SchemaMissing):  # already reported at startup
                 self._driver.write_notes(self._unwritten[:PORTION])
             del self._unwritten[:PORTION]

@@ -1,4 +1,4 @@
-"""Carries out what operators command: pause, resume or leave, and stop a running job."""
+"""Executes remote control commands: pause, resume, shut down, and stop a running job."""
 
 from __future__ import annotations
 
@@ -31,11 +31,9 @@ _STOP_REASONS = {ControlCommand.LEAVE: StopReason.LEAVE, ControlCommand.RESTART:
 
 
 class RemoteControl:
-    """What operators have ordered one supervisor to do.
+    """One supervisor's remote control state. Only `read` blocks on the store; other methods use its last result.
 
-    `read` asks the store, in a thread that may wait for it. The other methods work with the last answer.
-
-    `is_paused` says whether all workers pause, and `stop_reason` why the supervisor ends after their present jobs.
+    `is_paused` applies to all workers. `stop_reason` is set once a shutdown or restart was requested.
     """
 
     def __init__(self, driver: Driver) -> None:
@@ -44,32 +42,32 @@ class RemoteControl:
         self._driver = driver
         self._started_at = clock.monotonic()
         self._addresses = (EVERY_SUPERVISOR, supervisor_key(socket.gethostname(), os.getpid()))
-        # The last answer, and how long this supervisor had lived then. Another thread replaces both at once.
+        # The last result, and the supervisor's uptime at that point. Another thread replaces both atomically.
         self._answer = Commands(), 0.0
         self._followed: set[tuple[str, float]] = set()
-        # By pid, for workers that were told something else than all of them.
+        # Per-worker overrides of `is_paused`, by pid.
         self._paused_workers: dict[int, bool] = {}
         # By receipt, when each job was told to stop, on the monotonic clock.
         self._stopped_at: dict[str, float] = {}
 
     def read(self) -> bool:
-        """Ask the store for commands, and say whether it has answered. A driver without notes is not asked."""
+        """Poll for commands. Return False if the store is unavailable or has no notes."""
         if not isinstance(self._driver, KeepsNotes):
             return False
         with suppress(ConnectionLost, StoreRefused):  # fetching jobs meets the same error, and logs it
-            # Measured first: a command that is older than this supervisor must not seem younger after a slow answer.
+            # Measured first, so that a slow response cannot make a command from before startup look recent.
             lived = clock.monotonic() - self._started_at
             self._answer = read_commands(self._driver), lived
             return True
         return False
 
     def pause(self, is_paused: bool) -> None:
-        """Let all workers pause, or go on."""
+        """Pause or resume all workers."""
         self._paused_workers.clear()
         self.is_paused = is_paused
 
     def follow(self, processes: Sequence[WorkerProcess]) -> list[str]:
-        """Follow new commands to workers. Return who has ordered all of them to pause or to go on."""
+        """Apply new commands. Return the operators who paused or resumed all workers."""
         commands, lived = self._answer
         # In a container the supervisor before this one may have had the same host and pid.
         own = [command for command in commands.workers if command.supervisor in self._addresses and command.age < lived]

@@ -1,4 +1,4 @@
-"""A worker process of a supervisor, and what all processes of `flask jobs work` share."""
+"""The entry point of a supervised worker process, and the setup it shares with a standalone worker."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle
 
 
 def create_scheduler(bound: BoundConnection) -> contextlib.AbstractContextManager[object]:
-    """Fire the schedules of the connection, if there are any and the driver can keep them."""
+    """Return the connection's scheduler, if it has schedules and the driver supports them."""
     state, schedules = bound.state, bound.state.schedules(bound.name)
     if not schedules or not isinstance(bound.driver, KeepsSchedules):
         return contextlib.nullcontext()
@@ -110,7 +110,7 @@ def memory_limit(settings: WorkSettings) -> Callable[[], StopReason | None]:
 
 
 def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callable[[], bool]:
-    """Return a function that says whether workers take no jobs because the app is in maintenance."""
+    """Return a function that checks whether the app is in maintenance mode."""
     is_in_maintenance = bound.state.config.maintenance
     events, queues = bound.events.of_connection, settings.worker.queues
     if settings.force:

@@ -11,6 +11,7 @@ import pytest
 from flask import Flask
 
 from flask_jobs import Job, Jobs
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.driver import Inspectable, StoresFailedJobs
 from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import InvalidArgument
@@ -104,13 +105,13 @@ def opened_desk(**settings: str) -> Iterator[Desk]:
 def test_a_retry_of_all_that_is_left_half_way_is_continued_with_the_rest(desk: Desk) -> None:
     old = desk.fail(Send(), 2_300)
     selection = select_failed(desk.driver)
-    selection, first = retry_selected(desk.bound, selection, go_on=once, by="anna")
+    selection, first = retry_selected(desk.bound, selection, should_continue=once, by="anna")
     (late,) = desk.fail(Charge(), 1, queue="late")
 
     selection = Selection.parse(str(selection))  # the page in the browser has kept it
     rest: list[tuple[str, str]] = []
     while not selection.is_over:
-        selection, portion = retry_selected(desk.bound, selection, go_on=once, by="anna")
+        selection, portion = retry_selected(desk.bound, selection, should_continue=once, by="anna")
         rest += portion
 
     assert (len(first), selection.done, selection.total) == (1_000, 2_300, 2_300)
@@ -135,10 +136,10 @@ def test_words_choose_among_failed_jobs_for_retry_and_forget(desk: Desk) -> None
 
     charges = select_failed(desk.driver, text="charge queue:default")
     while not charges.is_over:
-        charges, _ = retry_selected(desk.bound, charges, go_on=once)
+        charges, _ = retry_selected(desk.bound, charges, should_continue=once)
     others = select_failed(desk.driver, name="bills.send")
     while not others.is_over:
-        others = forget_selected(desk.bound, others, go_on=once, by="anna")
+        others = forget_selected(desk.bound, others, should_continue=once, by="anna")
 
     assert (charges.done, others.done, desk.failed) == (130, 120, {elsewhere})
     assert sorted(job.envelope.retried_from for job in desk.waiting()) == sorted(charged)
@@ -164,7 +165,7 @@ def test_words_choose_among_waiting_jobs_and_new_ones_stay(desk: Desk) -> None:
     kept += desk.push(Charge(), 1)
 
     while not selection.is_over:
-        selection = cancel_selected(desk.bound, selection, go_on=once)
+        selection = cancel_selected(desk.bound, selection, should_continue=once)
 
     assert selection.done == 150
     assert [job.envelope.id for job in desk.waiting()] == kept
@@ -179,7 +180,7 @@ def test_words_choose_among_many_waiting_jobs_of_all_queues_on_redis(redis_desk:
     selection = select_waiting(desk.driver, text="charge")
 
     while not selection.is_over:  # some jobs become due meanwhile
-        selection = cancel_selected(desk.bound, Selection.parse(str(selection)), go_on=once)
+        selection = cancel_selected(desk.bound, Selection.parse(str(selection)), should_continue=once)
 
     assert selection.done == 6 * 230
     assert sorted(job.envelope.id for queue in ("default", "mail") for job in desk.waiting(queue)) == sorted(kept)
@@ -195,7 +196,7 @@ def test_jobs_that_came_after_the_question_stay_also_if_the_form_is_sent_twice(d
 
     for now in (selection, selection):
         while not now.is_over:
-            now = cancel_selected(desk.bound, Selection.parse(str(now)), go_on=once)
+            now = cancel_selected(desk.bound, Selection.parse(str(now)), should_continue=once)
 
     assert [job.envelope.id for job in desk.waiting()] == kept
 
@@ -219,6 +220,6 @@ def test_what_is_no_selection_is_refused_with_a_sentence(text: str) -> None:
 def test_a_retry_since_a_time_ends_with_the_first_older_jobs(desk: Desk) -> None:
     desk.fail(Send(), 250)
 
-    rest, pairs = retry_selected(desk.bound, select_failed(desk.driver, text="since:9998-01-01"), go_on=once)
+    rest, pairs = retry_selected(desk.bound, select_failed(desk.driver, text="since:9998-01-01"), should_continue=once)
 
     assert (rest.is_over, pairs) == (True, [])

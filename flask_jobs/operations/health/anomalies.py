@@ -1,4 +1,4 @@
-"""What is not as usual: failures that are new or far more frequent, and jobs that run far longer than others."""
+"""Detects anomalies: new failures, failure spikes and unusually long jobs."""
 
 from __future__ import annotations
 
@@ -17,26 +17,25 @@ from ..records.notes import NoteStore
 from ..records.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
-"""A failure is rising from so many jobs in ten minutes on, and from so many times its usual number."""
+"""A spike is at least this many failures in ten minutes, and this multiple of the usual number."""
 
 TIMES_P95 = 10
-"""A job runs unusually long after `LONG_RUN` seconds, and so many times the 95th percentile of its name."""
+"""A job is unusually long once it exceeds both `LONG_RUN` and this multiple of its p95 run time."""
 
-# How many runs of a name have to be known before one of them can be unusual.
+# The minimum sample size for a job's p95.
 _ENOUGH_RUNS = 20
 
 RECENT = 10 * MINUTE
-"""The seconds whose failures are compared with those of the last day."""
+"""The window that is compared with the last day, in seconds."""
 
 _DAY = 24 * HOUR
 
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """How things went in the last day, and in its last ten minutes, to which they are compared.
+    """Failure counts by cause for the last day (`failures`) and the last ten minutes (`recent`).
 
-    `failures` and `recent` are the numbers of jobs that have failed, by cause. `runs_p95` is how many seconds the runs
-    of each job name take. `known_before` are the causes of hours that ended before the present code was deployed.
+    `runs_p95` is the run time by job name, in seconds. `known_before` are causes that predate the current deploy.
     """
 
     failures: Mapping[str, int] = field(default_factory=dict)
@@ -53,10 +52,7 @@ def read_anomalies(
     *,
     now: float,
 ) -> list[Finding]:
-    """Compare the present with the last day.
-
-    `minutes` has the stats of the last minutes, from `now - RECENT` on. `now` is the store's time.
-    """
+    """Compare `minutes`, the statistics of the `RECENT` window, with the last day. `now` is the store's time."""
     recent = sum_stats(minutes.values())
     jobs = [
         job.seconds + report.seconds_ago for report in supervisors for worker in report.workers for job in worker.jobs
@@ -72,7 +68,7 @@ def read_anomalies(
 
 
 def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at: float | None) -> Baseline:
-    """Return what is usual, from stats by hour and those of the last ten minutes."""
+    """Compute the baseline from hourly and recent statistics."""
     day, before = sum_stats(hours.values()), Counter[str]()
     for begins, stats in hours.items():
         if deployed_at is not None and begins + HOUR <= deployed_at:
@@ -86,7 +82,7 @@ def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at
 
 
 def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
-    """Return for how many seconds the newest code has been running, or None if the app names no version."""
+    """Return the seconds since the last deploy, or None without `JOBS_VERSION`."""
     live = [report for report in supervisors if report.version is not None and not report.is_silent]
     if not live:
         return None
@@ -97,10 +93,7 @@ def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
 def check_failures(
     causes: Sequence[FailureCause], baseline: Baseline, *, deployed: float | None, now: float
 ) -> Iterator[Finding]:
-    """Return which failures are new since the last deploy, `deployed` seconds ago, or rising.
-
-    The most frequent one comes first.
-    """
+    """Yield alerts for spikes and for failures new since the deploy `deployed` seconds ago, most frequent first."""
     for cause in sorted(causes, key=lambda cause: -baseline.recent.get(cause.key, 0)):
         recent = baseline.recent.get(cause.key, 0)
         # The ten minutes are part of the day.
@@ -114,7 +107,7 @@ def check_failures(
 
 
 def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> Iterator[Finding]:
-    """Return which jobs run unusually long, the longest first."""
+    """Yield alerts for unusually long jobs, longest first."""
     running = [
         (job.seconds + report.seconds_ago, job, report.host)
         for report in supervisors

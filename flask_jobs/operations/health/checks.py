@@ -1,4 +1,4 @@
-"""Checks of an app's jobs, settings and stores, for CI and for the start of workers."""
+"""Checks an app's jobs, settings and stores, in CI and at worker startup."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from ..records.notes import store_time
 from ..schedules import check_cron_steps
 
 CLOCK_TOLERANCE = 5.0
-"""How many seconds the clocks of this host and of a store may differ."""
+"""The acceptable clock skew between this host and a store, in seconds."""
 
 _PAGE = 20
 
 _SEARCHED_JOBS = 1_000
-"""Jobs of each queue that are searched for unknown names, those with the oldest ids."""
+"""How many of each queue's oldest jobs are scanned for unknown names."""
 
 
 def check_app(
@@ -97,7 +97,7 @@ def check_declared_schedules(state: AppState) -> Iterator[Finding]:
 
 
 def check_time_limits(bound: BoundConnection, *, timeout: float | None, grace: float | None) -> Iterator[Finding]:
-    """Check that jobs end before their leases, and before the end of a stop. The arguments are those of the workers."""
+    """Check that job timeouts fit within the lease and the workers' shutdown grace period."""
     renew = bound.settings.renew and isinstance(bound.driver, Renewable)
     limits = job_timeouts(bound.state.registry)
     for found in check_timeouts(timeout, limits, retry_after=bound.settings.retry_after, renew=renew, grace=grace):
@@ -105,7 +105,7 @@ def check_time_limits(bound: BoundConnection, *, timeout: float | None, grace: f
 
 
 def check_store(connection: str, driver: Driver) -> list[Finding]:
-    """Check the store of a connection: whether it answers, its tables, its settings and its clock."""
+    """Check a store's availability, schema, settings and clock."""
     try:
         return check_server(connection, driver) or list(check_clock(connection, driver))
     except (ConnectionLost, StoreRefused) as error:
@@ -113,7 +113,7 @@ def check_store(connection: str, driver: Driver) -> list[Finding]:
 
 
 def check_server(connection: str, driver: Driver) -> list[Finding]:
-    """Check the tables and the settings of a store. Raises `ConnectionLost` if it does not answer."""
+    """Check a store's schema and settings. Raises `ConnectionLost` if it is unavailable."""
     try:
         return [Finding("store", problem, connection=connection) for problem in driver.problems()]
     except StoreRefused as error:
@@ -126,7 +126,7 @@ def check_clock(connection: str, driver: Driver) -> Iterator[Finding]:
 
 
 def compare_clocks(connection: str, *, store: float, host: float) -> Iterator[Finding]:
-    """Compare two readings of the present."""
+    """Yield an alert if the clock skew is too large."""
     if abs(difference := host - store) > CLOCK_TOLERANCE:
         problem = (
             f"The clock of this host is {abs(difference):.0f} s {'ahead of' if difference > 0 else 'behind'} that of "
@@ -149,10 +149,7 @@ def check_names(registry: Registry, connection: str, driver: Driver) -> Iterator
 
 
 def _check_limiters(state: AppState, cls: type[Job]) -> None:
-    """Call the middleware of a job that was never made, with mocks for its fields.
-
-    If that fails, nothing is said: the limiters are checked again at each dispatch.
-    """
+    """Check limiters on a job with mocked fields. Errors that mocks may cause are ignored; dispatch checks again."""
     if cls.middleware is Job.middleware:
         return
     from unittest.mock import MagicMock  # imported here, because workers should start fast

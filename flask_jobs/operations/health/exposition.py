@@ -1,6 +1,6 @@
-"""Metrics as Prometheus reads them. The only module that needs the extra `metrics`.
+"""The Prometheus exposition format. The only module that needs the `metrics` extra.
 
-No label holds a host, a process or an id, so that a new deploy adds no time series.
+Labels contain no host, process or id, so deploys add no time series.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def _of_stats(stats: Stats) -> Iterator[Metric]:
 
 
 def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
-    """Return the upper bound of each class, and how many values do not exceed the bound."""
+    """Return each bucket's upper bound and cumulative count."""
     buckets, total = [], 0
     for bound, count in zip((*map(str, BOUNDS), "+Inf"), histogram.counts, strict=True):
         total += count

@@ -1,6 +1,6 @@
-"""What `/metrics` answers: a supervisor tells the stats of its own workers, the dashboard those of all hosts.
+"""The `/metrics` endpoint. A supervisor reports its own workers; the dashboard reports all hosts.
 
-The state of the store is told by the leader only, so that sums over all supervisors are right.
+Only the leader reports the state of the store, so that sums across supervisors are correct.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _DAY = 24 * HOUR
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a path for other programs answers."""
+    """The HTTP response of a probe or metrics endpoint."""
 
     text: str
     status: HTTPStatus = HTTPStatus.OK
@@ -30,12 +30,12 @@ class Answer:
 
     @property
     def is_good(self) -> bool:
-        """Whether the condition of a probe holds."""
+        """Whether the probe succeeded."""
         return self.status is HTTPStatus.OK
 
 
 def metrics(stats: Stats, processes: Mapping[str, int], status: StoreStatus | None = None) -> Answer:
-    """Return the metrics as text for Prometheus. `processes` says how many are to run, by pool."""
+    """Render the metrics for Prometheus. `processes` is the target number of processes per pool."""
     try:
         from .exposition import CONTENT_TYPE, exposition
     except ModuleNotFoundError as error:
@@ -47,10 +47,7 @@ def metrics(stats: Stats, processes: Mapping[str, int], status: StoreStatus | No
 
 
 def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
-    """Return the metrics of a connection for all hosts, as the store has them.
-
-    The counters begin with 0 at midnight, UTC, which Prometheus takes for the restart of a process.
-    """
+    """Render the metrics of all hosts. Counters reset at midnight UTC, which Prometheus treats as a restart."""
     today = clock.now() // _DAY * _DAY
     of_store = check_server(bound.name, bound.driver)
     notes = NoteStore(bound.driver, {**FINDING_NOTES, **prefetch_limits(HOUR, 25)})
@@ -63,5 +60,5 @@ def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
 
 
 def pool_name(name: str | None, queues: tuple[str, ...]) -> str:
-    """Return how metrics name the workers of one `flask jobs work`: by its `--name`, else by its queues."""
+    """Return the pool label of one `flask jobs work`: its `--name`, or else its queues."""
     return name or ",".join(queues)

@@ -1,4 +1,4 @@
-"""The state of a connection in one reading: what needs an operator, the queues, and how many jobs have failed."""
+"""A snapshot of a connection: alerts, queues and failure counts."""
 
 from __future__ import annotations
 
@@ -24,18 +24,16 @@ from ..schedules import check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .checks import compare_clocks
 
-# The notes from which `read_findings` and `read_status` tell of the last ten minutes and the last hour.
+# What `read_findings` and `read_status` prefetch.
 FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **prefetch_limits(MINUTE, 11)}
 STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, **prefetch_limits(MINUTE, 61)}
 
 
 @dataclass(frozen=True, slots=True)
 class StoreStatus:
-    """One reading of a connection. `failed` is None if the driver keeps no failed jobs.
+    """A snapshot of a connection. `failed` and `last_hour` are None if the driver does not track them.
 
-    `last_hour` is how the jobs of all workers have ended; None if the driver keeps no stats. `rates` are those of
-    queues that have had jobs in the last minutes. `minutes` are the stats that were read for this, by minute, and
-    `levels` the sizes of the queues in the last minutes.
+    `rates` covers recently active queues. `minutes` and `levels` are the underlying statistics and queue sizes.
     """
 
     findings: Sequence[Finding]
@@ -49,10 +47,9 @@ class StoreStatus:
 
     @property
     def latest_failures(self) -> Mapping[str, int]:
-        """How many jobs of each name have failed for good in the last hour, the largest number first.
+        """Permanent failures in the last hour by job name, most frequent first.
 
-        Without those names with whose failures a finding begins. Empty if no failed job is kept: then each was retried
-        or deleted.
+        Omits names that already have an alert. Empty if all failed jobs have been retried or deleted.
         """
         told = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
         counts = Counter[str]()
@@ -61,7 +58,7 @@ class StoreStatus:
         return {name: count for name, count in counts.most_common() if count and name not in told}
 
     def document(self, settings: ConnectionSettings) -> dict[str, Any]:
-        """The reading as JSON."""
+        """Return the snapshot as JSON."""
         return {
             "connection": settings.name,
             "driver": settings.driver,
@@ -76,10 +73,7 @@ class StoreStatus:
 
 
 def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteStore | None = None) -> StoreStatus:
-    """Read the state of the connection, its last hour and its rates. `of_store` is from `check_server`.
-
-    `notes` has just read `STATUS_NOTES` ahead, if the caller wants others as well.
-    """
+    """Read the full status. `of_store` comes from `check_server`; `notes` should have prefetched `STATUS_NOTES`."""
     driver = bound.driver
     notes = notes or NoteStore(driver, STATUS_NOTES)
     status = read_findings(bound, of_store, notes=notes, last_hour=True)
@@ -91,10 +85,9 @@ def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: N
 def read_findings(
     bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteStore | None = None, last_hour: bool = False
 ) -> StoreStatus:
-    """Read the queues, the workers and the schedules, and what about them needs an operator, but no more.
+    """Read only what alerts need, plus the last hour's statistics and all rates if `last_hour` is set.
 
-    `notes` has just read `FINDING_NOTES` ahead, if the caller wants others as well. `last_hour`: also read the stats
-    of the last hour, and the rates of all queues.
+    `notes` should have prefetched `FINDING_NOTES`.
     """
     driver = bound.require(Inspectable)
     notes = notes or NoteStore(driver, FINDING_NOTES)
@@ -107,7 +100,9 @@ def read_findings(
     late_after = bound.state.config.queue_is_late_after
     # The leader reads this every few seconds. Only the sentence about a late queue needs the rates.
     needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
-    rates = read_rates(driver, now=now, supervisors=supervisors, minutes=recent, levels=levels) if needs_rates else {}
+    rates = (
+        read_rates(driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels) if needs_rates else {}
+    )
     schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
     findings = worst_first(
         [

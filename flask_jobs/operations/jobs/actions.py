@@ -1,6 +1,6 @@
-"""What operators do to jobs and queues that they name. Each step sends its signal and its log line.
+"""Operator actions on individual jobs, batches and queues. Each sends its signal and logs a line.
 
-With `by`, the name of the operator, the action is noted in the audit log, with the reason `why`.
+If `by` names an operator, the action is recorded in the audit log with the reason `why`.
 """
 
 from __future__ import annotations
@@ -29,11 +29,9 @@ IN_PARTITION = "The job waits for another one of its partition."
 
 @dataclass(slots=True)
 class ActionResult:
-    """The ids of the jobs for which an action was done, of those that were not there, and of those that had to stay.
+    """Job ids by result: `done`, `unknown`, or `kept` unchanged for one of the `reasons`.
 
-    A retry has a new id for each job in `done`. A failed job has to stay while another job holds its unique key, and a
-    waiting one if it runs meanwhile; `reasons` says so by id. A caller may give the result to the action, and then
-    finds in it what was done before an error.
+    After a retry, `new_ids` parallels `done`. Pass an instance to an action to see partial results if it raises.
     """
 
     done: list[str] = field(default_factory=list)
@@ -43,7 +41,7 @@ class ActionResult:
     reasons: dict[str, str] = field(default_factory=dict)
 
     def keep(self, job_id: str, reason: str) -> None:
-        """Add a job that has to stay."""
+        """Record that a job was left unchanged."""
         self.kept.append(job_id)
         self.reasons[job_id] = reason
 
@@ -120,7 +118,7 @@ def cancel_jobs(
 
 
 def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None = None, why: str = "") -> ActionResult:
-    """Let delayed jobs run now. A job that is due already counts as done."""
+    """Make delayed jobs due immediately. A job that is already due counts as done."""
     driver = bound.require(Inspectable)
     promotable = bound.require(Promotable, "run delayed jobs at once")
     events = bound.events.of_connection
@@ -161,7 +159,7 @@ def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str =
 
 
 def cancel_batch(bound: BoundConnection, batch_id: str, *, by: str | None = None, why: str = "") -> bool:
-    """Let members of a batch that have not started end without running. False if it is over, or there is none."""
+    """Skip the batch's members that have not started. Return False if it is unknown, finished or cancelled."""
     driver = bound.require(RunsBatches)
     is_cancelled = driver.cancel_batch(batch_id)
     if is_cancelled:
@@ -175,7 +173,7 @@ def cancel_batch(bound: BoundConnection, batch_id: str, *, by: str | None = None
 def pause_queue(
     bound: BoundConnection, queue: str, *, seconds: float | None = None, by: str | None = None, why: str = ""
 ) -> None:
-    """Let workers take no jobs from a queue, for so many seconds or until it is resumed."""
+    """Pause a queue for `seconds`, or until it is resumed."""
     driver = bound.require(Pausable)
     driver.pause(queue, seconds=seconds)
     bound.events.of_connection.paused(queue, seconds=seconds)
@@ -185,7 +183,7 @@ def pause_queue(
 
 
 def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, why: str = "") -> bool:
-    """End the pause of a queue, and return whether it was paused."""
+    """Resume a queue, and return whether it was paused."""
     driver = bound.require(Pausable)
     was_paused = driver.resume(queue)
     if was_paused:
@@ -200,7 +198,7 @@ def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, w
 def _audited(
     driver: Driver, what: str, by: str | None, why: str, result: ActionResult | None = None
 ) -> Iterator[ActionResult]:
-    """Return the result to fill, and note at the end of the block what was done, also if an error ends the block."""
+    """Yield a result to fill in, and write it to the audit log even if the block raises."""
     report = ActionResult() if result is None else result
     try:
         yield report
@@ -212,7 +210,7 @@ def _audited(
 
 
 def _valid(ids: Iterable[str], result: ActionResult) -> Iterator[str]:
-    """Yield each id once. What cannot be an id is unknown."""
+    """Yield each valid id once. Invalid ids are reported as unknown."""
     seen: set[str] = set()
     for given in ids:
         if given in seen:

@@ -1,4 +1,4 @@
-"""Pages of stored and failed jobs, and a search among them that reads a bounded number."""
+"""Paginates stored and failed jobs in bounded memory, and groups failures by cause."""
 
 from __future__ import annotations
 
@@ -26,13 +26,12 @@ AnyJob = StoredJob | FailedJob
 J = TypeVar("J", StoredJob, FailedJob)
 
 PAGE = 20
-"""How many jobs are read first. A body may be a megabyte, so this number limits the memory that a command needs."""
+"""The initial page size. It is small because a job body may be a megabyte."""
 
-# How many bytes the jobs of the further pages may take, as far as those before tell. A page has at most `_GROWTH` times
-# as many jobs as the one before.
+# The estimated size limit of later pages, and the maximum growth factor per page.
 _PAGE_BYTES, _GROWTH = 10_000_000, 8
 
-# For how many seconds a page or a round of the leader groups failed jobs. The next one goes on.
+# The time budget for grouping failed jobs. The next call continues.
 _GROUP_SECONDS = 0.5
 
 
@@ -46,9 +45,9 @@ def stored_jobs(
     convert: Callable[[StoredJob], dict[str, Any]],
     page: int = PAGE,
 ) -> Iterator[dict[str, Any]]:
-    """Up to `limit` jobs of these queues, sorted by id. Of each queue `page` jobs are read at a time.
+    """Yield up to `limit` jobs sorted by id, reading `page` jobs per queue at a time.
 
-    `convert` returns a dict with the job's "id" and without its body, so that few bodies are in memory at a time.
+    `convert` must return a dict with the "id" and without the body, to bound memory use.
     """
     if state is None and len(queues) > 1 and isinstance(driver, ListsAllJobs):
         return _jobs_by_id(driver, set(queues), after, limit, convert)
@@ -67,13 +66,11 @@ def listed_jobs(
     from_end: bool = False,
     names: Sequence[str] | None = None,
 ) -> Iterator[dict[str, Any]]:
-    """Up to `limit` jobs of a queue or of all queues, in an order that the driver reads quickly.
+    """Yield up to `limit` jobs in the order that is cheapest for the driver.
 
-    For jobs of one state or queue that is the order of the queue, unless the driver is no `ListsInOrder`. `from_end`
-    then reverses the order of one queue. `names` are those of all queues, if the caller has read them already.
-
-    `convert` returns a dict without the job's body. It gets the key "after": with that, the next page begins behind the
-    job. An `after` that is no such text, and no id, raises `InvalidArgument`.
+    With `ListsInOrder`, a listing of one state or queue is in queue order, which `from_end` reverses. Pass the queue
+    `names` if they are already loaded. Each row from `convert` gains the key "after", the cursor for the next page. An
+    invalid cursor raises `InvalidArgument`.
     """
     is_by_id = after is not None and ":" not in after
     if (
@@ -113,10 +110,9 @@ def failed_jobs(
 def _read_growing(
     read: Callable[[P, int], list[tuple[P, J]]], after: P, limit: int, convert: Callable[[P, J], T | None]
 ) -> Iterator[T]:
-    """Yield up to `limit` converted jobs, reading few at first and then as many at a time as their size allows.
+    """Yield up to `limit` converted jobs, growing the page size as far as their sizes allow.
 
-    `read` returns a page of jobs, each after its place, behind which the next page begins. `convert` returns None for a
-    job that is left out.
+    `read` returns pairs of cursor and job. `convert` returns None to skip a job.
     """
     size = PAGE
     while limit > 0:
@@ -127,7 +123,7 @@ def _read_growing(
         is_last = len(page) < size
         largest = max((_length(job) for _, job in page), default=0)
         size = min(max(PAGE, _PAGE_BYTES // max(largest, 1)), _GROWTH * size, PORTION)
-        # Each job is given up as soon as it is converted, so that the bodies of two pages are never in memory together.
+        # Drop each job once it is converted, so that two pages of bodies are never in memory together.
         page.reverse()
         while page:
             if (converted := convert(*page.pop())) is not None:
@@ -167,7 +163,7 @@ def _jobs_by_id(
     def read(after: str | None, size: int) -> list[tuple[str | None, StoredJob]]:
         return [(job.envelope.id, job) for job in driver.all_jobs(after=after, limit=size)]
 
-    # A damaged job may name a queue that cannot be.
+    # A corrupt job may have an invalid queue name.
     return _read_growing(read, after, limit, lambda _, job: convert(job) if job.envelope.queue in queues else None)
 
 
@@ -179,10 +175,7 @@ _SEARCH_SECONDS = 0.15
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """The jobs that a search has found, as rows. `last` is the row after which it goes on, None at the end.
-
-    `read` is the number of jobs that were looked at.
-    """
+    """A page of search results. `last` is the row to continue from, if any; `read` counts the jobs scanned."""
 
     rows: list[dict[str, Any]]
     last: dict[str, Any] | None
@@ -210,10 +203,7 @@ def first_wanted(rows: Iterable[dict[str, Any]], *, limit: int) -> Page:
 
 
 def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) -> list[FailureCause]:
-    """Return the causes of the failed jobs, that of the latest failure first. Empty if the driver groups none.
-
-    Without the latest jobs nothing is written: only those count that have been grouped, by a supervisor or a page.
-    """
+    """Return the failure causes, most recent first. `with_latest` groups new failures first, which writes."""
     if not isinstance(driver, GroupsFailedJobs):
         return []
     try:
@@ -226,7 +216,7 @@ def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) ->
 
 
 def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> int:
-    """Give their causes to failed jobs that have none, for about so many seconds, and return how many were grouped."""
+    """Assign causes to ungrouped failed jobs for about `seconds`, and return how many were grouped."""
     ends, total = clock.monotonic() + seconds, 0
     while isinstance(driver, GroupsFailedJobs) and (grouped := driver.group_failed()):
         total += grouped
@@ -236,7 +226,7 @@ def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> in
 
 
 def require_causes(driver: Driver, cause: str | None) -> None:
-    """Raise an error if a cause is given and the driver groups no failed jobs. Group the latest ones."""
+    """If filtering by cause, group new failures first, or raise if the driver cannot group them."""
     if cause is not None and not isinstance(driver, GroupsFailedJobs):
         raise InvalidArgument("This driver does not group failed jobs by their cause.")
     if cause is not None:
@@ -244,8 +234,5 @@ def require_causes(driver: Driver, cause: str | None) -> None:
 
 
 def with_cause(method: Callable[..., T], cause: str | None) -> Callable[..., T]:
-    """Return a method of a driver, such as `retry_many`, for the failed jobs of this cause; None: for all.
-
-    A driver that groups no failed jobs has no such argument.
-    """
+    """Bind `cause` to a driver method unless it is None, because not all drivers accept the argument."""
     return method if cause is None else partial(method, cause=cause)

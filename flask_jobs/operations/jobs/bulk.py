@@ -1,7 +1,7 @@
-"""Actions on all jobs that match, in chunks, so that each request of a page or step of a command is short.
+"""Bulk actions on all matching jobs, in chunks that keep each request or command step short.
 
-A selection names the jobs that were there when it was made, and how far an action has come with them. The next chunk
-continues from there, also in another process. An interrupted action leaves each job in exactly one place.
+A `Selection` holds the filter and a cursor, so another process can continue with the next chunk. An interrupted action
+neither loses nor duplicates a job.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from .browsing import PAGE, failed_jobs, require_causes, stored_jobs, with_cause
 from .lookup import record_retries
 from .search import ReadFields, Search
 
-# How many jobs are read at least in one step to look for words, and how many bytes the jobs of a page may take.
+# The minimum number of jobs scanned per chunk, and the maximum bytes per page.
 _READ, _READ_BYTES = 100, 20_000_000
 
-# From so many characters on the body of a job is given up before the job is cancelled and reported.
+# Bodies longer than this are dropped from memory before the job is cancelled and reported.
 _LARGE = 100_000
 
 # A job moves only to a state that is read later, so that none is missed.
@@ -42,25 +42,25 @@ _STEPS = tuple(map(str, range(len(_IN_ORDER))))
 _UTC = "UTC"
 
 ShouldContinue = Callable[[int], bool]
-"""Called after each step with the number of jobs that the action was done for; says whether to take another step."""
+"""Called after each chunk with the number of jobs processed so far. Returns whether to continue."""
 
 
 @dataclass(frozen=True, slots=True)
 class Selection:
     """All failed or all waiting jobs that match, as they were at the instant `asked_at`.
 
-    - `text`: a search as on the pages, with times of the time zone `zone`.
+    - `text`: a search query, with times in the time zone `zone`.
     - `queue` and `name`: an exact queue and name; `cause`: that of failures.
     - `total`: how many matched at that instant; None if only reading them all could tell. A confirmation shows this
       number, so no more jobs are deleted, even if it comes from an outdated count.
-    - `done`: for how many of them the action was done.
+    - `done`: the number of jobs processed so far.
     - `upto`: the position of the newest failed job that is meant.
     - `older_than`: the age in seconds that a failed job must have had at that instant; None for any.
-    - `after`: the last job that was looked at, where an action has to read the jobs.
+    - `after`: the cursor, for actions that scan jobs.
     - `page`: how many waiting jobs are read at a time, as the size of those before allows.
     - `spread`: over how many seconds retried jobs are due, at equal distances; 0: at once.
     - `due`: when the next retried job is due.
-    - `key`: that of the action's entry in the log.
+    - `key`: the key of the audit log entry.
     """
 
     asked_at: float
@@ -81,12 +81,12 @@ class Selection:
     key: str = field(default_factory=new_id)
 
     def __str__(self) -> str:
-        """Return the selection as text, for a form or an address."""
+        """Serialize the selection for a form or URL."""
         return json.dumps(asdict(self), separators=(",", ":"))
 
     @classmethod
     def parse(cls, text: str) -> Selection:
-        """Read the text of a selection. Raises `InvalidArgument` for any other text."""
+        """Parse a serialized selection, or raise `InvalidArgument`."""
         try:
             values: dict[str, Any] = json.loads(text)
             queue, name, cause, total = values["queue"], values["name"], values.get("cause"), values["total"]
@@ -114,7 +114,7 @@ class Selection:
 
     @property
     def search(self) -> Search:
-        """What the text asks for."""
+        """The parsed query."""
         return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone))
 
     @property
@@ -145,18 +145,18 @@ class Selection:
 
 
 def _zone(name: str) -> dt.tzinfo:
-    """The time zone with this name. A system without time zones has UTC all the same."""
+    """Return the named time zone. UTC works even without a time zone database."""
     return dt.UTC if name == _UTC else ZoneInfo(name)
 
 
 def for_a_second() -> ShouldContinue:
-    """Return a function that allows further steps for a second: the most that a request of a page should take."""
+    """Return a callback that continues for one second, the time budget of a dashboard request."""
     ends = clock.monotonic() + 1.0
     return lambda done: clock.monotonic() < ends
 
 
 def once(done: int) -> bool:
-    """Allow no step after the first one."""
+    """Stop after the first chunk."""
     return False
 
 
@@ -170,10 +170,7 @@ def select_failed(
     age: float | None = None,
     spread: float = 0.0,
 ) -> Selection:
-    """Select the failed jobs that match and that failed at least `age` seconds ago.
-
-    With `spread` a retry gives them due times over so many seconds, so that what has just recovered is spared.
-    """
+    """Select matching jobs that failed at least `age` seconds ago. `spread` staggers retries over that many seconds."""
     now = store_time(driver)
     search = Search.parse(text, now=now)
     if spread and search.reads_jobs:
@@ -209,13 +206,13 @@ def retry_selected(
     bound: BoundConnection,
     selection: Selection,
     *,
-    go_on: ShouldContinue | None = None,
+    should_continue: ShouldContinue | None = None,
     by: str | None = None,
     why: str = "",
 ) -> tuple[Selection, list[tuple[str, str]]]:
-    """Retry the next of the selected jobs, and return the selection for the rest, with old and new ids.
+    """Retry selected jobs, by default for a second. Return the remaining selection and pairs of old and new ids.
 
-    Without `go_on` this takes about a second. Jobs whose unique key another job holds stay failed.
+    A job stays failed if another job holds its unique key.
     """
     driver = bound.require(StoresFailedJobs)
     events, pairs = bound.events.of_connection, list[tuple[str, str]]()
@@ -233,7 +230,9 @@ def retry_selected(
         record_retries(driver, chunk)
         return replace(now, done=now.done + len(chunk))
 
-    rest = _run(driver, selection, step, go_on, Action(by or "", "retry", selection.in_words("failed"), why=why))
+    rest = _run(
+        driver, selection, step, should_continue, Action(by or "", "retry", selection.in_words("failed"), why=why)
+    )
     return rest, pairs
 
 
@@ -241,11 +240,11 @@ def forget_selected(
     bound: BoundConnection,
     selection: Selection,
     *,
-    go_on: ShouldContinue | None = None,
+    should_continue: ShouldContinue | None = None,
     by: str | None = None,
     why: str = "",
 ) -> Selection:
-    """Delete the next of the selected failed jobs, and return the selection for the rest."""
+    """Delete selected failed jobs, and return the remaining selection."""
     driver = bound.require(StoresFailedJobs)
     action = Action(by or "", "forget", selection.in_words("failed"), why=why)
 
@@ -267,22 +266,21 @@ def forget_selected(
         bound.events.of_connection.discarded(count, reason="flushed", queue=selection.queue)
 
     if selection.search.reads_jobs or selection.name is not None:
-        return _run(driver, selection, forget, go_on, action)
-    return _run(driver, selection, flush, go_on, action, report)
+        return _run(driver, selection, forget, should_continue, action)
+    return _run(driver, selection, flush, should_continue, action, report)
 
 
 def cancel_selected(
     bound: BoundConnection,
     selection: Selection,
     *,
-    go_on: ShouldContinue | None = None,
+    should_continue: ShouldContinue | None = None,
     by: str | None = None,
     why: str = "",
 ) -> Selection:
-    """Delete the next of the selected waiting jobs, and return the selection for the rest.
+    """Delete selected waiting jobs, and return the remaining selection.
 
-    Jobs that were pushed after the selection stay. Only a queue that was selected without a text is cleared: of as many
-    jobs as waited in it, whichever they are now.
+    Jobs dispatched after the selection are kept, except when clearing a whole queue, which deletes any `total` jobs.
     """
     driver = bound.driver
     action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), bound.events
@@ -305,26 +303,26 @@ def cancel_selected(
         bound.events.of_connection.discarded(count, reason="cleared", queue=selection.queue)
 
     if isinstance(driver, Clearable) and selection.queue is not None and not selection.text:
-        return _run(driver, selection, clear, go_on, action, report)
-    return _run(driver, selection, cancel, go_on, action)
+        return _run(driver, selection, clear, should_continue, action, report)
+    return _run(driver, selection, cancel, should_continue, action)
 
 
 def _run(
     driver: Driver,
     selection: Selection,
     step: Callable[[Selection], Selection],
-    go_on: ShouldContinue | None,
+    should_continue: ShouldContinue | None,
     action: Action,
     report: Callable[[int], None] = lambda count: None,
 ) -> Selection:
-    """Take steps until the selection is over or `go_on` says no. Report and note what was done, also after an error."""
+    """Process chunks until none remain or the callback stops it. Progress is reported even after an error."""
     if selection.search.problem:  # the action would reach jobs that are not meant
         raise InvalidArgument(selection.search.problem)
-    may_go_on, now = go_on or for_a_second(), selection
+    proceed, now = should_continue or for_a_second(), selection
     try:
         while not now.is_over:
             now = step(now)
-            if now.is_over or not may_go_on(now.done):
+            if now.is_over or not proceed(now.done):
                 break
         return now
     finally:
@@ -341,7 +339,7 @@ def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Select
     if not selection.spread or not isinstance(driver, SpreadsRetries):
         chunk = retry_many(new_id, upto=upto, queue=queue, name=name)
         return replace(selection, is_over=not chunk), chunk
-    # After a break the jobs go on at the same pace, and not all at once.
+    # After an interruption, keep the same pace instead of catching up.
     present, every = store_time(driver), selection.spread / max(selection.total or 0, 1)
     due = max(selection.due, present)
     chunk = retry_many(new_id, upto=upto, queue=queue, name=name, delay=due - present, every=every)
@@ -405,7 +403,7 @@ def _next_waiting(
 def _next_in_order(
     driver: ListsInOrder, selection: Selection, row: Callable[[StoredJob], dict[str, Any]]
 ) -> tuple[Selection, list[StoredJob]]:
-    """Do the same in a store without an index by id, which would look at whole queues for each page."""
+    """Like `_next_waiting`, for stores without an id index, which would scan whole queues for each page."""
     step, _, place = selection.after.partition("/")
     number = int(step) if step in _STEPS else 0
     found = driver.jobs_in_order(queue=selection.queue, state=_IN_ORDER[number], after=place, limit=selection.page)
@@ -423,7 +421,7 @@ def _next_in_order(
 
 
 def _next_page(read: Sequence[dict[str, Any]]) -> int:
-    """Return how many jobs can be read next, as the size of these allows."""
+    """Return the next page size, based on the size of these jobs."""
     fitting = _READ_BYTES // max(1, max((each["size"] for each in read), default=1))
     return min(max(fitting, PAGE), PORTION)
 

@@ -1,4 +1,4 @@
-"""Retries a failed job with other values in some of its fields."""
+"""Retries a failed job with edited arguments."""
 
 from __future__ import annotations
 
@@ -21,10 +21,7 @@ from .fields import FieldText, converted, converted_like, is_annotated_as
 
 @dataclass(frozen=True, slots=True)
 class EditedText:
-    """What a person wrote in place of the old value of a field, which keeps its type.
-
-    `load` returns the row that ``@model:key`` names. A text may begin with ``@`` as well.
-    """
+    """User input that replaces a field's value but keeps its type. `load` resolves ``@model:key`` references."""
 
     text: str
     load: Callable[[str], object]
@@ -52,7 +49,7 @@ def retry_edited(
         raise InvalidArgument(
             f"The job {old.id} belongs to a {whole}, and would lose its place there. Retry it without changes."
         )
-    # In a context of its own, as an attempt: values that the job carries must not stay in that of the caller.
+    # Use a separate context, so that the job's carried values do not leak to the caller.
     push = Context().run(_changed, bound, job, fields)
     (pushed,) = driver.push([push])
     if pushed.holder not in (None, pushed.id):
@@ -80,7 +77,7 @@ def _holds_place_in(envelope: Envelope) -> str | None:
 def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object]) -> Push:
     builder = bound.state.dispatcher.builder
     with bound.state.isolated_context():
-        # With the values that the job carries, which the new one then carries, too.
+        # Restore the carried values, so that the new job inherits them.
         found = bound.state.serializer_for(bound.driver).decode(job.envelope, restores=True)
         named = builder.connection_for(None, Options(connection=bound.name))
         return builder.build_changed(_with(found, job.name, fields), named, job.envelope)

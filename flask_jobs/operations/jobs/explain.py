@@ -1,4 +1,4 @@
-"""Sentences that explain why a job waits, runs or has failed. Pure functions of the stored job and the time."""
+"""Explains why a job is waiting, running or failed. Pure functions of the stored job and the time."""
 
 from __future__ import annotations
 
@@ -18,10 +18,7 @@ from ..records.finished import EndedJob
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """One sentence about the present state of a job, its earlier failures and releases, oldest first, and its error.
-
-    `error` is the latest one, with its traceback if there is one. Empty for a job without an error.
-    """
+    """A sentence on the job's current state, its history (oldest first), and its latest error or traceback, if any."""
 
     sentence: str
     transitions: tuple[str, ...]
@@ -62,7 +59,7 @@ def _error(job: StoredJob | FailedJob) -> str:
 
 
 def explain_finished(job: EndedJob, now: float) -> str:
-    """Explain in a sentence when, where and how a job has ended without an error."""
+    """Describe when, where and how a job finished."""
     ended = "was done" if job.outcome == DONE else "ended quietly, without its work being done,"
     waited = "" if job.waited is None else f" after a wait of {short(job.waited)}"
     return (
@@ -79,12 +76,12 @@ def explain_unknown(ended_at: float | None, now: float) -> str:
 
 
 def transition(entry: Entry, now: float) -> str:
-    """One entry of a job's history in words."""
+    """Describe a history entry with its time."""
     return f"{relative(entry.at, now)}: {happened(entry)}"
 
 
 def happened(entry: Entry) -> str:
-    """What an entry of a job's history says, without its time."""
+    """Describe a history entry without its time."""
     ran = "" if entry.seconds is None else f" after {short(entry.seconds)}"
     text = f"{_event_with_reason(entry)}{ran}"
     return text if entry.until is None else f"{text}; delayed by {duration(entry.until - entry.at)}"

@@ -1,4 +1,4 @@
-"""Text for the fields of a job, converted as the annotations of the job ask for."""
+"""Parses user input into job arguments according to the job's type annotations."""
 
 from __future__ import annotations
 

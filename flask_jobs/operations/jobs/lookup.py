@@ -1,4 +1,4 @@
-"""From the id of a failed job to the job that has replaced it, and other searches among newer jobs."""
+"""Looks up a job by id, follows its retries, and collects the facts that commands and pages show about it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 
 _SEARCHED_JOBS = 1_000
-"""Newer jobs that are searched, of those that wait or run, and of those that have failed."""
+"""The maximum number of stored jobs, and of failed jobs, that `first_newer` scans."""
 
 _JOBS_PER_NOTE = 500
 
@@ -82,7 +82,7 @@ def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
 
 
 def record_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
-    """Note old and new ids of jobs that were retried together. Never raises if the store is away: it is done."""
+    """Record the old and new ids of a bulk retry. Store errors are ignored: the retry already happened."""
     if not pairs:
         return
     chunks = (pairs[start : start + _JOBS_PER_NOTE] for start in range(0, len(pairs), _JOBS_PER_NOTE))
@@ -91,16 +91,15 @@ def record_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
 
 
 def id_of_retry(driver: Inspectable, old_id: str) -> str | None:
-    """Return the id of the job that retries this one, directly or after further retries.
+    """Return the id of the job's latest retry, or None.
 
-    If that job has ended, the audit log tells its id, or the notes of the latest 50,000 jobs that were retried
-    together. Otherwise None.
+    A retry that is no longer stored is found through the audit log or the last 50,000 jobs retried in bulk.
     """
     return first_newer(driver, old_id, lambda job: _repeats(job, old_id)) or _recorded_retry(driver, old_id)
 
 
 def first_newer(driver: Inspectable, old_id: str, is_wanted: Callable[[AnyJob], bool]) -> str | None:
-    """Return the id of the first wanted job that was made after the one with this id. Ids grow with time."""
+    """Return the id of the first matching job created after `old_id`. Ids sort by creation time."""
 
     def summary(job: AnyJob) -> dict[str, Any]:
         return {"id": job.envelope.id, "is_wanted": is_wanted(job)}
@@ -124,7 +123,7 @@ def _recorded_retry(driver: Inspectable, old_id: str) -> str | None:
 
 
 def _repeats(job: AnyJob, old_id: str) -> bool:
-    """Whether the job is a retry of this one. Its history names the jobs that it repeats through other retries."""
+    """Whether the job is a direct or indirect retry of `old_id`."""
     return job.envelope.retried_from == old_id or any(
         entry.event is Event.RETRIED and entry.reason.endswith(old_id) for entry in job.history
     )

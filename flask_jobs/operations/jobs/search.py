@@ -1,4 +1,4 @@
-"""What a line of words asks for when jobs are searched."""
+"""Parses and evaluates search queries, and suggests corrections for typos."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
 
 QUALIFIERS = ("name", "queue", "error", "tag", "since", "until")
-"""What may stand before a colon."""
+"""The prefixes that may precede a colon."""
 
 _LONGEST = 200
 
@@ -45,7 +45,7 @@ _LENGTH_ADVICE = f"Only the first {_LONGEST} characters of a search are read."
 # Minimum similarity of a suggestion, from 0 to 1: "hihg" is 0.75 like "high".
 _MIN_SIMILARITY = 0.7
 
-# How many of the newest failed jobs are asked for the names of their queues.
+# The number of recent failed jobs scanned for queue names.
 _FAILED_JOBS = 20
 
 _STATES = ("ready", "delayed", "running", "waiting", "finished", "failed")
@@ -53,7 +53,7 @@ _STATES = ("ready", "delayed", "running", "waiting", "finished", "failed")
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """What a line of words asks for.
+    """A parsed search query.
 
     Each word is part of a name, or the beginning of the id of a job, its chain or its batch. ``queue:mail`` is a queue,
     and ``tag:customer:7`` a whole tag. ``name:invoice`` looks only at names, and ``error:timeout`` only at the types of
@@ -74,7 +74,7 @@ class Search:
 
     @classmethod
     def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
-        """Read a text of any shape. Spans end at `now`, and times and dates are those of the zone."""
+        """Parse any input without raising. Durations count back from `now`; times and dates are in `zone`."""
         search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _LONGEST else "")
         for quoted in _WORD.findall(text.strip()[:_LONGEST]):
             if word := quoted.replace('"', ""):
@@ -83,27 +83,24 @@ class Search:
 
     @property
     def reads_jobs(self) -> bool:
-        """Whether jobs have to be read to find those that match. A queue alone is found without."""
+        """Whether the query requires a scan. Filtering by queue alone does not."""
         return bool(self.words or self.fields) or self.since is not None or self.until is not None
 
     @property
     def reads_bodies(self) -> bool:
-        """Whether the answer depends on fields or tags."""
+        """Whether the query filters by fields or tags."""
         return bool(self.fields) or any(word.startswith("tag:") for word in self.words)
 
     def is_over(self, at: float) -> bool:
-        """Whether all jobs that are read after one of this instant are too old, where the newest are read first."""
+        """Whether a newest-first scan can stop at this timestamp."""
         return self.since is not None and at < self.since - _CLOCK_STEP
 
     def without_fields(self, problem: str) -> Search:
-        """Leave the fields out, if there are any, and say why."""
+        """Drop any field filters, giving `problem` as the reason."""
         return replace(self, fields=(), problem=problem) if self.fields else self
 
     def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
-        """Whether all of it is true for the job. `error` is the type of a failed job's error.
-
-        `at` is when the job was dispatched, or when it failed or finished.
-        """
+        """Whether the job matches. `error` is its error type; `at` is when it was dispatched, failed or finished."""
         if (self.since is not None and at < self.since) or (self.until is not None and at > self.until):
             return False
         if not all(_is_in(word, envelope, error.lower()) for word in self.words):
@@ -151,9 +148,9 @@ def _is_in(word: str, envelope: Envelope, error: str) -> bool:
 
 
 def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float | None:
-    """The instant that a text such as ``2h``, ``14:30`` or ``2026-12-01`` means; None if it means none.
+    """Parse ``2h``, ``14:30`` or ``2026-12-01`` into a timestamp, or return None.
 
-    A time is the latest one that has passed. A date is the beginning of the day, or its end if `is_end`.
+    A time means its most recent occurrence. A date means the start of the day, or its end if `is_end`.
     """
     # A bare number may be a date, such as 20300301.
     if text[:1].isdigit() and text[-1].isalpha() and (span := parse_duration(text)) is not None:
@@ -172,7 +169,7 @@ def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float |
 
 
 def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str, str]:
-    """The queues that hold no job, have no worker and are named like a known queue, each with that one."""
+    """Map each queue that has no jobs or workers to a known queue with a similar name, if there is one."""
     driver = bound.driver
     if not queues or not isinstance(driver, Inspectable):
         return {}
@@ -195,7 +192,7 @@ def no_jobs_in(queue: str, meant: str) -> str:
 
 
 def misspelt_words(search: Search) -> Iterator[str]:
-    """Yield a sentence for each word that begins like ``nname:``, or asks for a state."""
+    """Yield a hint for each misspelt qualifier, such as ``nname:``, and for ``state:``."""
     for word in search.words:
         kind, colon, value = word.partition(":")
         if not colon or kind in QUALIFIERS:

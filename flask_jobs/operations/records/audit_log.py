@@ -1,4 +1,4 @@
-"""The audit log: what operators did to jobs, queues and workers, kept in the store."""
+"""The audit log: operator actions on jobs, queues and workers."""
 
 from __future__ import annotations
 
@@ -19,21 +19,20 @@ from .notes import AUDIT_LOG, NoteStore
 logger = logging.getLogger(__name__)
 
 
-# How many ids of jobs one entry names.
+# Maximum number of job ids per entry.
 _LISTED = 20
 
-# The longest texts of an entry, in characters.
+# Maximum lengths, in characters.
 _LONGEST_NAME, _LONGEST_REASON = 200, 500
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """What an operator did.
+    """An audit log entry.
 
-    `who` is a user of the dashboard, or the login name and host of a command. `what` is a verb, such as ``retry``, and
-    `subject` what it was done to, such as ``queue mail``. `count` is the number of jobs, None if it was not done to
-    jobs; `ids` names the first of them, and `new_ids` has the ids under which these were retried. `why` is the reason
-    that the operator gave. `refused` says why nothing was done, and is empty if something was.
+    `who` is a dashboard user, or ``user@host`` for a command. `what` is a verb (``retry``), `subject` its object
+    (``queue mail``) and `why` the operator's reason. `count` is the number of affected jobs, if any; `ids` lists the
+    first of them, and `new_ids` their ids after a retry. `refused` explains why the action had no effect.
     """
 
     who: str
@@ -49,10 +48,7 @@ class Action:
 
 
 def record_action(driver: Driver, action: Action) -> None:
-    """Write the action to the log, with the store's time. An action with the same `key` is replaced.
-
-    Never raises if the store is away: what was done is done. Nothing is written if the driver keeps no notes.
-    """
+    """Write an entry, replacing any with the same `key`. Store errors are only logged: the action already happened."""
     short = replace(
         action,
         who=action.who[:_LONGEST_NAME],
@@ -81,18 +77,15 @@ def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) 
 
 
 def actions_on(driver: Driver, *job_ids: str, since: float | None = None) -> list[Action]:
-    """Return what operators did to a job, the latest first, as far as the last 1,000 actions tell.
-
-    A retried job has several ids. An action on many jobs names only the first of them. `since` leaves out earlier ones.
-    """
+    """Return the entries that list any of these ids, newest first. Searches the last 1,000 entries, back to `since`."""
     notes = NoteStore(driver).newest(AUDIT_LOG, since=since, limit=PORTION)
-    # Few notes name the job, and reading JSON takes longer than this look at its text.
+    # A substring test is much cheaper than parsing every entry.
     named = [_parse(note) for note in notes if any(job_id in note.text for job_id in job_ids)]
     return [action for action in named if action is not None and not set(job_ids).isdisjoint(action.ids)]
 
 
 def latest_pauses(driver: Driver) -> Mapping[str, Action]:
-    """Return by queue who has paused it last, as far as the last 1,000 actions tell."""
+    """Return each queue's most recent pause among the last 1,000 entries."""
     oldest_first = reversed(read_actions(driver, limit=PORTION))
     pauses = [action for action in oldest_first if action.what == "pause" and action.subject.startswith("queue ")]
     return {action.subject.split()[1]: action for action in pauses}
@@ -108,7 +101,7 @@ def _is_key(text: str) -> bool:
 
 
 def _parse(note: StoredNote) -> Action | None:
-    """Return the action, or None for one that another release has written in a way that this one cannot read."""
+    """Return the entry, or None if its format is unknown."""
     try:
         values: dict[str, Any] = json.loads(note.text)
         count = values.get("count")

@@ -27,14 +27,14 @@ class Deploy:
 
 
 class DeployLog:
-    """Notes each new version in the store. Called with the supervisors that are at work, by one of them at a time."""
+    """Records each new version. Only the leader calls it."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._latest: str | None = None
 
     def record(self, supervisors: Sequence[SupervisorReport]) -> None:
-        """Note the version of the supervisor that was started last, unless it is that of the latest deploy."""
+        """Record the version of the newest supervisor if it differs from the last deploy."""
         known = [report for report in supervisors if report.version is not None and not report.is_silent]
         newest = min(known, key=lambda report: report.started_ago, default=None)
         if newest is None or newest.version is None or newest.version == self._latest:
@@ -46,14 +46,14 @@ class DeployLog:
 
 
 def read_deploys(source: Driver | NoteStore, *, limit: int = READ_DEPLOYS) -> list[Deploy]:
-    """Return the latest deploys, the newest first. Empty if the driver keeps no notes, or the app names no version."""
+    """Return recent deploys, newest first. Empty unless the app sets `JOBS_VERSION`."""
     return [Deploy(str(json.loads(note.text)), note.at) for note in NoteStore.of(source).newest(DEPLOYS, limit=limit)]
 
 
 def version_since(cause: FailureCause, deploys: Sequence[Deploy], hours: Mapping[float, Stats]) -> str | None:
-    """Return the version with whose deploy a cause of failures came; None if it was there before, or that is unknown.
+    """Return the version that introduced a failure cause, or None if the cause is older or that is unknown.
 
-    `hours` are the stats by hour of about a day. Nothing is said of earlier deploys.
+    Only deploys within the hourly statistics `hours` are considered.
     """
     before = [deploy for deploy in deploys if min(hours, default=cause.first_at) <= deploy.at <= cause.first_at]
     latest = max(before, key=lambda deploy: deploy.at, default=None)

@@ -1,7 +1,4 @@
-"""Finished jobs: which of them a supervisor notes in the store, and how commands and pages read them.
-
-A note has up to `_JOBS_PER_NOTE` jobs of one supervisor, so that keeping a job costs far less than storing it did.
-"""
+"""A sample of recently finished jobs. Many jobs share one note, which keeps recording cheap."""
 
 from __future__ import annotations
 
@@ -22,24 +19,23 @@ from ...stored import StoredNote
 from .notes import FINISHED_BODIES, FINISHED_JOBS, NoteStore
 
 MAX_FINISHED = 10_000
-"""How many finished jobs a connection keeps, all supervisors together."""
+"""The maximum number of finished jobs per connection, across all supervisors."""
 
 
 _JOBS_PER_NOTE, _SECONDS_PER_NOTE = 150, 60.0
 
-# How many notes are read at once, of jobs and of their bodies.
+# Page sizes, in notes.
 _READ_AT_ONCE, _BODIES_AT_ONCE = 20, 100
 
-# By how much the instants of a job and of its body may differ: those of jobs are kept in microseconds.
+# Tolerance between the timestamps of a job and its body, in seconds.
 _ROUNDING = 0.001
 
 
 @dataclass(frozen=True, slots=True)
 class EndedJob:
-    """A job that has ended without an error. `outcome` is "done" or "skipped".
+    """A job that finished without an error. `outcome` is "done" or "skipped".
 
-    Instants are those of the store. `due_at` is from when on a worker could have taken the job, 0 if that is unknown.
-    `host` is where the last attempt ran, for `seconds`.
+    Timestamps use the store's clock; `due_at` is 0 if unknown. `host` and `seconds` describe the last attempt.
     """
 
     id: str
@@ -59,15 +55,14 @@ class EndedJob:
 
     @property
     def waited(self) -> float | None:
-        """For how many seconds the job had been due when its last attempt started; None if that is unknown."""
+        """The queue latency of the last attempt in seconds, or None if unknown."""
         return max(0.0, self.started_at - self.due_at) if self.due_at else None
 
 
 class FinishedNotes:
-    """Chooses the finished jobs that one supervisor keeps, and packs them into notes.
+    """Samples one supervisor's finished jobs and packs them into notes.
 
-    Half of the supervisor's `most` jobs may end at any time. The other half comes back evenly within `keep` seconds, so
-    that there are never more.
+    A token bucket holds `most / 2` jobs and refills over `keep` seconds, so no more than `most` are ever stored.
     """
 
     def __init__(self, source: str, *, host: str, keep: float, keep_fields: bool = False) -> None:
@@ -76,14 +71,14 @@ class FinishedNotes:
         self._keep = keep
         self._keep_fields = keep_fields
         self._number = 0
-        # The jobs of the present note as JSON, in some parts, and how many there are.
+        # JSON fragments of the current note, and its number of jobs.
         self._parts: list[str] = []
         self._size = 0
         self._first = self._last = 0.0
         self.most = MAX_FINISHED
         self._room = self.most / 2
         self._refilled_at = clock.monotonic()
-        # How many jobs of each name the present note has.
+        # Jobs per name in the current note.
         self._names: Counter[str] = Counter()
 
     def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
@@ -109,7 +104,7 @@ class FinishedNotes:
         return f"{self._source}:{self._number}"
 
     def _add(self, chosen: Sequence[EndedAttempt]) -> int:
-        """Add the first of these jobs to the present note, or to a new one if it is full or old; return how many."""
+        """Add as many jobs as fit and return their number. Starts a new note if the current one is full or old."""
         first = _ended_at(chosen[0])
         if self._size >= _JOBS_PER_NOTE or (self._size and first - self._first > _SECONDS_PER_NOTE):
             self._number, self._size = self._number + 1, 0
@@ -121,7 +116,7 @@ class FinishedNotes:
         self._size += len(fitting)
         self._last = max(self._last, *map(_ended_at, fitting))
         self._names.update(attempt.name for attempt in fitting)
-        # One call for all, and whole numbers, because writing a number with a fraction takes longer than all the rest.
+        # Integers, because formatting floats would dominate the cost.
         rows = [
             (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
             for attempt in fitting
@@ -147,7 +142,7 @@ def _ended_at(attempt: EndedAttempt) -> float:
 
 
 def sample_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]) -> Sequence[EndedAttempt]:
-    """Return up to `room` of these jobs: the slowest ones of each name, and first those of names that are not known."""
+    """Return up to `room` jobs, preferring the slowest of each name, and names that are rare in `known`."""
     if len(finished) <= room:
         return finished
     by_name: defaultdict[str, list[EndedAttempt]] = defaultdict(list)
@@ -164,10 +159,7 @@ def sample_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]
 def finished_jobs(
     driver: Driver, *, queue: str | None = None, name: str | None = None, after: EndedJob | None = None
 ) -> Iterator[EndedJob]:
-    """Yield the finished jobs that are kept, the latest first; `after` is the last one of the previous page.
-
-    Reads further only as the jobs are taken. Empty if the driver keeps no notes.
-    """
+    """Yield finished jobs lazily, newest first. `after` is the last job of the previous page."""
     waiting: list[tuple[float, str, EndedJob]] = []
     # A note's instant is that of its last job.
     before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
@@ -195,7 +187,7 @@ def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
 
 
 def ended_at(driver: Driver, job_id: str) -> float | None:
-    """Return when a job ended of which nothing else is kept, as long as the store remembers its id; else None."""
+    """Return when a job ended, or None if the store no longer remembers its id."""
     return driver.ended_at(job_id) if isinstance(driver, RemembersEnds) else None
 
 
@@ -206,17 +198,17 @@ def finished_body(driver: Driver, job_id: str) -> str | None:
 
 
 class FinishedBodies:
-    """The signed bodies of finished jobs, if they are kept. To be asked from the latest job on."""
+    """Streams the signed bodies of finished jobs. Look them up newest first."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._notes: Iterator[StoredNote] | None = None
         self._read_until = float("inf")
-        # Those that were read and belong to jobs to come, the latest first.
+        # Bodies read ahead, newest first.
         self._bodies: dict[str, StoredNote] = {}
 
     def of(self, job: EndedJob) -> str:
-        """Return the body of the job; an empty text if there is none."""
+        """Return the job's body, or an empty string."""
         if self._notes is None:
             before = job.ended_at + _ROUNDING, ""
             self._notes = NoteStore(self._driver).scan(FINISHED_BODIES, page_size=_BODIES_AT_ONCE, before=before)
@@ -231,7 +223,7 @@ class FinishedBodies:
 
 
 def _parse(note: StoredNote) -> Iterator[EndedJob]:
-    """Yield the jobs of a note; none of one that another release has written otherwise."""
+    """Yield a note's jobs, or nothing if its format is unknown."""
     try:
         document = json.loads(note.text)
         for job_id, name, queue, outcome, attempts, *microseconds in document["jobs"]:

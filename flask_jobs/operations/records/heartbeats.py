@@ -1,4 +1,4 @@
-"""The roster: what each supervisor reports of its workers to the store, and what about them needs an operator."""
+"""Heartbeats: each supervisor's periodic report on its workers, and expiring marks on the queues being served."""
 
 from __future__ import annotations
 
@@ -21,32 +21,32 @@ from ..formatting import duration
 from .notes import HEARTBEATS, NoteStore
 
 SILENT_AFTER = 45.0
-"""Seconds without a report after which a supervisor counts as gone."""
+"""Seconds without a heartbeat after which a supervisor is presumed dead."""
 
 OLD_CODE_AFTER = 600.0
 """Seconds for which workers may run older code than others, as during a deploy."""
 
 MANY_DEATHS, DEATHS_WITHIN = 3, 600.0
-"""How many workers of a host may die within so many seconds before that is a finding."""
+"""This many worker deaths on one host within this many seconds raise an alert."""
 
 LONG_RUN = 60.0
 """Seconds after which a job may be unusually long."""
 
 
-# Seconds between two reports, and between two looks whether workers have started, ended or paused.
+# Seconds between heartbeats, and between checks for changed workers.
 _REPORT_EVERY, _LOOK_EVERY = 10.0, 1.0
 
 
 READ_REPORTS = 1_000
-"""How many reports are read."""
+"""The maximum number of heartbeats read."""
 
 MARK_SECONDS = 60.0
 """How long a queue counts as served, at most, after its last worker was killed."""
 
-# Seconds between two marks, and how long the end of the block waits until the marks are removed.
+# Seconds between marks.
 _MARK_EVERY = MARK_SECONDS / 4
 
-# Two counts of one key end at least `MARK_SECONDS` apart. A store may compute the end of a count again at each call.
+# Tolerance for a counter's expiry, which a store may recompute. Successive counters are `MARK_SECONDS` apart.
 _SAME_END = 1.0
 
 
@@ -64,10 +64,9 @@ class RunningJob:
 
 @dataclass(frozen=True, slots=True)
 class WorkerReport:
-    """A worker process. `is_ready` is false while it starts. `is_paused`: it takes no jobs.
+    """A worker process. `is_ready` is false during startup; `is_stopping` is true during graceful shutdown.
 
-    `memory` is the resident memory in bytes, and `done` how many jobs the process has done. They are None if the system
-    or an earlier release does not tell them. `is_stopping`: it finishes its jobs and takes no new ones.
+    `memory` is its resident size in bytes and `done` its job count, or None if not reported.
     """
 
     number: int
@@ -82,7 +81,7 @@ class WorkerReport:
 
 @dataclass(frozen=True, slots=True)
 class WorkerDeath:
-    """The unexpected end of a worker process, so many seconds ago."""
+    """An unexpected exit of a worker process."""
 
     cause: str
     seconds_ago: float
@@ -90,10 +89,9 @@ class WorkerDeath:
 
 @dataclass(frozen=True, slots=True)
 class SupervisorReport:
-    """The state of one `flask jobs work`.
+    """The heartbeat of one `flask jobs work`. Its durations were measured `seconds_ago`.
 
-    `version` is the app's JOBS_VERSION. `most_workers` is set if the number of workers follows the load. The report was
-    written `seconds_ago`; `up_seconds` and the other durations were measured then.
+    `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales.
     """
 
     host: str
@@ -110,12 +108,12 @@ class SupervisorReport:
 
     @property
     def key(self) -> str:
-        """The key of the supervisor in the roster."""
+        """The key of the supervisor's heartbeat."""
         return supervisor_key(self.host, self.pid)
 
     @property
     def is_silent(self) -> bool:
-        """Whether the supervisor has missed several reports without having said that it ends."""
+        """Whether the supervisor has missed several heartbeats."""
         return self.seconds_ago > SILENT_AFTER
 
     @property
@@ -125,15 +123,12 @@ class SupervisorReport:
 
     @property
     def started_ago(self) -> float:
-        """For how many seconds the supervisor exists."""
+        """Seconds since the supervisor started."""
         return self.up_seconds + self.seconds_ago
 
 
 class SupervisorHeartbeat(RunsPeriodically):
-    """Within the block, reports the state of a supervisor every ten seconds, and when its workers change.
-
-    The end of the block deletes the report.
-    """
+    """Writes a heartbeat every ten seconds and whenever the workers change, and deletes it on exit."""
 
     def __init__(self, driver: KeepsNotes, report: Callable[[], SupervisorReport]) -> None:
         self._driver = driver
@@ -145,7 +140,7 @@ class SupervisorHeartbeat(RunsPeriodically):
             self._write_if_due,
             every=_LOOK_EVERY,
             name="supervisor-heartbeat",
-            problem="Could not report the workers to the store",
+            problem="Could not write the heartbeat",
             at_once=True,
             at_end=self._delete,
         )
@@ -153,12 +148,12 @@ class SupervisorHeartbeat(RunsPeriodically):
     def _write_if_due(self) -> None:
         report, now = self._report(), clock.monotonic()
         states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
-        # That a long job has ended is news, because `status` names it.
+        # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
         changing = (report.is_paused, len(report.deaths), states, long)
         if changing == self._written and now - self._written_at < _REPORT_EVERY:
             return
-        # A failed report is repeated after the usual time, because the store may be away for long.
+        # A failed write is retried at the normal interval, because an outage may last.
         self._written, self._written_at = changing, now
         if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
             self._key = report.key
@@ -169,14 +164,14 @@ class SupervisorHeartbeat(RunsPeriodically):
 
 
 def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
-    """Read the reports of all supervisors, by host. Empty if the driver keeps no notes, or its tables have none yet."""
+    """Return the latest heartbeat of every supervisor, sorted by host."""
     notes = NoteStore.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
     reports = [report for note in notes if (report := _parse(note)) is not None]
     return sorted(reports, key=lambda report: (report.host, report.pid))
 
 
 def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float) -> Iterator[Finding]:
-    """Return what about the workers needs an operator. `retry_after` is the length of a lease in seconds."""
+    """Yield alerts for silent hosts, crashing workers and outdated code. `retry_after` is the lease in seconds."""
     live = [report for report in reports if not report.is_silent]
     for report in sorted(reports, key=lambda report: -report.seconds_ago):
         if report.is_silent and not any(_replaces(other, report) for other in live):
@@ -195,7 +190,7 @@ def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float)
 
 
 def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
-    """Whether the command was started again on its host after the old supervisor had fallen silent."""
+    """Whether `new` was started on the same host and queues after `old` went silent."""
     return (new.host, new.queues) == (old.host, old.queues) and new.started_ago < old.seconds_ago
 
 
@@ -230,7 +225,7 @@ def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:
 
 
 def supervisor_key(host: str, pid: int) -> str:
-    """The key of a supervisor in notes: a host's name may be of any length and letters."""
+    """Return the supervisor's note key. Host names that are not valid in a key are hashed."""
     name = host if host.isascii() and len(host) <= 100 and " " not in host else ""
     return f"{name or hashlib.sha256(host.encode('utf-8', 'replace')).hexdigest()}:{pid}"
 
@@ -244,7 +239,7 @@ def _text(report: SupervisorReport) -> str:
 
 
 def _parse(note: StoredNote) -> SupervisorReport | None:
-    """Return the report, or None for one that another release has written in a way that this one cannot read."""
+    """Return the heartbeat, or None if its format is unknown."""
     try:
         values: dict[str, Any] = json.loads(note.text)
         return SupervisorReport(
@@ -285,25 +280,25 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
 
 
 class Marks:
-    """The marks of one command. Each is an addition to a count, so that they can be taken back without those of others.
+    """One command's queue marks. Each increments a shared counter, so it can be removed independently.
 
-    Workers of earlier releases mark the same counts, and do not take their marks back.
+    Workers of earlier releases increment the same counters but never decrement them.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        # By key: when the count ends, and how much of it was added here.
+        # By key: the counter's expiry, and this command's share of it.
         self._added: dict[str, tuple[float, int]] = {}
 
     def add(self, queue: str) -> None:
         """Mark the queue as served by a living worker."""
         first, second = _keys(queue)
-        # The end of a count in the store cannot be postponed, so a second count begins halfway through the first.
+        # A counter's expiry cannot be extended, so a second counter starts halfway through the first.
         if self._add(first).left < MARK_SECONDS / 2:
             self._add(second)
 
     def remove(self) -> None:
-        """Take the marks back, because the workers have stopped."""
+        """Remove this command's marks."""
         while self._added:
             key, (ends, added) = self._added.popitem()
             if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _SAME_END:
@@ -330,10 +325,7 @@ def served(store: Store, queues: Collection[str]) -> set[str]:
 
 
 class QueueHeartbeat(RunsPeriodically):
-    """Within the block, marks the queues as served, in a thread of its own because the store may answer slowly.
-
-    The marks are removed as soon as `is_serving` returns false.
-    """
+    """Marks queues as served while `is_serving()` is true. Uses a thread, because the store may be slow."""
 
     def __init__(self, store: Store, queues: Sequence[str], is_serving: Callable[[], bool] = lambda: True) -> None:
         self._is_serving = is_serving
@@ -358,7 +350,7 @@ class QueueHeartbeat(RunsPeriodically):
             self._mark()
 
     def _mark(self) -> None:
-        with suppress(ConnectionLost, StoreRefused):  # the workers log that the store is away
+        with suppress(ConnectionLost, StoreRefused):  # the workers log outages
             for queue in self._queues:
                 self._marks.add(queue)
 

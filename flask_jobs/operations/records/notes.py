@@ -1,4 +1,8 @@
-"""Reads the notes that supervisors write: those of several kinds together, so that a page asks the store once."""
+"""Notes are expiring records in the store. A new kind needs no migration and no driver code.
+
+Twelve kinds are declared below, each with the module that parses it. Two more carry delivery guarantees and call the
+driver directly: ``schedule`` (`scheduling.scheduler`) and ``sent-and-stored`` (`drivers.brokers`).
+"""
 
 from __future__ import annotations
 
@@ -46,9 +50,9 @@ HOUR_STATS = NoteKind("figures-3600", 14 * _DAY)  # stats
 
 
 class NoteStore:
-    """The notes of a driver. There are none if it keeps none, or if its tables lack them.
+    """Best-effort access to notes: a driver or schema without them behaves like an empty store.
 
-    The newest notes of the kinds in `ahead` are read at once, up to the given number of each.
+    `prefetch` maps kinds to how many of their newest notes to load up front, in one round trip.
     """
 
     def __init__(self, driver: Driver, prefetch: Mapping[NoteKind, int] | None = None) -> None:
@@ -58,16 +62,16 @@ class NoteStore:
 
     @classmethod
     def of(cls, source: Driver | NoteStore) -> NoteStore:
-        """Return the reader of a driver, or the reader itself."""
+        """Wrap a driver, or return an existing store unchanged."""
         return source if isinstance(source, NoteStore) else cls(source)
 
     @property
     def present(self) -> float | None:
-        """The store's time when notes were read ahead; None if there were none."""
+        """The store's time at the prefetch, or None if it returned no notes."""
         return next((note.at + note.age for notes in self._prefetched.values() for note in notes), None)
 
     def newest(self, kind: NoteKind, *, limit: int, since: float | None = None) -> Sequence[StoredNote]:
-        """Return the newest notes of this kind, without those before the instant `since`."""
+        """Return the newest notes of this kind, back to the timestamp `since`."""
         known = self._prefetched.get(kind.name)
         if known is not None and self._is_enough(known, self._limits[kind.name], limit, since):
             return [note for note in known if since is None or note.at >= since][:limit]
@@ -103,11 +107,11 @@ class NoteStore:
 
     @staticmethod
     def _is_enough(known: Sequence[StoredNote], read: int, limit: int, since: float | None) -> bool:
-        """Whether no further note of the kind can be wanted."""
+        """Whether the prefetched notes cover the query."""
         return len(known) < read or limit <= read or (since is not None and known[-1].at < since)
 
 
 def store_time(driver: Driver) -> float:
-    """Return the present by the clock of the store, or by that of this host if the driver has no store."""
-    # A count that does not exist ends at the store's present.
+    """Return the store's current time, or this host's if the driver has no store."""
+    # A missing counter expires at the store's current time.
     return driver.store.tally("check/clock", 0, seconds=1).ends if isinstance(driver, KeepsLocks) else clock.now()

@@ -1,7 +1,6 @@
-"""Commands of operators to supervisors: pause, resume or leave, and stop a running job.
+"""Remote control: commands to pause, resume, shut down or restart workers, and requests to stop a job.
 
-A command is a note that every supervisor reads within two seconds. One that no supervisor has followed ends after a
-minute.
+A command is a note that expires after a minute. Supervisors poll for them every two seconds.
 """
 
 from __future__ import annotations
@@ -20,32 +19,31 @@ from .notes import CONTROL_COMMANDS, NoteStore
 
 _MAX_COMMANDS = 1_000
 
-# The key of a command is this and the id of the job, or a supervisor and "all" or the pid of one worker.
+# Keys are ``stop/JOB_ID``, ``SUPERVISOR/all`` or ``SUPERVISOR/PID``.
 _STOP = "stop/"
 
 EVERY_SUPERVISOR = "*"
-"""In place of the key of one supervisor."""
+"""The broadcast address."""
 
 
 class ControlCommand(Enum):
-    """What workers can be told to do."""
+    """A command for workers."""
 
     PAUSE = "pause"
     """Take no jobs."""
     RESUME = "resume"
     """Take jobs again."""
     LEAVE = "leave"
-    """End after the present job."""
+    """Shut down after the current job."""
     RESTART = "restart"
-    """The same, for all workers that run now (`flask jobs restart`)."""
+    """Shut down all running workers after their current jobs (`flask jobs restart`)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReceivedCommand:
-    """A command to a supervisor, or to the one of its workers with this pid.
+    """A command for a supervisor, or for its worker with this `pid`.
 
-    `id` tells the command from all earlier ones. `supervisor` is its key in the roster, or `EVERY_SUPERVISOR`. `age` is
-    in seconds.
+    `id` is unique per command, `supervisor` is a heartbeat key or `EVERY_SUPERVISOR`, and `age` is in seconds.
     """
 
     id: tuple[str, float]
@@ -58,7 +56,7 @@ class ReceivedCommand:
 
 @dataclass(frozen=True, slots=True)
 class StopRequest:
-    """The command to stop this attempt of a job."""
+    """A request to stop one attempt of a job."""
 
     job_id: str
     attempt: int
@@ -67,13 +65,13 @@ class StopRequest:
 
 @dataclass(frozen=True, slots=True)
 class Commands:
-    """All commands of the last minute: those to workers, the oldest first, and by id the jobs to stop."""
+    """The pending worker commands, oldest first, and the stop requests by job id."""
 
     workers: Sequence[ReceivedCommand] = ()
     stops: Mapping[str, StopRequest] = field(default_factory=dict)
 
     def stop_of(self, job: StoredJob) -> StopRequest | None:
-        """Return the command that the running attempt of this job is about to follow."""
+        """Return the stop request for the job's running attempt."""
         stop = self.stops.get(job.envelope.id)
         is_meant = stop is not None and job.state is State.RESERVED and stop.attempt == job.counters.attempts
         return stop if is_meant else None
@@ -87,18 +85,14 @@ class ChosenWorkers:
     worker: WorkerReport | None = None
 
     def __str__(self) -> str:
-        """Return the workers in words."""
+        """Describe the workers."""
         if self.worker is None:
             return f"the workers of supervisor {self.supervisor.pid} on {self.supervisor.host}"
         return f"worker {self.worker.pid} on {self.supervisor.host}"
 
 
 def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
-    """Return the live workers that the text names.
-
-    That is a host, the `--name` of a `flask jobs work`, or the pid of a supervisor or worker, also as ``host:pid``.
-    Raises `InvalidArgument` if there are none.
-    """
+    """Return the live workers that match a host, `--name`, pid or ``host:pid``, or raise `InvalidArgument`."""
     live = [report for report in read_heartbeats(driver) if not report.is_silent]
     host, _, pid = text.rpartition(":")
     chosen = [ChosenWorkers(report) for report in live if text in (report.host, report.name)]
@@ -120,10 +114,7 @@ def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
 def send_command(
     driver: KeepsNotes, chosen: Sequence[ChosenWorkers], command: ControlCommand, *, by: str, why: str = ""
 ) -> None:
-    """Tell these workers to pause, to resume, or to leave after their present jobs.
-
-    A supervisor that is told to leave ends with all its workers. A single worker that leaves is replaced.
-    """
+    """Send a command. A single worker that shuts down is replaced; a supervisor exits with all its workers."""
     text = json.dumps({"order": command.value, "by": by})
     driver.write_notes([CONTROL_COMMANDS.note(_address(each), text) for each in chosen])
     for each in chosen:
@@ -131,16 +122,13 @@ def send_command(
 
 
 def broadcast_restart(driver: Driver, *, by: str) -> None:
-    """Tell all supervisors that run now to end after their present jobs. Nothing is done if the driver keeps no notes.
-
-    They see this at once, and the mark that `worker.stopping.request_restart` makes a little later.
-    """
+    """Ask all running supervisors to exit gracefully. They see this sooner than `worker.stopping.request_restart`."""
     text = json.dumps({"order": ControlCommand.RESTART.value, "by": by})
     NoteStore(driver).write_if_possible(CONTROL_COMMANDS, {f"{EVERY_SUPERVISOR}/all": text})
 
 
 def read_commands(driver: Driver) -> Commands:
-    """Read all commands of the last minute. There are none if the driver keeps no notes, or its tables have none yet."""
+    """Read all pending commands."""
     notes = NoteStore(driver).newest(CONTROL_COMMANDS, limit=_MAX_COMMANDS)
     stops = [stop for note in notes if note.key.startswith(_STOP) and (stop := _stop(note)) is not None]
     workers = [command for note in notes if (command := _received(note)) is not None]
@@ -155,16 +143,16 @@ def request_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, by: str) -> 
 
 
 class StopOutcome(Enum):
-    """What became of a job that was to be stopped."""
+    """The result of a stop request."""
 
     STOPPED = "stopped"
     ENDED = "ended"
-    """It has ended by itself, well or not."""
+    """The attempt succeeded or failed before it could be stopped."""
     RUNNING = "running"
 
 
 def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
-    """Return what has become of a job since `stop_jobs`. A command for an attempt that is over is withdrawn."""
+    """Return the result of a stop request, and withdraw the request if the attempt is over."""
     job, commands = driver.find(job_id), read_commands(driver)
     if job is not None and commands.stop_of(job) is not None:
         return StopOutcome.RUNNING
@@ -181,7 +169,7 @@ def _address(chosen: ChosenWorkers) -> str:
 
 
 def _received(note: StoredNote) -> ReceivedCommand | None:
-    """Return the command to workers, or None for any other note and for a command that only a newer release knows."""
+    """Parse a worker command. Return None for stop requests and unknown commands."""
     try:
         values, (supervisor, _, pid) = json.loads(note.text), note.key.rpartition("/")
         command, pid_ = ControlCommand(values["order"]), None if pid == "all" else int(pid)

@@ -1,10 +1,7 @@
-"""Stats: how many attempts ended how, how long their jobs had waited, and how long they ran.
+"""Job statistics: outcome counts, wait times and run times.
 
-Workers tell their supervisor how each attempt ended. Every ten seconds a supervisor writes what it has added up, as a
-note of its own. The leader adds these notes up for each minute and each hour (see `roll_up`), so that reading
-the last hour costs the same however many supervisors there are.
-
-`read_stats` reads a span of time from the store. `Recorder.totals` has the stats of one supervisor since its start.
+Each supervisor writes its raw statistics every ten seconds. The leader rolls them up by minute and by hour, so the cost
+of reading them does not depend on the number of supervisors.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from ...stored import StoredNote
 from .notes import HOUR_STATS, MINUTE_STATS, RAW_STATS, NoteKind, NoteStore
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1_800.0, 7_200.0)
-"""The upper bounds, in seconds, of the classes into which wait and run times are counted. A last class has the rest."""
+"""Upper bounds of the histogram buckets, in seconds. A final bucket holds the overflow."""
 
 OTHERS = "others"
 """The queue and name of jobs beyond the first `MOST_JOBS` pairs of queue and name."""
@@ -39,8 +36,7 @@ MINUTE, HOUR = 60.0, 3_600.0
 
 _ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
-# A sum names the rows that it has just got, so that a fold that ended between its two writes can be repeated. Its size
-# is limited.
+# A total lists its latest sources, which makes an interrupted roll-up safe to repeat. This bounds that list.
 _ROLLUP_CHUNK = 300
 
 # Skipped and released attempts say nothing about the time that a job takes.
@@ -49,7 +45,7 @@ _TIMED = {DONE, FAILED, RETRIED}
 
 @dataclass(slots=True)
 class Histogram:
-    """How many values lie in each class of `BOUNDS`, and their sum in seconds."""
+    """The number of values in each bucket of `BOUNDS`, and their sum in seconds."""
 
     counts: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS) + 1))
     seconds: float = 0.0
@@ -70,11 +66,11 @@ class Histogram:
         self.seconds += other.seconds
 
     def quantile(self, share: float) -> float | None:
-        """Return the value below which this share of all values lies, in seconds; None without values.
+        """Estimate a quantile by interpolation, in seconds, capped at the largest bound.
 
-        It is estimated within its class. In the last class it is the upper bound of the class before.
+        None if there are no values.
         """
-        # No value can exceed the lower bound of its class by more than all values together do.
+        # No value can exceed its bucket's lower bound by more than the combined excess of all values.
         excess = self.seconds - sum(map(mul, self.counts, (0.0, *BOUNDS)))
         left = share * self.total
         if not left:
@@ -89,7 +85,7 @@ class Histogram:
 
 @dataclass(slots=True)
 class JobStats:
-    """The stats of the jobs with one name in one queue. `outcomes` are those of `attempt_log`."""
+    """Statistics for one job name in one queue. `attempt_log` defines the `outcomes`."""
 
     outcomes: Counter[str] = field(default_factory=Counter)
     waits: Histogram = field(default_factory=Histogram)
@@ -97,7 +93,7 @@ class JobStats:
 
     @property
     def ended(self) -> int:
-        """How many jobs have left their queue for good."""
+        """The number of jobs that left the queue permanently."""
         return sum(self.outcomes[outcome] for outcome in (DONE, SKIPPED, FAILED))
 
     def merge(self, other: JobStats) -> None:
@@ -108,9 +104,9 @@ class JobStats:
 
 
 class Stats:
-    """Stats by queue and name. `lost` attempts were not recorded, because their workers were too fast.
+    """Statistics by queue and job name.
 
-    `causes` has the number of jobs that have failed for good, by cause.
+    `causes` counts permanent failures by cause. `lost` counts attempts dropped because the supervisor fell behind.
     """
 
     def __init__(self) -> None:
@@ -125,7 +121,7 @@ class Stats:
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
         """Count attempts."""
         last, outcomes, waits, runs = None, Counter[str](), Histogram(), Histogram()
-        # Without calls of our own, because the supervisor does this for each job of its workers.
+        # Inlined, because the supervisor runs this for every job.
         for _, name, queue, outcome, _, due, started, seconds, cause, _ in attempts:
             if last != (queue, name):
                 last, stats = (queue, name), self._at(queue, name)
@@ -158,9 +154,9 @@ class Stats:
         return total
 
     def text(self, *sources: str) -> str:
-        """Return the stats as the text of a note. Too many become `OTHERS`, those with the fewest attempts first.
+        """Serialize to JSON. If it is too long for a note, the least frequent jobs are merged into `OTHERS`.
 
-        `sources` are the keys of notes that are contained.
+        `sources` are the keys of the raw notes included.
         """
         rows = sorted(self, key=lambda row: -row[2].outcomes.total())
         most = len(rows)
@@ -209,7 +205,7 @@ def _trimmed(counts: Sequence[int]) -> Sequence[int]:
 
 
 def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
-    """Return the stats of a note and their sources; none for a note that another release has written otherwise."""
+    """Return a note's statistics and sources. Both are empty if its format is unknown."""
     stats = Stats()
     try:
         document = json.loads(note.text)
@@ -229,12 +225,12 @@ def _histogram(counts: Sequence[int], seconds: float) -> Histogram:
 
 
 def raw_note(key: str, minute: float, stats: Stats) -> Note:
-    """Return the note with a supervisor's stats of some seconds of this minute. `key` is new each time."""
+    """Return a note with one supervisor's statistics for part of a minute. `key` must be unique."""
     return RAW_STATS.note(key, stats.text(), At(minute))
 
 
 def roll_up(driver: KeepsNotes) -> None:
-    """Add the notes of all supervisors to the sums by minute and by hour. Called by one supervisor at a time."""
+    """Merge raw statistics into the minute and hour totals. Only the leader calls it."""
     while rows := driver.notes(RAW_STATS.name, limit=_ROLLUP_CHUNK):
         driver.write_notes([note for span in _ROLLUPS for note in _rolled_up(driver, rows, span)])
         driver.delete_notes(RAW_STATS.name, [note.key for note in rows])
@@ -243,7 +239,7 @@ def roll_up(driver: KeepsNotes) -> None:
 
 
 def _rolled_up(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> Iterator[Note]:
-    """Yield the changed notes of all spans of this length."""
+    """Yield the updated totals at this resolution."""
     stats = _read(NoteStore(driver), span, since=min(note.at for note in rows), rows=rows)
     sources: defaultdict[float, list[str]] = defaultdict(list)
     for note in rows:
@@ -253,24 +249,20 @@ def _rolled_up(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> I
 
 
 def prefetch_limits(span: float, count: int) -> Mapping[NoteKind, int]:
-    """Return what a `NoteStore` reads ahead for the stats of the last `count` spans of this length."""
+    """Return what a `NoteStore` must prefetch to cover the last `count` minutes or hours."""
     return {RAW_STATS: PORTION, _ROLLUPS[span]: count + 1}
 
 
 def read_stats(source: Driver | NoteStore, *, since: float, span: float = MINUTE) -> Mapping[float, Stats]:
-    """Return the stats of all supervisors by minute or by hour, from the one on that contains this instant.
-
-    The keys are the instants at which the spans begin. Minutes are kept for six hours, hours for two weeks. Empty if
-    the driver keeps no notes, or nothing has ended.
-    """
+    """Return the statistics of all supervisors, keyed by the start of each minute or hour from `since` on."""
     reader = NoteStore.of(source)
-    # Read first, so that a row that is added up meanwhile is found at least once.
+    # Read raw notes first, so that a concurrent roll-up cannot hide them.
     rows = reader.newest(RAW_STATS, since=since // span * span, limit=PORTION)
     return _read(reader, span, since=since, rows=rows)
 
 
 def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Stats]:
-    """Read the sums for spans of this length, and add to them those rows that they do not contain yet."""
+    """Read the totals at this resolution, plus the raw notes not yet rolled up."""
     notes = reader.newest(_ROLLUPS[span], since=since // span * span, limit=PORTION)
     sums = {note.at: _parse(note) for note in notes}
     for note in rows:
@@ -281,7 +273,7 @@ def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[Stored
 
 
 def sum_stats(stats: Iterable[Stats]) -> Stats:
-    """Return the sum of several stats."""
+    """Merge statistics into one total."""
     total = Stats()
     for each in stats:
         total.merge(each)

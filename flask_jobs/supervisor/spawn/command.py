@@ -1,4 +1,4 @@
-"""How this program was started: command line, directory and environment, with which it starts worker processes."""
+"""Captures this program's command line, directory and environment, which new worker processes reuse."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ from pathlib import Path
 
 
 def own_command_line(*words: str) -> Sequence[str] | None:
-    """Return the command that starts this program again, or None if its command line does not contain these words.
-
-    The words are missing where a test, or a program of the application's own, calls the command.
-    """
+    """Return the command that reruns this program, or None if it lacks `words`, as when invoked from code."""
     arguments = sys.orig_argv[1:]
     if not arguments or arguments[0] == "-" or not _contains_in_order(sys.argv[1:], words):
         return None
@@ -38,7 +35,7 @@ def initial_directory() -> str | None:
 
 
 def _read_environment() -> Mapping[str, str]:
-    """Return the current environment, with the variables that the application has removed or changed."""
+    """Return the environment, restoring variables that the application removed or changed."""
     initial: dict[str, str] = {}
     with contextlib.suppress(OSError):  # only Linux keeps the initial environment
         entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")

@@ -1,8 +1,7 @@
-"""Forks the first worker process before the application is loaded, so that the library is not imported twice.
+"""Forks the first worker before the application is loaded, to avoid importing the library twice.
 
-The process waits until the supervisor has loaded the application and checked the command. Then it gets its handle, and
-goes on like a worker that was started by a command: it loads the application itself. If the supervisor ends before
-that, the process ends, too, and has written nothing.
+The child waits for its handle, then loads the application like any other worker. It exits silently if the supervisor
+fails first.
 """
 
 from __future__ import annotations
@@ -19,19 +18,19 @@ from .fork_server import ForkedProcess, receive_request
 
 
 class EarlyWorker:
-    """The waiting process as its supervisor sees it."""
+    """The supervisor's connection to the waiting child."""
 
     def __init__(self, pid: int, connection: socket.socket) -> None:
         self._pid = pid
         self._connection = connection
 
     def import_module(self, name: str) -> None:
-        """Let the process import a module that it is going to need, while this one does other things."""
+        """Have the child import a module concurrently with the supervisor."""
         with suppress(OSError):  # it is gone, which `begin` notices
             self._connection.send(name.encode())
 
     def begin(self, handle: SupervisorHandle) -> ForkedProcess | None:
-        """Let the process go on with this handle. None: it is gone."""
+        """Start the worker with this handle. Return None if the child has exited."""
         process = ForkedProcess(self._pid)
         with self._connection:
             try:
@@ -42,7 +41,7 @@ class EarlyWorker:
         return process
 
     def discard(self) -> None:
-        """End the process, which has not begun."""
+        """Kill the unused child."""
         self._connection.close()
         with suppress(ChildProcessError):  # other code has waited for any child, and the number may be another's
             if os.waitpid(self._pid, os.WNOHANG) == (0, 0):
@@ -54,26 +53,26 @@ _waiting: list[EarlyWorker] = []
 
 
 def import_early(name: str) -> None:
-    """Let the waiting process, if there is one, import a module that the application will need."""
+    """Have the waiting child, if any, import a module in advance."""
     for worker in _waiting:
         worker.import_module(name)
 
 
 def take_early_worker() -> EarlyWorker | None:
-    """Return the waiting process of this program, once."""
+    """Take ownership of the waiting child, if any."""
     return _waiting.pop() if _waiting else None
 
 
 def discard_early_worker() -> None:
-    """End the waiting process of this program, if there is one."""
+    """Kill the waiting child, if any."""
     if (worker := take_early_worker()) is not None:
         worker.discard()
 
 
 def fork_early_worker() -> None:
-    """Fork the process. In it, this returns when it has got its handle, which is then in the environment.
+    """Fork the worker. In the child, this returns once its handle is in the environment.
 
-    The caller makes sure that this process has no thread and no connection that the new one must not share.
+    The caller must ensure that there are no threads or open connections.
     """
     flush_streams()
     # Signals to all processes of a service must not end the new one before its supervisor watches it.
@@ -93,7 +92,7 @@ def fork_early_worker() -> None:
 
 
 def _wait_for_handle(connection: socket.socket, served: socket.socket) -> None:
-    """Get what a program gets that is started by a command: a group, files, an environment. Or end the process."""
+    """Set up the process group, files and environment of a newly started worker, or exit."""
     try:
         connection.close()
         os.setpgid(0, 0)
@@ -113,7 +112,7 @@ def _wait_for_handle(connection: socket.socket, served: socket.socket) -> None:
 
 
 def _close_inherited_files() -> None:
-    """Close standard input, and the files of the program that has started this one, such as a lock."""
+    """Close descriptors inherited from the supervisor's parent, such as a lock file."""
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):  # the one that has listed the folder is closed
             # Files that Python itself opens are not inheritable.

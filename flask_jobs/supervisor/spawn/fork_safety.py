@@ -1,4 +1,4 @@
-"""Keeps forked workers from sharing state: reopens the files that allow it, and names everything else."""
+"""Keeps forked workers from sharing state: resets what it can, and reports the rest."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _is_log(descriptor: int) -> bool:
 
 
 def _native_threads() -> Iterator[str]:
-    """Return the names of the threads that libraries have started, and do not end for the time of a fork."""
+    """Yield the names of native threads that their libraries do not stop before a fork."""
     if len(os.listdir("/proc/self/task")) == 1:
         return
     # Before a fork OpenBLAS, for one, ends its threads, and starts them when they are needed again.
@@ -156,6 +156,6 @@ def detach_from_parent() -> None:
 
 
 def renew_random_state() -> None:
-    """Give this process random numbers of its own. Python does so for `random`, and asks the system for `secrets`."""
+    """Reseed NumPy after a fork. Python already handles `random` and `secrets`."""
     if (numpy := sys.modules.get("numpy.random")) is not None:
         numpy.seed()

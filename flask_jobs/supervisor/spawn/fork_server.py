@@ -1,10 +1,7 @@
-"""Forks workers from a process that has loaded the application, for `flask jobs work --preload`.
+"""The fork server of `--preload`: a process that has loaded the application and forks a worker per request.
 
-A process that has loaded the application and opened nothing calls `spawn_fork_server`. That forks the fork server: a process
-which waits for requests of the supervisor, and forks one worker for each. It ends when the supervisor is gone.
-
-All these processes become children of the supervisor (`adopt_descendants`), which watches a forked worker exactly as it
-watches one that it has started itself.
+The supervisor is a subreaper, so the server and its workers become its children and are monitored like any other
+worker. The server exits with the supervisor.
 """
 
 from __future__ import annotations
@@ -28,7 +25,7 @@ from .fork_safety import detach_from_parent, flush_streams, renew_random_state, 
 logger = logging.getLogger(__name__)
 
 FORK_SERVER_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
-"""The environment variable that names the connection on which a new worker process is to leave a fork server."""
+"""The environment variable with the socket on which a new worker should spawn a fork server."""
 
 # How long the supervisor waits for a forked worker, in seconds. A fork takes some milliseconds.
 _PATIENCE = 5.0
@@ -41,7 +38,7 @@ _SET_SUBREAPER = 36
 
 
 def adopt_descendants() -> None:
-    """Become the parent of each process below this one whose own parent ends. Raises OSError if that is impossible."""
+    """Become a subreaper, which adopts orphaned descendants. Raises `OSError` if unsupported."""
     system = ctypes.CDLL(None, use_errno=True)
     if system.prctl(_SET_SUBREAPER, 1, 0, 0, 0) != 0:
         number = ctypes.get_errno()
@@ -49,13 +46,13 @@ def adopt_descendants() -> None:
 
 
 class ForkedProcess:
-    """A worker process that the fork server has forked; a child of this process."""
+    """A forked worker that is a child of this process."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
 
     def poll(self) -> int | None:
-        """Remove the process from the process table if it has ended, and return its wait status; None while it runs."""
+        """Reap the process and return its wait status, or None while it is running."""
         with suppress(ChildProcessError):
             pid, status = os.waitpid(self.pid, os.WNOHANG)
             return status if pid else None
@@ -63,7 +60,7 @@ class ForkedProcess:
 
 
 class ForkServer:
-    """The fork server as its supervisor sees it. If there is none, the next worker that loads the app leaves one."""
+    """The supervisor's connection to the fork server. If the server exits, the next worker spawns a new one."""
 
     def __init__(self) -> None:
         self.pid = 0
@@ -71,14 +68,14 @@ class ForkServer:
         self._connection: socket.socket | None = None
 
     def connect(self) -> socket.socket:
-        """Return the end of a new connection that a fork server is to serve. The caller closes it."""
+        """Open a new connection and return the server's end, which the caller must close."""
         self.discard()
         self._connection, served = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         return served
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a process that loads the application has yet to leave the fork server."""
+        """Whether a starting worker has yet to spawn the server."""
         return self._connection is not None and not self.is_ready
 
     @property
@@ -97,7 +94,7 @@ class ForkServer:
             self.pid = _number(self._connection)
 
     def fork(self, handle: SupervisorHandle) -> ForkedProcess | None:
-        """Fork a worker process with this handle. None: the fork server is gone. Raises OSError if the fork has failed."""
+        """Fork a worker. Return None if the server has exited; raise `OSError` if the fork fails."""
         assert self._connection is not None
         pid = 0
         with suppress(OSError):  # also if the time is up
@@ -115,22 +112,22 @@ class ForkServer:
         return ForkedProcess(pid)
 
     def discard(self) -> None:
-        """End the fork server. Its workers go on."""
+        """Shut down the server. Its workers keep running."""
         if self._connection is not None:
             self._connection.close()
         self._connection, self.pid = None, 0
 
 
 def requested_connection(environment: MutableMapping[str, str] = os.environ) -> socket.socket | None:
-    """Return the connection on which this worker process is to leave a fork server; None if it is to leave none."""
+    """Return the socket on which this worker should spawn a fork server, if the supervisor requested one."""
     text = environment.pop(FORK_SERVER_VARIABLE, None)
     return None if text is None else socket.socket(fileno=int(text))
 
 
 def spawn_fork_server(connection: socket.socket, *, release: Callable[[], object]) -> SupervisorHandle | None:
-    """Fork a fork server that serves the connection. Returns None, and in each worker that it forks later its handle.
+    """Fork a server for this connection. Returns None in the caller, and the handle in each worker forked later.
 
-    `release` is called in the fork server, to close the files that belong to this process alone.
+    `release` runs in the server to close the caller's private files.
     """
     with connection:
         flush_streams()
@@ -174,7 +171,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
 
 
 def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
-    """Receive a handle as text, and its files. Nothing: the other end is closed."""
+    """Receive a serialized handle and its file descriptors. Both are empty if the peer has closed."""
     with suppress(ConnectionError):
         request, descriptors, _, _ = socket.recv_fds(connection, _LONGEST, _FILES, socket.MSG_CMSG_CLOEXEC)
         return request, descriptors
@@ -182,10 +179,7 @@ def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
 
 
 def _fork() -> int:
-    """Fork a process that leads a group of its own. Returns its id, and 0 in the new process.
-
-    Its parent ends at once, so that the supervisor adopts it, and this process has no child that code could wait for.
-    """
+    """Double-fork a process group leader, which the supervisor adopts. Return its pid, or 0 in the new process."""
     reading, writing = os.pipe()
     try:
         parent = os.fork()
@@ -210,7 +204,7 @@ def _fork() -> int:
 
 
 def _fork_again(writing: int) -> int:
-    """Fork, and write the id of the new process, or minus the number of the error."""
+    """Fork, and write the child's pid or the negated errno."""
     try:
         pid = os.fork()
         if pid:

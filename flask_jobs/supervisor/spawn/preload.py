@@ -1,4 +1,4 @@
-"""The option `--preload` of `flask jobs work`: workers are forked from a process that has loaded the application."""
+"""Starts the fork server for `--preload`, after checking that the loaded application is safe to fork."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ logger = logging.getLogger(__name__)
 
 
 def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
-    """Fork the fork server of this supervisor. In a worker that is forked from it later, also return the worker's handle.
+    """Start the fork server. The handle is None in the supervisor, and set in each worker forked later.
 
-    Raises a usage error if the application has started threads or opened connections.
+    Raises `ConfigurationError` if the application has started threads or opened connections.
     """
     close_idle_connections()
     if obstacles := list(find_obstacles()):
@@ -36,7 +36,7 @@ def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
 
 
 def renew_fork_server(handle: SupervisorHandle) -> SupervisorHandle:
-    """Leave a fork server in this new worker process if its supervisor has none. In workers forked from it, as above."""
+    """Spawn a replacement server if the supervisor asked for one. Each process gets its own handle back."""
     connection = requested_connection()
     if connection is None:
         return handle
