@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import rotation
-from tests.apps import KINDS, Shop
-from tests.databases import Databases
-from tests.processes import running_tests
-from tests.ran_where import RanWhere
-from tests.watchdog import Watchdog
+from tests.support import rotation
+from tests.support.apps import KINDS, Shop
+from tests.support.databases import Databases
+from tests.support.processes import running_tests
+from tests.support.ran_where import RanWhere
+from tests.support.watchdog import Watchdog
 
 _run = ExitStack()
 

@@ -13,15 +13,15 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.processes import wait_until
-from tests.reaper import is_alive
+from tests.support.processes import wait_until
+from tests.support.reaper import is_alive
 
 CONFTEST = """
 import os
 from contextlib import ExitStack
-from tests.processes import running_tests
-from tests.rotation import Rotation
-from tests.watchdog import Watchdog
+from tests.support.processes import running_tests
+from tests.support.rotation import Rotation
+from tests.support.watchdog import Watchdog
 
 def pytest_configure(config):
     config.pluginmanager.register(Watchdog(grace=0))
@@ -54,7 +54,7 @@ def test_next():
 
 SERVES = """
 import json, os, sys
-from tests.processes import ServerProcess
+from tests.support.processes import ServerProcess
 
 class Server(ServerProcess):
     def answers(self):

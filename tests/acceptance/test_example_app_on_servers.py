@@ -18,9 +18,9 @@ from werkzeug.serving import make_server
 from example_app.extensions import db
 from flask_jobs.cli import jobs_cli
 from tests.acceptance.shop import ORDER, Shop, wait_for
-from tests.databases import MARIADB, POSTGRESQL, own_database, required_server
-from tests.leftovers import keys_left, tables_left
-from tests.servers import own_prefix, required_redis
+from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
+from tests.support.leftovers import keys_left, tables_left
+from tests.support.servers import own_prefix, required_redis
 
 
 @contextmanager

@@ -27,7 +27,7 @@ from flask_jobs.operations.jobs.bulk import (
 )
 from flask_jobs.operations.records.audit_log import read_actions
 from flask_jobs.operations.records.notes import store_time
-from tests.servers import own_prefix, required_redis
+from tests.support.servers import own_prefix, required_redis
 
 jobs = Jobs()
 

@@ -16,8 +16,8 @@ from example_app import create_app
 from example_app.demo import night
 from example_app.extensions import db
 from flask_jobs.cli.dashboard import private_app
-from tests.browsers import find_chromium, running_chromium, served
-from tests.processes import missing
+from tests.support.browsers import find_chromium, running_chromium, served
+from tests.support.processes import missing
 
 KEY = "of the night"
 

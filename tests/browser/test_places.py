@@ -14,7 +14,7 @@ from werkzeug.middleware.dispatcher import DispatcherMiddleware
 from example_app import create_app
 from example_app.extensions import db, jobs
 from flask_jobs import Access
-from tests.browsers import served
+from tests.support.browsers import served
 
 from .conftest import Open
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.chaos.faults import ALL, WORKERS_ONLY
 from tests.chaos.rounds import Rounds
 from tests.chaos.run import Plan, run
-from tests.processes import running_tests
+from tests.support.processes import running_tests
 
 STORES = ("sqlite", "postgresql", "mariadb", "redis")
 

@@ -24,9 +24,9 @@ from flask import Flask
 
 from flask_jobs import Jobs
 from flask_jobs.driver import Driver
-from tests.brokers import OwnQueues, own_queues
 from tests.chaos.stores import Connection, opened
-from tests.proxy import Proxy, proxy_to
+from tests.support.brokers import OwnQueues, own_queues
+from tests.support.proxy import Proxy, proxy_to
 
 _LEDGER, _CONNECTIONS = "LEDGER", "CONNECTIONS"
 

@@ -15,8 +15,8 @@ from flask_jobs.store import Store
 from flask_jobs.worker import stopping
 from tests.chaos.command import Command
 from tests.chaos.ledger import Ledger
-from tests.processes import ServerProcess
-from tests.proxy import Proxy
+from tests.support.processes import ServerProcess
+from tests.support.proxy import Proxy
 
 WORKERS_ONLY = {"kill worker": 6, "freeze": 1}
 """What no supervisor dies of: everything is settled at once, and no lease runs out."""

@@ -21,8 +21,8 @@ from tests.chaos.load import Load
 from tests.chaos.operator import Operator
 from tests.chaos.stores import Connection, held_locks, left_behind, opened, proxied
 from tests.chaos.story import Story
-from tests.processes import ServerProcess
-from tests.proxy import Proxy
+from tests.support.processes import ServerProcess
+from tests.support.proxy import Proxy
 
 # Between these, so many jobs wait at a time.
 _FEW = 150

@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 from flask_jobs.store import Holder, Store, Taken
 from tests.faults.stores import common_store, own_server, store_on
 from tests.faults.workers import Site
-from tests.leftovers import keys_left, tables_left
-from tests.processes import ServerProcess
-from tests.proxy import Proxy, proxy_to
+from tests.support.leftovers import keys_left, tables_left
+from tests.support.processes import ServerProcess
+from tests.support.proxy import Proxy, proxy_to
 
 Connection = dict[str, Any]
 

@@ -7,7 +7,7 @@ import time_machine
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.testing import contract
-from tests.databases import an_apps_engine, empty
+from tests.support.databases import an_apps_engine, empty
 
 
 class OnDatabase:

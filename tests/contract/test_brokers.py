@@ -7,12 +7,12 @@ from flask_jobs.drivers.brokers.intake import through_broker
 from flask_jobs.drivers.database import TableDriver
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.testing import contract
-from tests.brokers import own_queues
 from tests.contract.on_databases import OnDatabase
 from tests.contract.test_redis import OnRedis
 from tests.contract.test_sqlite import OnSqlite
-from tests.databases import POSTGRESQL, empty
-from tests.sqs import own_sqs_queues
+from tests.support.brokers import own_queues
+from tests.support.databases import POSTGRESQL, empty
+from tests.support.sqs import own_sqs_queues
 
 
 class ByBroker:

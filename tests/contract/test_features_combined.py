@@ -30,10 +30,10 @@ from flask_jobs.execution.pipeline import untimed
 from flask_jobs.execution.runner import HeldJob
 from flask_jobs.stored import State
 from flask_jobs.testing.contract.support import pop
-from tests.apps import Order
 from tests.contract.model import Model, ModelBatch, Traits
-from tests.databases import MARIADB, POSTGRESQL, empty
-from tests.servers import delete_keys, own_prefix, plain_client, required_redis
+from tests.support.apps import Order
+from tests.support.databases import MARIADB, POSTGRESQL, empty
+from tests.support.servers import delete_keys, own_prefix, plain_client, required_redis
 
 QUEUES = ("default", "callbacks")
 LEASE, WINDOW, DELAY = 90, 100, 5

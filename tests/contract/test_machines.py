@@ -13,8 +13,8 @@ from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.drivers.redis.driver import RedisDriver
 from tests.contract.machines import LEASE, BatchesMachine, KeysMachine, Stage
-from tests.databases import MARIADB, POSTGRESQL, empty
-from tests.servers import own_prefix, required_redis
+from tests.support.databases import MARIADB, POSTGRESQL, empty
+from tests.support.servers import own_prefix, required_redis
 
 EXAMPLES = [20, pytest.param(400, marks=[pytest.mark.volume, pytest.mark.timeout(1800)])]
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.contract.by_the_stores_clock import StoresClock, StoresClockForLocks, Timed, TimedLocks
 from tests.contract.on_databases import AllOfTheContract, OnDatabase
-from tests.databases import MARIADB
+from tests.support.databases import MARIADB
 
 
 class TestMariadb(AllOfTheContract):

@@ -5,7 +5,7 @@ import pytest
 from flask_jobs.testing import contract
 from tests.contract.by_the_stores_clock import StoresClock, StoresClockForLocks, Timed, TimedLocks
 from tests.contract.on_databases import AllOfTheContract, OnDatabase
-from tests.databases import POSTGRESQL
+from tests.support.databases import POSTGRESQL
 
 
 class TestPostgresqlWithPsycopg(AllOfTheContract):

@@ -10,8 +10,7 @@ import time_machine
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.testing import contract
 from tests.contract.by_the_stores_clock import AllByTheStoresClock, StoresClock, StoresClockForLocks, Timed, TimedLocks
-
-from ..servers import own_prefix, redis_cluster, redis_server, required_redis
+from tests.support.servers import own_prefix, redis_cluster, redis_server, required_redis
 
 
 @pytest.fixture(scope="module")

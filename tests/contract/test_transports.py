@@ -5,9 +5,9 @@ import threading
 import pytest
 
 from flask_jobs.drivers.brokers.transport import Parcel
-from tests.brokers import own_queues
-from tests.processes import wait_until
-from tests.sqs import own_sqs_queues
+from tests.support.brokers import own_queues
+from tests.support.processes import wait_until
+from tests.support.sqs import own_sqs_queues
 
 
 @pytest.fixture(params=[own_queues, pytest.param(own_sqs_queues, marks=pytest.mark.repeated)], scope="module")

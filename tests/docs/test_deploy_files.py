@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from tests.faults.workers import Site, Worker, wait_for
-from tests.processes import free_port
+from tests.support.processes import free_port
 
 from .pages import ROOT
 

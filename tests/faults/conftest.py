@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import own_prefix, required_redis
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
 
 from .workers import Site
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from tests.faults.app import Brief, Short, declare_schedules
 from tests.faults.stores import common_store
 from tests.faults.workers import Site, Worker
-from tests.processes import running_tests
+from tests.support.processes import running_tests
 
 _SECOND, _LOOK, _BURST = 1.0, 5.0, 300.0
 

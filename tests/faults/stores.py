@@ -14,13 +14,13 @@ import redis
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import open_engine
-from tests.database_servers import DatabaseServer
-from tests.databases import MARIADB, POSTGRESQL, make_database, new_server, own_database, required_server
 from tests.faults.on_databases.test_server_away import end_all_sessions
 from tests.faults.workers import Site
-from tests.leftovers import keys_left, tables_left
-from tests.processes import ServerProcess
-from tests.servers import RedisServer, own_prefix, required_redis
+from tests.support.database_servers import DatabaseServer
+from tests.support.databases import MARIADB, POSTGRESQL, make_database, new_server, own_database, required_server
+from tests.support.leftovers import keys_left, tables_left
+from tests.support.processes import ServerProcess
+from tests.support.servers import RedisServer, own_prefix, required_redis
 
 SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
 

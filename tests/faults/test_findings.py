@@ -15,7 +15,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.servers import RedisServer
+from tests.support.servers import RedisServer
 
 from .app import Brief, Broken, Gated, declare_schedules, jobs
 from .stores import own_server, store_on

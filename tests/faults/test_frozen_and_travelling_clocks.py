@@ -13,7 +13,7 @@ import time_machine
 
 from flask_jobs.envelope import Room
 from flask_jobs.ids import new_id
-from tests.apps import Note, Shop, worker
+from tests.support.apps import Note, Shop, worker
 
 FUTURE = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
 PAST = dt.datetime(2001, 5, 4, 3, 2, 1, tzinfo=dt.UTC)

@@ -15,7 +15,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 from flask_jobs import Jobs, ModelNotFound
 from flask_jobs.stored import Sizes
 from flask_jobs.testing import FakeQueue
-from tests.apps import KINDS, Note, Order, Ship, Shop, worker
+from tests.support.apps import KINDS, Note, Order, Ship, Shop, worker
 
 CONNECTIONS = ("database", "apart", "sync", "fake")
 

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from tests.faults.app import Brief, Gated, jobs
 from tests.faults.stores import Store, common_store
 from tests.faults.workers import Site, Worker, wait_for
-from tests.proxy import Proxy, proxy_to
+from tests.support.proxy import Proxy, proxy_to
 
 PORTS = {"postgresql": 5432, "mariadb": 3306, "redis": 6379}
 EACH = pytest.param(1, id="each", marks=pytest.mark.volume)

@@ -13,8 +13,8 @@ from flask_jobs.errors import UnserializableJob
 from flask_jobs.history import CHARACTERS
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
+from tests.support.memory import peak_of
 
-from ..memory import peak_of
 from .app import Broken, Weigh
 from .workers import Site
 

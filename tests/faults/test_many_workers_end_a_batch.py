@@ -8,9 +8,9 @@ from flask_jobs.envelope import Envelope, Ties
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import BatchPush, Push, Role
 from flask_jobs.stored import Sizes
-from tests.databases import MARIADB, POSTGRESQL
 from tests.faults.support import answer, start
-from tests.servers import own_prefix, required_redis, wait_until
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

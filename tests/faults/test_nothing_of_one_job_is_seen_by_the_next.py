@@ -9,7 +9,7 @@ import pytest
 from flask import g
 
 from flask_jobs import Job, current_job
-from tests.apps import Shop, note
+from tests.support.apps import Shop, note
 
 ROUNDS = 100
 locale: ContextVar[str] = ContextVar("locale", default="none")

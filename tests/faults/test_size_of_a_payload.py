@@ -13,7 +13,7 @@ from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.references import ModelReferences
 from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Signer
-from tests.values import Echo, no_session
+from tests.support.values import Echo, no_session
 
 
 @pytest.fixture

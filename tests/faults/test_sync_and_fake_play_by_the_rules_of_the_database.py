@@ -21,9 +21,9 @@ from flask_jobs import (
     job_processing,
     job_released,
 )
-from tests.apps import Draft, Note, Order, Ship, Shop, Tidy, note
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import own_prefix, required_redis
+from tests.support.apps import Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
 
 SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
 SIGNALS = (job_discarded, job_dispatched, job_failed, job_processed, job_processing, job_released)

@@ -10,7 +10,7 @@ from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-from tests.databases import MARIADB, POSTGRESQL
+from tests.support.databases import MARIADB, POSTGRESQL
 
 THREADS, ROUNDS = 6, 8
 

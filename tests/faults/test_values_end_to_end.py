@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job, UnserializableJob
-from tests.apps import Order, Shop, note
-from tests.values import REFUSED, VALUES, Echo, same
+from tests.support.apps import Order, Shop, note
+from tests.support.values import REFUSED, VALUES, Echo, same
 
 MAKE = dict(VALUES)
 CONNECTIONS = ("database", "sync", "fake")

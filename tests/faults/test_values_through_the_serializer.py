@@ -12,7 +12,7 @@ from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.references import ModelReferences
 from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Signer
-from tests.values import REFUSED, VALUES, Echo, no_session, same
+from tests.support.values import REFUSED, VALUES, Echo, no_session, same
 
 
 @pytest.fixture

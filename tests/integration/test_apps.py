@@ -20,10 +20,10 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import Envelope, Key, Ties
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
-from tests.apps import worker
 from tests.factory_app import create_app, ledger
 from tests.factory_app.billing.work import Bill, Customer, Flaky, Mark
 from tests.factory_app.extensions import db, jobs
+from tests.support.apps import worker
 
 ROOT = Path(__file__).parent.parent.parent
 Make = Callable[..., Flask]

@@ -13,9 +13,9 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import Room
 from flask_jobs.ids import new_id
 from flask_jobs.stored import Sizes
-from tests.apps import Note, Order, Shop, note
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import own_prefix, required_redis
+from tests.support.apps import Note, Order, Shop, note
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
 
 # In the app's own database a job is cancelled with the commit, elsewhere right after it.
 PLACES = ("own sqlite", "own postgresql", "own mariadb", "other sqlite", "redis", "fake")

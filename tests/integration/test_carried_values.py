@@ -11,7 +11,7 @@ from flask import g
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.jobs.edit import retry_edited
-from tests.apps import Order, Shop
+from tests.support.apps import Order, Shop
 
 tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
 

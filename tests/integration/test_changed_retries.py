@@ -12,7 +12,7 @@ from flask_jobs.app_state import BoundConnection
 from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.edit import retry_edited
 from flask_jobs.stored import FailedJob
-from tests.apps import Burst, Shop
+from tests.support.apps import Burst, Shop
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from flask_sqlalchemy import SQLAlchemy
 from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 
 from flask_jobs import ConfigurationError, Jobs, Status
-from tests.apps import Note, Order
+from tests.support.apps import Note, Order
 
 
 def test_what_listens_to_the_apps_connections_may_ask_for_the_app_in_every_thread(jobs_shop):

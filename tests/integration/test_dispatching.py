@@ -31,7 +31,7 @@ from flask_jobs import (
     job_dispatched,
 )
 from flask_jobs.stored import State
-from tests.apps import Burst, Note, Order, Ship, Shop
+from tests.support.apps import Burst, Note, Order, Ship, Shop
 
 Open = Callable[..., Shop]
 TWO = {"JOBS_CONNECTIONS": {"other": {"driver": "database", "url": None, "queue": "others"}}}

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from flask_jobs.cli import jobs_cli
-from tests.apps import Note, Shop
+from tests.support.apps import Note, Shop
 
 Rotation = tuple[Shop, Shop, str]
 

@@ -21,7 +21,7 @@ from flask_jobs import (
     worker_idle,
     worker_started,
 )
-from tests.apps import Burst, Note, Order, Shop, note
+from tests.support.apps import Burst, Note, Order, Shop, note
 
 
 class Service:

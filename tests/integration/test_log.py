@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flask_jobs import Job, Limit, RateLimited, log
-from tests.apps import Note, Ship, Shop
+from tests.support.apps import Note, Ship, Shop
 
 
 class Bank:

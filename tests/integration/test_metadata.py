@@ -13,7 +13,7 @@ from blinker import Signal
 from flask_jobs import InvalidArgument, Job, Jobs, ModelNotFound, UnserializableJob
 from flask_jobs.cli import jobs_cli
 from flask_jobs.control import JobTimeout
-from tests.apps import Draft, Order, Ship, Shop, Tidy
+from tests.support.apps import Draft, Order, Ship, Shop, Tidy
 
 
 class Plain(Job):

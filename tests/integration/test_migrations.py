@@ -15,7 +15,7 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import metadata
-from tests.databases import POSTGRESQL, own_database, required_server
+from tests.support.databases import POSTGRESQL, own_database, required_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # commands are processes of their own
 

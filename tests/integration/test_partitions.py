@@ -14,7 +14,7 @@ from flask_jobs.driver import Driver
 from flask_jobs.errors import CapabilityMissing, InvalidArgument
 from flask_jobs.operations.jobs.bulk import forget_selected, select_failed
 from flask_jobs.operations.jobs.explain import explain
-from tests.apps import Note, Shop, note
+from tests.support.apps import Note, Shop, note
 
 
 class Change(Note):

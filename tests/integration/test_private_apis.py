@@ -16,8 +16,8 @@ from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.envelope import Ack
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import pop_one, push
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import plain_client, required_redis
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import plain_client, required_redis
 
 
 @pytest.mark.parametrize("package", ["sqlalchemy", "psycopg", "PyMySQL", "redis", "amqp"])

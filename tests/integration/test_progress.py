@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from flask_jobs import current_job
-from tests.apps import Order, note
+from tests.support.apps import Order, note
 
 
 @pytest.mark.slow

@@ -24,10 +24,10 @@ from flask_jobs.pushes import Push
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import envelope, pop, pop_ids, pop_one, push, release, room_for
 from flask_jobs.worker.context import WorkerContext
-from tests.apps import Note, note
-from tests.brokers import LentRabbitMq, own_queues, required_rabbitmq
-from tests.processes import free_port, wait_until
-from tests.proxy import proxy_to
+from tests.support.apps import Note, note
+from tests.support.brokers import LentRabbitMq, own_queues, required_rabbitmq
+from tests.support.processes import free_port, wait_until
+from tests.support.proxy import proxy_to
 
 DAY = 86_400.0
 

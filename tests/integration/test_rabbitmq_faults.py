@@ -14,10 +14,10 @@ from flask_jobs.drivers.brokers.transport import NotSent, Parcel, Unsure
 from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import StoreRefused
 from flask_jobs.testing.contract.support import pop_ids, push
-from tests.apps import Note
-from tests.brokers import own_queues, required_rabbitmq
-from tests.processes import wait_until
-from tests.proxy import proxy_to
+from tests.support.apps import Note
+from tests.support.brokers import own_queues, required_rabbitmq
+from tests.support.processes import wait_until
+from tests.support.proxy import proxy_to
 
 QUORUM = {"x-queue-type": "quorum"}
 BINARY = bytes(range(256))

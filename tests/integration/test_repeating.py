@@ -11,7 +11,7 @@ from flask import Flask
 from flask_jobs import ConnectionLost, InvalidArgument, Jobs, Status, StoreRefused
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import Stored
-from tests.apps import Note, noted, worker
+from tests.support.apps import Note, noted, worker
 
 
 class Faulty(MemoryDriver):

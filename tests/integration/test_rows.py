@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from flask import Flask, appcontext_pushed
 
 from flask_jobs import Job, Middleware
-from tests.apps import Draft, Order, Shop, note
+from tests.support.apps import Draft, Order, Shop, note
 
 
 class Pack(Job):

@@ -17,8 +17,8 @@ import sqlalchemy as sa
 from flask_jobs import Access, DiscardJob, Job, ReleaseJob, StoreError, WithoutOverlapping, current_job, job_failed
 from flask_jobs.cli import jobs_cli
 from flask_jobs.store import Holder
-from tests.apps import Shop
 from tests.faults.workers import wait_for
+from tests.support.apps import Shop
 
 TOKEN = "tok_93fa61c0"
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.apps import Shop, note
+from tests.support.apps import Shop, note
 
 Body = Callable[[], Awaitable[None]]
 Run = Callable[..., list[str]]

@@ -8,8 +8,8 @@ from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import InvalidArgument
 from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope, pop_ids, push
-from tests.apps import Note, note
-from tests.sqs import own_sqs_queues
+from tests.support.apps import Note, note
+from tests.support.sqs import own_sqs_queues
 
 
 @pytest.fixture(scope="module")

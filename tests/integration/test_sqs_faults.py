@@ -14,8 +14,8 @@ from flask_jobs.drivers.brokers.transport import NotSent, Parcel, Unsure
 from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import pop_ids, push
-from tests.processes import wait_until
-from tests.sqs import own_sqs_queues
+from tests.support.processes import wait_until
+from tests.support.sqs import own_sqs_queues
 
 PARCELS = [Parcel("default", str(number), f"text {number}") for number in range(2)]
 

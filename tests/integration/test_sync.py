@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from flask_jobs import Job, Limit, RateLimited, Status, WithoutOverlapping, current_job, job_released
 from flask_jobs.execution.outcome import TimedOut
-from tests.apps import Burst, Note, Order, Ship, Shop, note
+from tests.support.apps import Burst, Note, Order, Ship, Shop, note
 
 
 class Sleep(Job):

@@ -18,7 +18,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from flask_jobs import ConfigurationError, current_job
 from flask_jobs.cli import jobs_cli
-from tests.apps import Note, Shop
+from tests.support.apps import Note, Shop
 
 Spans = Callable[[], dict[str, list[ReadableSpan]]]
 

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.brokers import RABBITMQ
-from tests.database_servers import PostgresqlServer
-from tests.databases import MARIADB, POSTGRESQL
-from tests.processes import ServerProcess, free_port, shared
-from tests.programs import program, unprivileged
-from tests.servers import REDIS, RedisServer
+from tests.support.brokers import RABBITMQ
+from tests.support.database_servers import PostgresqlServer
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.processes import ServerProcess, free_port, shared
+from tests.support.programs import program, unprivileged
+from tests.support.servers import REDIS, RedisServer
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

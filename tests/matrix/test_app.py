@@ -14,11 +14,11 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.brokers import own_queues, required_rabbitmq
-from tests.databases import MARIADB, POSTGRESQL, an_apps_engine, own_database, required_server
 from tests.matrix.servers import is_listening
-from tests.processes import free_port, wait_until
-from tests.servers import own_prefix, required_redis
+from tests.support.brokers import own_queues, required_rabbitmq
+from tests.support.databases import MARIADB, POSTGRESQL, an_apps_engine, own_database, required_server
+from tests.support.processes import free_port, wait_until
+from tests.support.servers import own_prefix, required_redis
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

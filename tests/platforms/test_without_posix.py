@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import MARIADB, POSTGRESQL, own_database, required_server
-from tests.servers import own_prefix, required_redis
+from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
+from tests.support.servers import own_prefix, required_redis
 
 WINDOWS_PYTHON = shlex.split(os.environ.get("WINDOWS_PYTHON", ""))
 

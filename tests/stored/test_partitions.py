@@ -18,9 +18,9 @@ from flask_jobs.envelope import Ack, Reservation, Room
 from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import pop, pop_one
-from tests.databases import Databases, an_apps_engine
-from tests.servers import own_prefix, required_redis
 from tests.stored.test_stored import EXAMPLES
+from tests.support.databases import Databases, an_apps_engine
+from tests.support.servers import own_prefix, required_redis
 
 SERVERS = {"sqlite": None, "postgresql": "JOBS_TEST_POSTGRESQL", "mariadb": "JOBS_TEST_MARIADB"}
 

@@ -15,8 +15,8 @@ from flask import Flask
 
 from flask_jobs import Status
 from flask_jobs.cli import jobs_cli
-from tests.servers import required_redis
 from tests.stored.shop import Unique, create_app, db, jobs
+from tests.support.servers import required_redis
 
 EXAMPLES = sorted(Path(__file__).parent.glob("version-*"))
 

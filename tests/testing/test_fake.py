@@ -23,7 +23,7 @@ from flask_jobs import (
     current_job,
 )
 from flask_jobs.testing.fake import FakeQueue
-from tests.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
 
 Open = Callable[..., Shop]
 START = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)

@@ -18,7 +18,7 @@ from flask_jobs import (
     UnknownJob,
     current_job,
 )
-from tests.apps import Burst, Note, Order, Ship, Shop, note
+from tests.support.apps import Burst, Note, Order, Ship, Shop, note
 
 Open = Callable[..., Shop]
 

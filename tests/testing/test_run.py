@@ -12,7 +12,7 @@ import pytest
 from flask_jobs import InvalidArgument, Job, UnserializableJob, current_job, job_failed
 from flask_jobs.envelope import Counters, Envelope, ErrorRecord, Fail, Reservation
 from flask_jobs.execution.outcome import Done, Raised, Released, TimedOut, Unretryable
-from tests.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
 
 
 class Acting(Job):

@@ -11,7 +11,7 @@ import pytest
 from flask_jobs import ConnectionLost, InvalidArgument, Job, current_job, lease_expired
 from flask_jobs.envelope import Room
 from flask_jobs.stored import State
-from tests.apps import Burst, Note, Shop, note
+from tests.support.apps import Burst, Note, Shop, note
 
 Open = Callable[..., Shop]
 

@@ -15,8 +15,7 @@ from flask_jobs.drivers.memory.store import MemoryStore
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.store import Granted, Turn
 from flask_jobs.turns import SEEN_AT_ONCE, Line, Quota, earliest
-
-from ..servers import own_prefix, required_redis
+from tests.support.servers import own_prefix, required_redis
 
 EPOCH = 1_700_000_000.0
 OWNERS = "abcdefgh"

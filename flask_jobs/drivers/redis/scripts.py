@@ -4,7 +4,7 @@ Each transition of a job is one script. A script is called by its hash, and sent
 
 `lua/NAME.lua` is a script, `lua/parts/NAME.lua` a part that several scripts share. A script lists its parts in lines
 that begin with ``-- uses:``. Parts in ``name(...)`` build the table `name` when the script first calls ``name()``, so
-that they cost nothing before. `docs/statements/redis` shows the usual ones with their parts.
+that they cost nothing before. `python -m tests.support.print_lua NAME` prints a script with its parts.
 """
 
 from __future__ import annotations

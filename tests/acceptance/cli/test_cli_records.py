@@ -11,7 +11,7 @@ import pytest
 from flask_jobs import finding_opened
 from flask_jobs.operations.records.stats import read_stats, sum_stats
 from flask_jobs.supervisor import leader
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 
 def outcomes(shop: Any) -> dict[str, int]:

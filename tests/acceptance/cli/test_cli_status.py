@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from flask_jobs.operations.records.deploys import read_deploys
-from tests.processes import wait_until
-from tests.proxy import proxy_to
-from tests.servers import own_prefix, required_redis
+from tests.support.processes import wait_until
+from tests.support.proxy import proxy_to
+from tests.support.servers import own_prefix, required_redis
 
 
 def dispatch_long_ago(shop: Any, queue: str) -> None:

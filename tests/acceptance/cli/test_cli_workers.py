@@ -14,7 +14,7 @@ import pytest
 
 from flask_jobs.cli import workers as module
 from flask_jobs.envelope import NOW, Counters, Entry, Event, Release
-from tests.servers import own_prefix, required_redis
+from tests.support.servers import own_prefix, required_redis
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
 ME = f"{getpass.getuser()}@{socket.gethostname()}"

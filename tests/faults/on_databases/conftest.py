@@ -3,7 +3,7 @@
 import pytest
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from tests.databases import MARIADB, POSTGRESQL, an_apps_engine
+from tests.support.databases import MARIADB, POSTGRESQL, an_apps_engine
 
 
 @pytest.fixture(params=[POSTGRESQL, MARIADB], ids=["postgresql", "mariadb"])

@@ -9,7 +9,7 @@ from flask_jobs.ids import new_id
 from flask_jobs.stored import Sizes
 from tests.faults.on_databases.test_what_servers_do_differently import waiting
 from tests.faults.support import job
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 # On PostgreSQL a settlement is one statement: it is held up when it has removed the job and is about to note its end.
 HOLDING_UP = {

@@ -14,8 +14,8 @@ from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.unique_keys import keyed
-from tests.databases import MARIADB, POSTGRESQL
 from tests.faults.support import count, job
+from tests.support.databases import MARIADB, POSTGRESQL
 
 on_postgresql = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
 on_mariadb = pytest.mark.parametrize("server", [MARIADB], ids=["mariadb"], indirect=True)

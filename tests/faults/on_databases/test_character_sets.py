@@ -10,9 +10,9 @@ from flask_jobs.envelope import Ack, ErrorRecord, Event, Progress, Room
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import BatchPush
 from flask_jobs.testing.contract.support import fail, release
-from tests.databases import MARIADB, POSTGRESQL, own_database, required_server
 from tests.faults.on_databases.test_what_servers_do_differently import execute
 from tests.faults.support import job
+from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
 
 SAYING = "für 🐎 → \x00 \ud800"
 ESCAPED = {

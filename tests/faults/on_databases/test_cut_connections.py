@@ -7,7 +7,7 @@ from flask_jobs.errors import ConnectionLost, Stored
 from flask_jobs.ids import new_id
 from flask_jobs.stored import Sizes
 from tests.faults.support import job
-from tests.proxy import proxy_to
+from tests.support.proxy import proxy_to
 
 MESSAGES = range(7)
 ROOM = Room(5, 1.0, {"shop.send-invoice": 0.001})

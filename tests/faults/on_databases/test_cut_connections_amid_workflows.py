@@ -10,7 +10,7 @@ from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import fail, pop_one
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-from tests.proxy import proxy_to
+from tests.support.proxy import proxy_to
 
 pytestmark = pytest.mark.slow
 

@@ -7,10 +7,10 @@ from flask_jobs.drivers.database.servers import connection_cache
 from flask_jobs.envelope import Room
 from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
-from tests.databases import make_database
 from tests.faults.stores import own_server
 from tests.faults.support import job
-from tests.proxy import proxy_to
+from tests.support.databases import make_database
+from tests.support.proxy import proxy_to
 
 READ_ONLY = {
     "postgresql": "SET default_transaction_read_only = on",

@@ -9,7 +9,7 @@ from flask_jobs.pushes import BatchPush, ChainPush, Push
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import envelope, fail, pop_one, push
 from flask_jobs.testing.contract.unique_keys import keyed
-from tests.databases import POSTGRESQL
+from tests.support.databases import POSTGRESQL
 
 TABLES = ("flask_jobs", "flask_jobs_failed", "flask_jobs_ended")
 

@@ -7,10 +7,10 @@ import sqlalchemy as sa
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.stored import Sizes
-from tests.databases import an_apps_engine
 from tests.faults.stores import own_server
 from tests.faults.support import job
-from tests.servers import wait_until
+from tests.support.databases import an_apps_engine
+from tests.support.servers import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -19,8 +19,8 @@ from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import fail
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-from tests.databases import MARIADB, POSTGRESQL, empty
 from tests.faults.support import job
+from tests.support.databases import MARIADB, POSTGRESQL, empty
 
 MONTH = 30 * 86_400.0
 

@@ -10,8 +10,8 @@ from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.stored import Sizes
-from tests.databases import MARIADB
 from tests.faults.support import count, job
+from tests.support.databases import MARIADB
 
 
 @pytest.fixture

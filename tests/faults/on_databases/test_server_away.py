@@ -17,10 +17,10 @@ from flask_jobs.envelope import Ack, Room
 from flask_jobs.errors import ConnectionLost, SchemaMissing, Stored
 from flask_jobs.ids import new_id
 from flask_jobs.stored import Sizes
-from tests.databases import own_database, required_server
 from tests.faults.support import job
-from tests.proxy import proxy_to
-from tests.servers import free_port, wait_until
+from tests.support.databases import own_database, required_server
+from tests.support.proxy import proxy_to
+from tests.support.servers import free_port, wait_until
 
 DEFAULT_TIMEOUT = engines.ANSWER_TIMEOUT
 

@@ -16,8 +16,8 @@ from flask_jobs.drivers.database.servers.postgresql import sessions
 from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
-from tests.databases import POSTGRESQL
 from tests.faults.support import job
+from tests.support.databases import POSTGRESQL
 
 postgresql_alone = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
 with_each_client = pytest.mark.parametrize("client", ["psycopg", "psycopg2"])

@@ -14,9 +14,9 @@ from flask_jobs.pushes import BatchPush
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.batches import member
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-from tests.databases import MARIADB
 from tests.faults.support import job
-from tests.processes import wait_until
+from tests.support.databases import MARIADB
+from tests.support.processes import wait_until
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from flask_jobs.envelope import Ack, Room
 from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.unique_keys import keyed
-from tests.databases import MARIADB
 from tests.faults.support import count, job
+from tests.support.databases import MARIADB
 
 
 @pytest.fixture

@@ -16,9 +16,9 @@ from flask_jobs.drivers.database import DatabaseDriver, notifier
 from flask_jobs.drivers.database.servers.postgresql import watch
 from flask_jobs.envelope import Ack, After, Room
 from flask_jobs.ids import new_id
-from tests.databases import MARIADB, POSTGRESQL
 from tests.faults.app import Brief, Row, create_app, db, jobs
 from tests.faults.support import job
+from tests.support.databases import MARIADB, POSTGRESQL
 
 LIMIT = 20.0
 

@@ -17,9 +17,9 @@ from flask_jobs.errors import ConfigurationError, SchemaMissing, StoreRefused
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Note, Push
 from flask_jobs.stored import Sizes
-from tests.databases import MARIADB, POSTGRESQL, own_database, required_server
 from tests.faults.support import count, job
-from tests.processes import wait_until
+from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
+from tests.support.processes import wait_until
 
 
 def test_a_transaction_in_a_deadlock_runs_again_without_an_error(engine, driver):

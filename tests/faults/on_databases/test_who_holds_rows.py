@@ -13,9 +13,9 @@ import sqlalchemy as sa
 
 from flask_jobs.envelope import NOW, Ack, Counters, Entry, Event, Release, Room
 from flask_jobs.ids import new_id
-from tests.databases import MARIADB
 from tests.faults.support import count, job
 from tests.faults.workers import wait_for
+from tests.support.databases import MARIADB
 
 
 @pytest.fixture

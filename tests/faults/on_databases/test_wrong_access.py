@@ -4,9 +4,9 @@ import pytest
 
 from flask_jobs.cli import jobs_cli
 from flask_jobs.errors import ConfigurationError
-from tests.databases import MARIADB, POSTGRESQL
 from tests.faults.app import create_app
 from tests.faults.support import job
+from tests.support.databases import MARIADB, POSTGRESQL
 
 WRONG = [
     pytest.param(POSTGRESQL, {"database": "no_such_shop"}, id="postgresql-database"),

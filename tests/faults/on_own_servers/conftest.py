@@ -8,7 +8,7 @@ import pytest
 
 from tests.faults.stores import Store, own_server, store_on
 from tests.faults.workers import Site
-from tests.processes import ServerProcess
+from tests.support.processes import ServerProcess
 
 
 @pytest.fixture(scope="package", params=["postgresql", "mariadb", "redis"])

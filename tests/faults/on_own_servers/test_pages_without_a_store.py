@@ -14,9 +14,9 @@ from werkzeug.test import TestResponse
 
 from flask_jobs import Access, Jobs
 from flask_jobs.drivers.database import open_engine
-from tests.databases import make_database
-from tests.processes import ServerProcess, wait_until
-from tests.proxy import Proxy, proxy_to
+from tests.support.databases import make_database
+from tests.support.processes import ServerProcess, wait_until
+from tests.support.proxy import Proxy, proxy_to
 
 # A page allows the store two seconds, other callers ten.
 SOON = 9.0

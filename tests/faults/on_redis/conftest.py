@@ -6,10 +6,9 @@ import pytest
 
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.drivers.redis.scripts import load
-
-from ...listings_redis import script_names
-from ...proxy import proxy_to
-from ...servers import own_prefix, plain_client, redis_server, required_redis
+from tests.support.print_lua import script_names
+from tests.support.proxy import proxy_to
+from tests.support.servers import own_prefix, plain_client, redis_server, required_redis
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 
 from flask_jobs import Job, current_job
-from tests.apps import Note, Shop
+from tests.support.apps import Note, Shop
 
 
 class Quiet(Job):

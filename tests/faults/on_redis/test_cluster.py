@@ -13,8 +13,7 @@ from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
-
-from ...servers import free_port, redis_cluster, wait_until
+from tests.support.servers import free_port, redis_cluster, wait_until
 
 pytestmark = pytest.mark.slow
 

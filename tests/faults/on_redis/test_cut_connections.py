@@ -8,8 +8,7 @@ from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
-
-from ...proxy import proxy_to
+from tests.support.proxy import proxy_to
 
 
 def places(driver, job_ids):

@@ -10,8 +10,7 @@ from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, room_for
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-
-from ...servers import keys_of
+from tests.support.servers import keys_of
 
 
 @pytest.fixture

@@ -10,8 +10,7 @@ from flask_jobs.envelope import After, Progress
 from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.support import fail, pop, pop_one, push
-
-from ...servers import redis_cluster, redis_server
+from tests.support.servers import redis_cluster, redis_server
 
 PAGE = (Path(__file__).parents[3] / "docs" / "stores" / "redis.md").read_text("utf-8")
 USER = re.search(r"^user (shop on >secret .+)$", PAGE, re.MULTILINE)[1]

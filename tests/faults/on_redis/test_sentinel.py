@@ -13,8 +13,7 @@ from flask_jobs.envelope import Ack, Room
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope, id_list, pop_one, push
-
-from ...servers import free_port, redis_server, speaks_tls, wait_until
+from tests.support.servers import free_port, redis_server, speaks_tls, wait_until
 
 
 @pytest.mark.slow

@@ -15,8 +15,7 @@ from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, pop_one, push
-
-from ...servers import free_port, redis_server
+from tests.support.servers import free_port, redis_server
 
 pytestmark = pytest.mark.alone
 

@@ -14,9 +14,8 @@ from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import envelope, id_list, pop, pop_one, push, room_for
-
-from ...proxy import proxy_to
-from ...servers import free_port, redis_server, wait_until
+from tests.support.proxy import proxy_to
+from tests.support.servers import free_port, redis_server, wait_until
 
 
 @pytest.fixture

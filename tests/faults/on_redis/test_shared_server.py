@@ -15,9 +15,8 @@ from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-
-from ...apps import Shop, note
-from ...servers import keys_of, own_prefix, redis_server
+from tests.support.apps import Shop, note
+from tests.support.servers import keys_of, own_prefix, redis_server
 
 
 @pytest.fixture

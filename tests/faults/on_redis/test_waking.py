@@ -15,8 +15,7 @@ from flask_jobs.drivers.redis import driver as redis_driver
 from flask_jobs.envelope import After
 from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope, pop, pop_one, push, room_for
-
-from ...servers import wait_until
+from tests.support.servers import wait_until
 
 pytestmark = pytest.mark.alone
 

@@ -5,7 +5,7 @@ import sys
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.ids import new_id
-from tests.memory import peak_of
+from tests.support.memory import peak_of
 
 file, upto, portions = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))

@@ -11,7 +11,7 @@ import psutil
 import pytest
 import sqlalchemy as sa
 
-from tests.databases import own_database, required_server
+from tests.support.databases import own_database, required_server
 
 from ..app import Brief, Gated, db
 from ..hard_jobs import RunsProgram, RunsStatement

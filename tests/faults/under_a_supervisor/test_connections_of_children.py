@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import POSTGRESQL, own_database, required_server
 from tests.faults.hard_jobs import Compare
 from tests.faults.workers import Site, wait_for
-from tests.servers import own_prefix, required_redis
+from tests.support.databases import POSTGRESQL, own_database, required_server
+from tests.support.servers import own_prefix, required_redis
 
 
 @pytest.mark.slow

@@ -11,8 +11,8 @@ from flask_jobs.envelope import Hook
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import DiesAgain, Hard, SlowHook
 from tests.faults.workers import Site, wait_for
-from tests.proxy import proxy_to
-from tests.servers import own_prefix, required_redis
+from tests.support.proxy import proxy_to
+from tests.support.servers import own_prefix, required_redis
 
 
 def test_a_hook_is_called_between_two_jobs_if_no_worker_is_ever_free(site: Site) -> None:

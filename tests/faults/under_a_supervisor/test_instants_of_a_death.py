@@ -13,8 +13,8 @@ from flask_jobs.envelope import Hook
 from tests.faults.app import Brief, Broken, Gated
 from tests.faults.hard_jobs import FailsAtAGate, Hard, Risky, Uninterrupted
 from tests.faults.workers import Site, wait_for
-from tests.proxy import proxy_to
-from tests.servers import own_prefix, required_redis
+from tests.support.proxy import proxy_to
+from tests.support.servers import own_prefix, required_redis
 
 
 @pytest.mark.slow

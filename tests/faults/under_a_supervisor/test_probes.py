@@ -11,8 +11,8 @@ import pytest
 
 from tests.faults.app import Brief, Gated
 from tests.faults.workers import Site, wait_for
-from tests.processes import free_port
-from tests.servers import redis_server
+from tests.support.processes import free_port
+from tests.support.servers import redis_server
 
 
 def ask(port: int, path: str) -> tuple[int, str]:

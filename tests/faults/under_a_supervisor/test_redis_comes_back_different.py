@@ -11,8 +11,8 @@ import pytest
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
 from tests.faults.workers import Site, wait_for
-from tests.proxy import proxy_to
-from tests.servers import free_port, redis_server
+from tests.support.proxy import proxy_to
+from tests.support.servers import free_port, redis_server
 
 
 @pytest.mark.slow

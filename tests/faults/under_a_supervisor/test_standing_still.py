@@ -14,8 +14,8 @@ import pytest
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
 from tests.faults.workers import Site, wait_for
-from tests.proxy import proxy_to
-from tests.servers import own_prefix, required_redis
+from tests.support.proxy import proxy_to
+from tests.support.servers import own_prefix, required_redis
 
 
 def stop(pid: int) -> None:

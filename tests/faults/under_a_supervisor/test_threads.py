@@ -16,8 +16,8 @@ from flask_jobs.worker.outage import sleep
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import BesideOthers, Hard
 from tests.faults.workers import Site, Worker, wait_for
-from tests.proxy import Proxy, proxy_to
-from tests.servers import own_prefix, required_redis
+from tests.support.proxy import Proxy, proxy_to
+from tests.support.servers import own_prefix, required_redis
 
 
 def test_each_thread_has_a_context_a_session_and_a_current_job_of_its_own(site: Site) -> None:

@@ -9,10 +9,10 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs.envelope import Hook
-from tests.databases import POSTGRESQL, an_apps_engine, own_database, required_server
 from tests.faults.app import Brief, Gated, Row
 from tests.faults.hard_jobs import Hard, HardToPutOff, Lifting
 from tests.faults.workers import Site, wait_for
+from tests.support.databases import POSTGRESQL, an_apps_engine, own_database, required_server
 
 NO_REACTION = "The attempt did not react to its time limit of 1 s, so its worker process was ended."
 HARD = ["hold", "lock", "swallow errors", "swallow all"]

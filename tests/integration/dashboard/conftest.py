@@ -9,7 +9,7 @@ import pytest
 from werkzeug.test import Client, TestResponse
 
 from flask_jobs import Access
-from tests.apps import Burst, Note, Shop
+from tests.support.apps import Burst, Note, Shop
 
 
 class Page(HTMLParser):

@@ -11,7 +11,7 @@ from flask import Flask, abort, redirect, request
 from flask_jobs import Access
 from flask_jobs.errors import InvalidArgument
 from flask_jobs.ids import new_id
-from tests.apps import Burst, Shop
+from tests.support.apps import Burst, Shop
 
 from .conftest import Browser
 

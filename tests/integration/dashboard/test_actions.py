@@ -20,7 +20,7 @@ from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerRep
 from flask_jobs.operations.records.remote_control import ControlCommand, read_commands
 from flask_jobs.store import Holder
 from flask_jobs.stored import State
-from tests.apps import Burst, Note, Shop
+from tests.support.apps import Burst, Note, Shop
 
 from .conftest import Browser
 

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from flask_jobs.drivers import connections
-from tests.apps import Shop
+from tests.support.apps import Shop
 
 from .conftest import Browser
 

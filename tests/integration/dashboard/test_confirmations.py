@@ -14,7 +14,7 @@ from flask_jobs.operations.jobs.bulk import Selection
 from flask_jobs.operations.records import queue_sizes
 from flask_jobs.operations.records.notes import store_time
 from flask_jobs.store import Holder
-from tests.apps import Burst, Note, Shop
+from tests.support.apps import Burst, Note, Shop
 
 from .conftest import Browser
 

@@ -19,8 +19,8 @@ from flask_jobs.operations.jobs.actions import pause_queue
 from flask_jobs.operations.jobs.bulk import once
 from flask_jobs.operations.records.queue_sizes import QueueSizeRecorder
 from flask_jobs.operations.records.stats import MINUTE, Stats, raw_note
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import own_prefix, required_redis
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
 
 from .conftest import Browser
 

@@ -25,7 +25,7 @@ from flask_jobs.operations.records.deploys import DeployLog
 from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from flask_jobs.operations.records.queue_sizes import QueueSizeRecorder
 from flask_jobs.operations.records.stats import MINUTE, Stats, raw_note
-from tests.apps import Burst, Note, Shop
+from tests.support.apps import Burst, Note, Shop
 
 from .conftest import Browser
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.cli import jobs_cli
-from tests.apps import Shop
+from tests.support.apps import Shop
 
 from .conftest import Browser
 

@@ -12,8 +12,8 @@ from hypothesis import HealthCheck, given, settings
 
 from flask_jobs import Access
 from flask_jobs.cli import jobs_cli
-from tests.apps import Note, Shop
-from tests.searches import any_search
+from tests.support.apps import Note, Shop
+from tests.support.searches import any_search
 
 from .conftest import Browser
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.apps import Shop
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import own_prefix, required_redis
+from tests.support.apps import Shop
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
 
 STORES = ("sqlite", "postgresql", "mariadb", "redis")
 

@@ -8,7 +8,7 @@ import pytest
 
 from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOverlapping
 from flask_jobs.drivers.database import BUSY_TIMEOUT
-from tests.apps import Order, Shop, note
+from tests.support.apps import Order, Shop, note
 
 # A connection that waits for the write lock of another one takes at least this long.
 SOON = BUSY_TIMEOUT

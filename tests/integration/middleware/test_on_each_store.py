@@ -19,8 +19,8 @@ from flask_jobs import (
 )
 from flask_jobs.cli import jobs_cli
 from flask_jobs.envelope import Event
-from tests.apps import Draft, note, worker
-from tests.servers import wait_until
+from tests.support.apps import Draft, note, worker
+from tests.support.servers import wait_until
 
 pytestmark = pytest.mark.slow
 

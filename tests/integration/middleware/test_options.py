@@ -24,7 +24,7 @@ from flask_jobs import (
 )
 from flask_jobs.drivers.memory.store import MemoryStore
 from flask_jobs.envelope import Event
-from tests.apps import note
+from tests.support.apps import note
 
 from .test_on_each_store import DAYS, register, stored
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job, current_job
-from tests.apps import Shop, note
-from tests.databases import MARIADB, POSTGRESQL
-from tests.servers import own_prefix, required_redis
+from tests.support.apps import Shop, note
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
 
 
 class Step(Job):

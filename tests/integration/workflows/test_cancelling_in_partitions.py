@@ -1,6 +1,6 @@
 """Cancelling the first job of a partition with a commit."""
 
-from tests.apps import Order
+from tests.support.apps import Order
 
 from .conftest import Stage
 

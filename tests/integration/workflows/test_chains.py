@@ -6,7 +6,7 @@ import pytest
 
 from flask_jobs import InvalidArgument, Job, Status, current_job
 from flask_jobs.ids import new_id
-from tests.apps import Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Draft, Note, Order, Ship, Shop, Tidy, note
 
 from .conftest import Once, Stage, Step
 

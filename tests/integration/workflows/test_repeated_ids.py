@@ -6,7 +6,7 @@ import pytest
 
 from flask_jobs import ConnectionLost, Status
 from flask_jobs.errors import Stored
-from tests.apps import Order
+from tests.support.apps import Order
 
 from .conftest import Stage, Step
 

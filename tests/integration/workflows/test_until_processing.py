@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from flask_jobs import Status, job_processing
 from flask_jobs.testing.contract.support import pop_one
-from tests.apps import Order, Ship, note
+from tests.support.apps import Order, Ship, note
 
 from .conftest import Stage, UntilRunning
 

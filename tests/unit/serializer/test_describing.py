@@ -15,7 +15,7 @@ from flask_jobs.job import Job
 from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Signer
-from tests.values import BERLIN, Bill, Echo, Level, Line, Permission, Status
+from tests.support.values import BERLIN, Bill, Echo, Level, Line, Permission, Status
 
 SHOWN: list[tuple[object, str]] = [
     (None, "None"),

@@ -20,7 +20,7 @@ from flask_jobs.serializer.codec import SCALAR_READERS
 from flask_jobs.serializer.references import ModelReferences
 from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Signer
-from tests.values import VALUES, Bill, Echo, Level, Line, Permission, Status
+from tests.support.values import VALUES, Bill, Echo, Level, Line, Permission, Status
 
 EXPECTED = (MalformedEnvelope, UnknownJob, UnrebuildableJob, ModelNotFound)
 SIGNER = Signer("key")

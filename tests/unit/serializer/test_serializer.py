@@ -25,7 +25,7 @@ from flask_jobs.serializer.metadata import display_name, options_of
 from flask_jobs.serializer.references import ModelReferences
 from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Signer
-from tests.values import Echo, no_session
+from tests.support.values import Echo, no_session
 
 Enclose = Callable[[Job], Envelope]
 RoundTrip = Callable[[Job], Any]

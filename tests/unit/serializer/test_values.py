@@ -17,7 +17,7 @@ from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.references import ModelReferences
 from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Unsigned
-from tests.values import REFUSED, VALUES, Echo, MyText, cycle, nested, no_session, same
+from tests.support.values import REFUSED, VALUES, Echo, MyText, cycle, nested, no_session, same
 
 text = st.text(st.characters(exclude_categories=()))
 zones = (

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 SUPERVISOR = """
 import json, os, subprocess, sys, threading, time

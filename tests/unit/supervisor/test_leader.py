@@ -5,7 +5,7 @@ import pytest
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.supervisor import leader
 from flask_jobs.supervisor.leader import LeaderElection
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 
 def test_one_supervisor_is_the_leader_and_another_one_follows_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:

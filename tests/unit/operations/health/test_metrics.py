@@ -18,8 +18,8 @@ from flask_jobs.operations.queues import QueueStatus
 from flask_jobs.operations.records.stats import Stats, raw_note
 from flask_jobs.stored import Sizes
 from flask_jobs.supervisor.leader import LeaderTasks
-from tests.apps import Note, Shop
-from tests.processes import wait_until
+from tests.support.apps import Note, Shop
+from tests.support.processes import wait_until
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 

@@ -6,7 +6,7 @@ import sqlalchemy as sa
 
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.health.status import read_findings
-from tests.apps import Shop
+from tests.support.apps import Shop
 
 
 def test_looking_for_findings_asks_a_quiet_store_six_times_at_most(open_shop: Callable[..., Shop]) -> None:

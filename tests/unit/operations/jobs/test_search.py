@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from flask_jobs.operations.jobs.browsing import first_wanted
 from flask_jobs.operations.jobs.search import Search
 from flask_jobs.validation import is_queue_name
-from tests.searches import any_search
+from tests.support.searches import any_search
 from tests.unit.support.values import envelope
 
 NOW = dt.datetime(2026, 12, 23, 14, 0, tzinfo=dt.UTC).timestamp()

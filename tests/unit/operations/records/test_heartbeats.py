@@ -17,7 +17,7 @@ from flask_jobs.operations.records.heartbeats import (
     read_heartbeats,
 )
 from flask_jobs.pushes import Note
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 
 def report(host: str = "web-1", pid: int = 7, up: float = 3_000.0, ago: float = 5.0, **facts: Any) -> SupervisorReport:

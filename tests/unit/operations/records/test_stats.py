@@ -21,7 +21,7 @@ from flask_jobs.operations.records.stats import (
 )
 from flask_jobs.pushes import LONGEST_NOTE
 from flask_jobs.supervisor.recorder import Recorder
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 
 def attempt(

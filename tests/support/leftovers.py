@@ -8,7 +8,7 @@ import redis
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import metadata, open_engine
-from tests.servers import keys_of
+from tests.support.servers import keys_of
 
 # What is remembered for a while without a job: the version, used ids, limits, counts, notes, how many have failed or
 # joined a partition, and why they failed.

@@ -12,9 +12,9 @@ from pathlib import Path
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import DatabaseDriver, metadata, open_engine
-from tests.database_servers import DatabaseServer, MariadbServer, PostgresqlServer
-from tests.processes import ServerProcess, missing, shared
-from tests.programs import STEPS
+from tests.support.database_servers import DatabaseServer, MariadbServer, PostgresqlServer
+from tests.support.processes import ServerProcess, missing, shared
+from tests.support.programs import STEPS
 
 POSTGRESQL = "JOBS_TEST_POSTGRESQL"
 MARIADB = "JOBS_TEST_MARIADB"

@@ -1,4 +1,4 @@
-"""What the statements of the database driver do, and what their arguments are: the comments of `tests.listings`."""
+"""Descriptions of the database driver's statements and arguments, used as comments in the SQL snapshots."""
 
 from __future__ import annotations
 

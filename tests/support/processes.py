@@ -18,8 +18,8 @@ from typing import NoReturn
 
 import pytest
 
-from tests import reaper
-from tests.ran_where import note_missing
+from tests.support import reaper
+from tests.support.ran_where import note_missing
 
 LIMIT = 15.0
 """Seconds for anything that is waited for."""

@@ -1,7 +1,7 @@
 """Lists the SQL statements that the database driver sends, each whole, with its operations and its arguments.
 
-`python -m tests.listings` writes `docs/statements/`. No server is needed: the driver compiles its statements when it is
-made, and connects when it is used.
+`python -m tests.snapshots.generate` updates the SQL files in this folder. No server is needed: the driver compiles
+its statements without connecting.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from flask_jobs.drivers.database.servers import engines
 from flask_jobs.drivers.database.servers.dialect import Statement
 from flask_jobs.drivers.database.servers.mysql import watch
 from flask_jobs.drivers.database.servers.postgresql import sessions
-from tests.statement_names import ARGUMENTS, NOT_SENT, STATEMENTS
+from tests.snapshots.statement_names import ARGUMENTS, NOT_SENT, STATEMENTS
 
-FOLDER = Path(__file__).parents[1] / "docs" / "statements"
+FOLDER = Path(__file__).parent
 
 URLS = {"sqlite": "sqlite:////jobs.db", "mysql": "mysql+pymysql://", "postgresql": "postgresql+psycopg://"}
 
@@ -34,11 +34,11 @@ def listing(server: str) -> str:
     order = list(STATEMENTS)
     sent = [(name, text) for name, text in _named(server) if name not in NOT_SENT[server]]
     unknown = {name for name, _ in sent} - set(order)
-    assert not unknown, f"Say in tests/statement_names.py what these statements are for: {sorted(unknown)}"
+    assert not unknown, f"Describe these statements in tests/snapshots/statement_names.py: {sorted(unknown)}"
     found: dict[str, str] = {}
     for name, text in sorted(sent, key=lambda each: order.index(each[0])):
         found.setdefault(text, name)
-    head = f"-- The statements that the driver sends to {server}:// databases, written by `python -m tests.listings`.\n"
+    head = f"-- Statements sent to {server}:// databases, written by `python -m tests.snapshots.generate`.\n"
     return head + "".join(f"\n{_comment(name, text)}{formatted(text)};\n" for text, name in found.items())
 
 

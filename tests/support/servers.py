@@ -15,9 +15,9 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.processes import LIMIT, ServerProcess, free_port, missing, shared, wait_until
-from tests.programs import STEPS, program
-from tests.ran_where import note_used
+from tests.support.processes import LIMIT, ServerProcess, free_port, missing, shared, wait_until
+from tests.support.programs import STEPS, program
+from tests.support.ran_where import note_used
 
 __all__ = ["LIMIT", "free_port", "missing", "wait_until"]
 

@@ -12,9 +12,9 @@ from functools import cache
 from flask_jobs.drivers.brokers import QueueNames
 from flask_jobs.drivers.brokers.amqp_connection import ERRORS, Address, AmqpConnection
 from flask_jobs.drivers.brokers.rabbitmq import RabbitMq
-from tests.processes import missing
-from tests.programs import STEPS
-from tests.ran_where import note_used
+from tests.support.processes import missing
+from tests.support.programs import STEPS
+from tests.support.ran_where import note_used
 
 RABBITMQ = "JOBS_TEST_RABBITMQ"
 

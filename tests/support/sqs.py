@@ -15,8 +15,8 @@ import boto3
 
 from flask_jobs.drivers.brokers import QueueNames
 from flask_jobs.drivers.brokers.sqs import Sqs
-from tests.processes import ServerProcess, free_port, shared
-from tests.ran_where import note_used
+from tests.support.processes import ServerProcess, free_port, shared
+from tests.support.ran_where import note_used
 
 
 class MotoServer(ServerProcess):

@@ -12,8 +12,8 @@ from pathlib import Path
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import open_engine
-from tests.processes import ServerProcess, free_port
-from tests.programs import program, unprivileged
+from tests.support.processes import ServerProcess, free_port
+from tests.support.programs import program, unprivileged
 
 
 class DatabaseServer(ServerProcess):

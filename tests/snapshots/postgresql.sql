@@ -1,4 +1,4 @@
--- The statements that the driver sends to postgresql:// databases, written by `python -m tests.listings`.
+-- Statements sent to postgresql:// databases, written by `python -m tests.snapshots.generate`.
 
 -- Once for each connection of the driver's own, if no pooler is between.
 -- [sessions.configure_session]

@@ -1,4 +1,4 @@
-"""Renews the pictures of the dashboard in the documentation: ``python -m tests.pictures``."""
+"""Renews the pictures of the dashboard in the documentation: ``python -m tests.support.pictures``."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from pathlib import Path
 from example_app import create_app
 from example_app.demo import night
 from flask_jobs.cli.dashboard import private_app
-from tests.browsers import find_chromium, running_chromium, served
+from tests.support.browsers import find_chromium, running_chromium, served
 
-FOLDER = Path(__file__).parents[1] / "docs" / "pictures"
+FOLDER = Path(__file__).parents[2] / "docs" / "pictures"
 
 # By the name of the file: the page, the width and height of the window, and the colours.
 PICTURES = {

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.listings import FOLDER, URLS, listing, used_names
-from tests.statement_names import STATEMENTS
+from tests.snapshots.generate import FOLDER, URLS, listing, used_names
+from tests.snapshots.statement_names import STATEMENTS
 
 
 @pytest.mark.parametrize("server", URLS)
 def test_the_listing_has_the_statements_that_are_sent(server: str) -> None:
     listed = (FOLDER / f"{server}.sql").read_text("utf-8")
 
-    assert listed == listing(server), "Run `python -m tests.listings`."
+    assert listed == listing(server), "Run `python -m tests.snapshots.generate`."
 
 
 def test_every_description_belongs_to_a_statement() -> None:

@@ -1,120 +1,87 @@
--- The statements that the driver sends to mysql:// databases, written by `python -m tests.listings`.
-
--- Once for each connection of the driver's own.
--- [engines.prepare_session]
-SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
-
--- Once for each connection of the driver's own.
--- [engines.prepare_session]
-SET SESSION sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION', innodb_lock_wait_timeout = 5,
-    lock_wait_timeout = 5;
+-- Statements sent to sqlite:// databases, written by `python -m tests.snapshots.generate`.
 
 -- jobs, find, held, retry: reads the server's time.
 -- [DatabaseDriver._select_now]
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1;
 
--- settle, push_batch: asks which character sets a text passes on its way into a table.
--- [Charsets._query]
-SELECT @@character_set_client
-UNION
-SELECT @@character_set_connection
-UNION
-SELECT character_set_name
-FROM information_schema.columns
-WHERE table_schema = DATABASE()
-    AND table_name = 'flask_jobs_failed'
-    AND column_name = 'error_message';
-
--- push: stores a job; for several jobs the part after VALUES is repeated.
--- [MysqlJobInserter._insert_row]
+-- push: stores a job unless its id is stored, has failed or is remembered.
+-- [JobInserter._insert]
+--   :id              id of the job
+--   :name            name of the job
+--   :queue           name of the queue
 --   :state           0 ready, 1 delayed, 3 waiting for its partition
 --   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
 --   :due_relative    1 if `due_amount` counts from now
 --   :push            token of the push, to tell its rows from others
---   :id              id of the job
---   :name            name of the job
---   :queue           name of the queue
 --   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
 --   :retry_relative  1 if `retry_amount` counts from now
 --   :retried_from    id of the failed job in whose place the job was pushed, or NULL
 --   :body            the signed body
-INSERT INTO flask_jobs (state, at, token, id, name, queue, pushed_at, retry_until, retried_from, body)
-VALUES (:state,
-    (:due_amount + CASE WHEN (:due_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END), :push, :id, :name, :queue,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
-    (:retry_amount + CASE WHEN (:retry_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END), :retried_from, :body);
-
--- push: stores a job; for several jobs the part after VALUES is repeated.
--- [MysqlJobInserter._insert_row]
---   :state           0 ready, 1 delayed, 3 waiting for its partition
---   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
---   :due_relative    1 if `due_amount` counts from now
---   :push            token of the push, to tell its rows from others
---   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
---   :key_relative    1 if `key_amount` counts from now
---   :id              id of the job
---   :name            name of the job
---   :queue           name of the queue
---   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
---   :retry_relative  1 if `retry_amount` counts from now
---   :retried_from    id of the failed job in whose place the job was pushed, or NULL
---   :ties            JSON: unique key, chain and batch of the job
---   :unique_key      digest of the unique key, or NULL
---   :body            the signed body
-INSERT INTO flask_jobs (state, at, token, key_until, id, name, queue, pushed_at, retry_until, retried_from, ties,
-    unique_key, body)
-VALUES (:state,
-    (:due_amount + CASE WHEN (:due_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END), :push,
-    (:key_amount + CASE WHEN (:key_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END), :id, :name, :queue,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
-    (:retry_amount + CASE WHEN (:retry_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END), :retried_from, :ties, :unique_key, :body);
-
--- push: removes a job before the commit if its id is known.
--- [MysqlJobInserter._remove_if_used]
---   :id    id of the job
---   :push  token of the push, to tell its rows from others
-DELETE FROM flask_jobs
-WHERE flask_jobs.id = :id
-    AND flask_jobs.token = :push
-    AND ((EXISTS (
-        SELECT *
-        FROM flask_jobs_ended
-        WHERE flask_jobs_ended.id = :id
-            AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-    )) OR (EXISTS (
+INSERT INTO flask_jobs (id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body)
+SELECT :id AS anon_1, :name AS anon_2, :queue AS anon_3, :state AS anon_4,
+    :due_amount + CASE WHEN (:due_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0 ELSE 0.0 END AS anon_5,
+    :push AS anon_6, (julianday('now') - 2440587.5) * 86400.0 AS anon_7,
+    :retry_amount + CASE WHEN (:retry_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0
+    ELSE 0.0 END AS anon_8, :retried_from AS anon_9, :body AS anon_10
+WHERE NOT (EXISTS (
+    SELECT *
+    FROM flask_jobs_ended
+    WHERE flask_jobs_ended.id = :id
+        AND flask_jobs_ended.until > (julianday('now') - 2440587.5) * 86400.0
+))
+    AND NOT (EXISTS (
         SELECT *
         FROM flask_jobs_failed
         WHERE flask_jobs_failed.id = :id
-    )));
+    ))
+ON CONFLICT (id) DO NOTHING;
 
--- push: removes a job before the commit whose id has failed or is remembered.
--- [MysqlJobInserter._remove_pushed]
+-- push: stores a job that has a unique key or belongs to a chain or batch.
+-- [JobInserter._insert_with_ties]
+--   :id              id of the job
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :push            token of the push, to tell its rows from others
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+INSERT INTO flask_jobs (id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+    unique_key, key_until)
+SELECT :id AS anon_1, :name AS anon_2, :queue AS anon_3, :state AS anon_4,
+    :due_amount + CASE WHEN (:due_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0 ELSE 0.0 END AS anon_5,
+    :push AS anon_6, (julianday('now') - 2440587.5) * 86400.0 AS anon_7,
+    :retry_amount + CASE WHEN (:retry_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0
+    ELSE 0.0 END AS anon_8, :retried_from AS anon_9, :body AS anon_10, :ties AS anon_11, :unique_key AS anon_12,
+    :key_amount + CASE WHEN (:key_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0 ELSE 0.0 END AS anon_13
+WHERE NOT (EXISTS (
+    SELECT *
+    FROM flask_jobs_ended
+    WHERE flask_jobs_ended.id = :id
+        AND flask_jobs_ended.until > (julianday('now') - 2440587.5) * 86400.0
+))
+    AND NOT (EXISTS (
+        SELECT *
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = :id
+    ))
+ON CONFLICT DO NOTHING;
+
+-- push: asks whether this push has stored the job.
+-- [JobInserter._stored_by]
 --   :id    id of the job
 --   :push  token of the push, to tell its rows from others
-DELETE FROM flask_jobs
+SELECT flask_jobs.seq
+FROM flask_jobs
 WHERE flask_jobs.id = :id
     AND flask_jobs.token = :push;
-
--- push: waits for transactions that are about to take several unique keys.
--- [MysqlJobInserter._lock_version_row]
-SELECT flask_jobs_schema.version
-FROM flask_jobs_schema
-FOR UPDATE;
-
--- push_within: finds jobs whose time with a unique key is over.
--- [MysqlJobInserter._expired_keys]
---   :digest0  digest of the unique key
---   :digest1  digest of the unique key
-SELECT flask_jobs.id
-FROM flask_jobs
-WHERE flask_jobs.unique_key IN (:digest0, :digest1)
-    AND flask_jobs.key_until <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-FOR UPDATE SKIP LOCKED;
 
 -- push: asks whether the id is stored, has failed or is remembered.
 -- [JobInserter._find_known_id]
@@ -130,26 +97,7 @@ UNION ALL
 SELECT 1
 FROM flask_jobs_ended
 WHERE flask_jobs_ended.id = :id
-    AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
-
--- push, push_within: finds the ids that have failed or are remembered.
--- [JobInserter._find_used_ids]
---   :id0  id of the job
---   :id1  id of the job
-SELECT flask_jobs_ended.id
-FROM flask_jobs_ended
-WHERE flask_jobs_ended.id IN (:id0, :id1)
-    AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-UNION ALL
-SELECT flask_jobs_failed.id
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.id IN (:id0, :id1);
-
--- push_within: removes a job again whose id has failed or is remembered.
--- [JobInserter._remove_again]
---   :id  id of the job
-DELETE FROM flask_jobs
-WHERE flask_jobs.id = :id;
+    AND flask_jobs_ended.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- push to the front, recover: gives the position before all ready jobs of a queue.
 -- [JobInserter._head]
@@ -165,15 +113,14 @@ WHERE flask_jobs.state = 0
 SELECT flask_jobs.id
 FROM flask_jobs
 WHERE flask_jobs.unique_key = :digest
-    AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6));
+    AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0);
 
 -- push, retry: finds the job that has a unique key, and whether it still holds the key.
 -- [UniqueKeys._find_row]
 --   :digest  digest of the unique key
 SELECT flask_jobs.id,
-    CASE WHEN (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6)) THEN 1 ELSE 0 END AS anon_1
+    CASE WHEN (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+    THEN 1 ELSE 0 END AS anon_1
 FROM flask_jobs
 WHERE flask_jobs.unique_key = :digest;
 
@@ -183,84 +130,40 @@ WHERE flask_jobs.unique_key = :digest;
 UPDATE flask_jobs
 SET key_until=NULL, unique_key=NULL
 WHERE flask_jobs.id = :job_id
-    AND flask_jobs.key_until <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
-
--- wait: asks whether a queue, here `default`, has changed.
--- [PollingWatch.count]
-SELECT CONCAT_WS(' ', COALESCE((
-    SELECT MIN(at)
-    FROM flask_jobs
-    WHERE state = 0
-        AND queue = 'default'
-), '-'), COALESCE((
-    SELECT MIN(at)
-    FROM flask_jobs
-    WHERE state = 1
-        AND queue = 'default'
-), '-'), COALESCE((
-    SELECT MIN(at)
-    FROM flask_jobs
-    WHERE state = 2
-        AND queue = 'default'
-), '-'), COALESCE((
-    SELECT COALESCE(until, 1e18)
-    FROM flask_jobs_paused
-    WHERE queue = 'default'
-), '-')) AS shown;
+    AND flask_jobs.key_until <= (julianday('now') - 2440587.5) * 86400.0;
 
 -- pop, wait: reads the time, what is next in a queue, and the end of its pause.
 -- [JobReserver._read_state]
 --   :queue  name of the queue
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), (
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
     SELECT min(flask_jobs.at) AS min_1
     FROM flask_jobs
     WHERE flask_jobs.state = 0
         AND flask_jobs.queue = :queue
-) AS anon_1, (
+) AS anon_2, (
     SELECT min(flask_jobs.at) AS min_2
     FROM flask_jobs
     WHERE flask_jobs.state = 1
         AND flask_jobs.queue = :queue
-) AS anon_2, (
+) AS anon_3, (
     SELECT min(flask_jobs.at) AS min_3
     FROM flask_jobs
     WHERE flask_jobs.state = 2
         AND flask_jobs.queue = :queue
-) AS anon_3, coalesce((
+) AS anon_4, coalesce((
     SELECT coalesce(flask_jobs_paused.until, 1e18) AS coalesce_2
     FROM flask_jobs_paused
     WHERE flask_jobs_paused.queue = :queue
 ), 0.0) AS coalesce_1;
 
--- pop: reads the time, the end of the pause, and whether any job is due.
--- [MysqlJobReserver._due_by_now]
---   :queue  name of the queue
-SELECT concat_ws(' ', (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), coalesce((
-    SELECT coalesce(flask_jobs_paused.until, 1e18) AS coalesce_1
-    FROM flask_jobs_paused
-    WHERE flask_jobs_paused.queue = :queue
-), 0.0), (
-    SELECT max(flask_jobs.at) AS max_1
-    FROM flask_jobs
-    WHERE flask_jobs.state = 1
-        AND flask_jobs.queue = :queue
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-) IS NOT NULL, (
-    SELECT max(flask_jobs.at) AS max_2
-    FROM flask_jobs
-    WHERE flask_jobs.state = 2
-        AND flask_jobs.queue = :queue
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-) IS NOT NULL) AS concat_ws_1;
-
 -- pop: reads the next jobs without delay.
 -- [JobReserver._ready]
 --   :queue  name of the queue
 --   :limit  how many rows at most
-SELECT concat_ws(' ', flask_jobs.seq, flask_jobs.state, flask_jobs.alone, flask_jobs.attempts, flask_jobs.errors,
-    flask_jobs.releases, flask_jobs.interruptions, flask_jobs.at, flask_jobs.pushed_at,
-    coalesce(flask_jobs.retry_until, '-'), flask_jobs.queue, flask_jobs.name) AS concat_ws_1, flask_jobs.id,
-    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
+    flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,
+    flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until, flask_jobs.retried_from,
+    flask_jobs.history, flask_jobs.ties, flask_jobs.body
 FROM flask_jobs
 WHERE flask_jobs.state = 0
     AND flask_jobs.queue = :queue
@@ -268,22 +171,22 @@ WHERE flask_jobs.state = 0
         SELECT *
         FROM flask_jobs_paused
         WHERE flask_jobs_paused.queue = :queue
-            AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND,
-                '1970-01-01', UTC_TIMESTAMP(6)) / 1e6))
+            AND (flask_jobs_paused.until IS NULL
+                OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0)
     ))
 ORDER BY flask_jobs.at, flask_jobs.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- pop: reads the next jobs whose delay is over.
 -- [JobReserver._due]
 --   :queue  name of the queue
 --   :now    the time of the pop, in epoch seconds
 --   :limit  how many rows at most
-SELECT concat_ws(' ', flask_jobs.seq, flask_jobs.state, flask_jobs.alone, flask_jobs.attempts, flask_jobs.errors,
-    flask_jobs.releases, flask_jobs.interruptions, flask_jobs.at, flask_jobs.pushed_at,
-    coalesce(flask_jobs.retry_until, '-'), flask_jobs.queue, flask_jobs.name) AS concat_ws_1, flask_jobs.id,
-    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
+    flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,
+    flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until, flask_jobs.retried_from,
+    flask_jobs.history, flask_jobs.ties, flask_jobs.body
 FROM flask_jobs
 WHERE flask_jobs.state = 1
     AND flask_jobs.queue = :queue
@@ -291,23 +194,23 @@ WHERE flask_jobs.state = 1
         SELECT *
         FROM flask_jobs_paused
         WHERE flask_jobs_paused.queue = :queue
-            AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND,
-                '1970-01-01', UTC_TIMESTAMP(6)) / 1e6))
+            AND (flask_jobs_paused.until IS NULL
+                OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0)
     ))
     AND flask_jobs.at <= :now
 ORDER BY flask_jobs.at, flask_jobs.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- pop: reads jobs whose lease is over.
 -- [JobReserver._expired]
 --   :queue  name of the queue
 --   :now    the time of the pop, in epoch seconds
 --   :limit  how many rows at most
-SELECT concat_ws(' ', flask_jobs.seq, flask_jobs.state, flask_jobs.alone, flask_jobs.attempts, flask_jobs.errors,
-    flask_jobs.releases, flask_jobs.interruptions, flask_jobs.at, flask_jobs.pushed_at,
-    coalesce(flask_jobs.retry_until, '-'), flask_jobs.queue, flask_jobs.name) AS concat_ws_1, flask_jobs.id,
-    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
+    flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,
+    flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until, flask_jobs.retried_from,
+    flask_jobs.history, flask_jobs.ties, flask_jobs.body
 FROM flask_jobs
 WHERE flask_jobs.state = 2
     AND flask_jobs.queue = :queue
@@ -315,13 +218,13 @@ WHERE flask_jobs.state = 2
         SELECT *
         FROM flask_jobs_paused
         WHERE flask_jobs_paused.queue = :queue
-            AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND,
-                '1970-01-01', UTC_TIMESTAMP(6)) / 1e6))
+            AND (flask_jobs_paused.until IS NULL
+                OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0)
     ))
     AND flask_jobs.at <= :now
 ORDER BY flask_jobs.at, flask_jobs.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- pop: puts back a job whose lease is over.
 -- [JobReserver._reclaim]
@@ -335,17 +238,15 @@ SET state=1, at=:due, token=NULL, progress=NULL, attempts=:attempts_then, interr
     history=:past
 WHERE flask_jobs.seq = :row_seq;
 
--- pop: reserves jobs.
--- [MysqlJobReserver._reserve_all]
+-- pop: reserves a job.
+-- [JobReserver._reserve]
 --   :lease     when the lease ends, in epoch seconds
---   :seq0      number of a row; as many as there are, the last one repeated up to a power of two
---   :seq1      number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder    token of the pop that reserved the job
 --   :is_alone  whether the pop took a single job
+--   :row_seq   number of the row
 UPDATE flask_jobs
-SET state=2, at=(:lease + (field(flask_jobs.seq, :seq0, :seq1) - 1) * 1e-06), token=:holder, alone=:is_alone,
-    attempts=(flask_jobs.attempts + 1)
-WHERE flask_jobs.seq IN (:seq0, :seq1);
+SET state=2, at=:lease, token=:holder, alone=:is_alone, attempts=(flask_jobs.attempts + 1)
+WHERE flask_jobs.seq = :row_seq;
 
 -- settle, renew: locks rows in the order of their numbers.
 -- [RowLocks._lock_all]
@@ -354,8 +255,7 @@ WHERE flask_jobs.seq IN (:seq0, :seq1);
 SELECT flask_jobs.seq
 FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0, :seq1)
-ORDER BY flask_jobs.seq
-FOR UPDATE;
+ORDER BY flask_jobs.seq;
 
 -- settle, recover: locks the rows that the pop still holds, and gives their numbers.
 -- [RowLocks._lock_live]
@@ -367,8 +267,7 @@ FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.token = :holder
     AND flask_jobs.state + 0 = 2
-ORDER BY flask_jobs.seq
-FOR UPDATE;
+ORDER BY flask_jobs.seq;
 
 -- settle: notes jobs as acknowledged.
 -- [SettlementWriter._note_ends]
@@ -376,13 +275,12 @@ FOR UPDATE;
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
-SELECT flask_jobs.id, concat('ack ', flask_jobs.seq, ':', flask_jobs.token) AS concat_1,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.pushed_at + 3600.0 AS anon_1
+SELECT flask_jobs.id, (('ack ' || flask_jobs.seq) || ':') || flask_jobs.token AS anon_1,
+    (julianday('now') - 2440587.5) * 86400.0 AS anon_2, flask_jobs.pushed_at + 3600.0 AS anon_3
 FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.token = :holder
-    AND flask_jobs.state + 0 = 2
-FOR UPDATE;
+    AND flask_jobs.state + 0 = 2;
 
 -- settle: removes acknowledged jobs.
 -- [SettlementWriter._remove_all]
@@ -400,12 +298,11 @@ WHERE flask_jobs.seq IN (:seq0, :seq1)
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
-SELECT flask_jobs.id, :settlement AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), 0.0
+SELECT flask_jobs.id, :settlement AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2, 0.0
 FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.token = :holder
-    AND flask_jobs.state = 2
-FOR UPDATE;
+    AND flask_jobs.state = 2;
 
 -- settle: puts a released job back.
 -- [SettlementWriter._put_back]
@@ -420,9 +317,9 @@ FOR UPDATE;
 --   :holder              token of the pop that reserved the job
 UPDATE flask_jobs
 SET state=1,
-    at=(:due_amount + CASE WHEN (:due_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END), token=NULL, progress=NULL, attempts=:attempts_then, errors=:errors_then,
-    releases=:releases_then, interruptions=:interruptions_then, history=:past
+    at=(:due_amount + CASE WHEN (:due_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0 ELSE 0.0 END),
+    token=NULL, progress=NULL, attempts=:attempts_then, errors=:errors_then, releases=:releases_then,
+    interruptions=:interruptions_then, history=:past
 WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.token = :holder
     AND flask_jobs.state = 2;
@@ -433,13 +330,12 @@ WHERE flask_jobs.seq = :row_seq
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
-SELECT flask_jobs.id, :settlement AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
-    flask_jobs.pushed_at + 3600.0 AS anon_2
+SELECT flask_jobs.id, :settlement AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2,
+    flask_jobs.pushed_at + 3600.0 AS anon_3
 FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.token = :holder
-    AND flask_jobs.state = 2
-FOR UPDATE;
+    AND flask_jobs.state = 2;
 
 -- settle: copies a job to the failed jobs.
 -- [SettlementWriter._record]
@@ -462,7 +358,7 @@ SELECT flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.body, flask_
     flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.ties, :attempts AS anon_1, :errors AS anon_2,
     :releases AS anon_3, :interruptions AS anon_4, :error_type AS anon_5, :error_message AS anon_6,
     :error_traceback AS anon_7, :error_causes AS anon_8, :past AS anon_9, :key_again AS anon_10,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), 'pending'
+    (julianday('now') - 2440587.5) * 86400.0 AS anon_11, 'pending'
 FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.token = :holder
@@ -490,28 +386,25 @@ WHERE flask_jobs_ended.id = :id
 -- [EndedJobs.insert_used_id]
 --   :id  id of the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
-VALUES (:id, NULL, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
-    ((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + 3600.0));
+VALUES (:id, NULL, ((julianday('now') - 2440587.5) * 86400.0), ((julianday('now') - 2440587.5) * 86400.0 + 3600.0));
 
--- push, settle, clear, now and then: finds the last of the oldest notes.
--- [EndedJobs._end]
+-- push, settle, clear, now and then: deletes the oldest notes if they are too old.
+-- [EndedJobs._forget_at_once]
 --   :limit  how many rows at most
-SELECT max(anon_1.seq) AS max_1
-FROM (
-    SELECT flask_jobs_ended.seq AS seq
-    FROM flask_jobs_ended
-    WHERE flask_jobs_ended.seq > 0
-    ORDER BY flask_jobs_ended.seq
-    LIMIT 0, :limit
-) AS anon_1;
-
--- push, settle, clear, now and then: deletes notes that are too old.
--- [EndedJobs._forget]
---   :end   number of the last of the oldest notes
---   :keep  seconds for which notes are kept
+--   :keep   seconds for which notes are kept
 DELETE FROM flask_jobs_ended
-WHERE flask_jobs_ended.seq <= :end
-    AND flask_jobs_ended.at < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :keep;
+WHERE flask_jobs_ended.seq <= (
+    SELECT max(anon_1.seq) AS max_1
+    FROM (
+        SELECT flask_jobs_ended.seq AS seq
+        FROM flask_jobs_ended
+        WHERE flask_jobs_ended.seq > 0
+        ORDER BY flask_jobs_ended.seq
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_1
+)
+    AND flask_jobs_ended.at < (julianday('now') - 2440587.5) * 86400.0 - :keep;
 
 -- note_progress: stores the progress of a running job.
 -- [SettlementWriter._note_progress]
@@ -540,11 +433,11 @@ WHERE flask_jobs.seq = :row_seq
 --   :row_seq  number of the row
 --   :holder   token of the pop that reserved the job
 UPDATE flask_jobs
-SET at=((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :seconds)
+SET at=((julianday('now') - 2440587.5) * 86400.0 + :seconds)
 WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.token = :holder
     AND flask_jobs.state = 2
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
 -- recover: finds the jobs that a pop still holds.
 -- [Leases._held_by]
@@ -581,13 +474,13 @@ ORDER BY flask_jobs.at, flask_jobs.seq;
 --   :total   how many links the chain has
 --   :job_id  id of the job
 INSERT INTO flask_jobs_chains (id, total, link, job_id, created_at)
-VALUES (:id, :total, 1, :job_id, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6));
+VALUES (:id, :total, 1, :job_id, ((julianday('now') - 2440587.5) * 86400.0));
 
 -- chain: reads a chain with the pushes that are kept for it.
 -- [Chains._find]
 --   :chain  id of the chain
 SELECT flask_jobs_chains.total, flask_jobs_chains.link, flask_jobs_chains.job_id, flask_jobs_chains.created_at,
-    flask_jobs_planned.`role`, flask_jobs_planned.push, flask_jobs_planned.place
+    flask_jobs_planned.role, flask_jobs_planned.push, flask_jobs_planned.place
 FROM flask_jobs_chains
 LEFT OUTER JOIN flask_jobs_planned ON flask_jobs_planned.owner = flask_jobs_chains.id
 WHERE flask_jobs_chains.id = :chain;
@@ -597,8 +490,7 @@ WHERE flask_jobs_chains.id = :chain;
 --   :chain  id of the chain
 SELECT flask_jobs_chains.total, flask_jobs_chains.link
 FROM flask_jobs_chains
-WHERE flask_jobs_chains.id = :chain
-FOR UPDATE;
+WHERE flask_jobs_chains.id = :chain;
 
 -- settle, retry: notes which link is current, and its job.
 -- [Chains._advance]
@@ -621,7 +513,7 @@ WHERE flask_jobs_chains.id = :chain;
 --   :role   link, or the kind of callback
 --   :place  number of the link, 0 for a callback
 --   :push   JSON: the whole push
-INSERT INTO flask_jobs_planned (owner, `role`, place, push)
+INSERT INTO flask_jobs_planned (owner, role, place, push)
 VALUES (:owner, :role, :place, :push);
 
 -- settle: reads the push that is next.
@@ -632,8 +524,8 @@ VALUES (:owner, :role, :place, :push);
 SELECT flask_jobs_planned.push
 FROM flask_jobs_planned
 WHERE flask_jobs_planned.owner = :owner
-    AND flask_jobs_planned.`role` = :role
-    AND flask_jobs_planned.place = :place LOCK IN SHARE MODE;
+    AND flask_jobs_planned.role = :role
+    AND flask_jobs_planned.place = :place;
 
 -- settle: removes the push that is next, in the transaction that stores its job.
 -- [PlannedJobs._take]
@@ -642,7 +534,7 @@ WHERE flask_jobs_planned.owner = :owner
 --   :place  number of the link, 0 for a callback
 DELETE FROM flask_jobs_planned
 WHERE flask_jobs_planned.owner = :owner
-    AND flask_jobs_planned.`role` = :role
+    AND flask_jobs_planned.role = :role
     AND flask_jobs_planned.place = :place;
 
 -- settle, cancel, prune_batches: removes all that is kept for a chain or batch.
@@ -657,7 +549,8 @@ WHERE flask_jobs_planned.owner = :owner;
 --   :queue      name of the queue
 INSERT INTO flask_jobs_partitions (number, queue)
 VALUES (:partition, :queue)
-ON DUPLICATE KEY UPDATE queue = VALUES(queue);
+ON CONFLICT (number) DO UPDATE
+SET queue = excluded.queue;
 
 -- The same: finds the partitions whose first job has gone, and the next job of each.
 -- [Partitions._vacant]
@@ -670,7 +563,8 @@ SELECT flask_jobs_partitions.number, (
         AND flask_jobs.queue = flask_jobs_partitions.queue
         AND flask_jobs.at = flask_jobs_partitions.number
     ORDER BY flask_jobs.seq
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 ) AS anon_1, (
     SELECT flask_jobs.id
     FROM flask_jobs
@@ -678,7 +572,8 @@ SELECT flask_jobs_partitions.number, (
         AND flask_jobs.queue = flask_jobs_partitions.queue
         AND flask_jobs.at = flask_jobs_partitions.number
     ORDER BY flask_jobs.seq
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 ) AS anon_2, (
     SELECT flask_jobs.ties
     FROM flask_jobs
@@ -686,7 +581,8 @@ SELECT flask_jobs_partitions.number, (
         AND flask_jobs.queue = flask_jobs_partitions.queue
         AND flask_jobs.at = flask_jobs_partitions.number
     ORDER BY flask_jobs.seq
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 ) AS anon_3
 FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number IN (:number0, :number1)
@@ -694,12 +590,14 @@ WHERE flask_jobs_partitions.number IN (:number0, :number1)
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.id = flask_jobs_partitions.first
-        LIMIT 0, 1
+        LIMIT 1
+        OFFSET 0
     )) OR flask_jobs_partitions.stops = 1 AND (EXISTS (
         SELECT flask_jobs_failed.seq
         FROM flask_jobs_failed
         WHERE flask_jobs_failed.id = flask_jobs_partitions.first
-        LIMIT 0, 1
+        LIMIT 1
+        OFFSET 0
     )));
 
 -- The same: notes which job is the first.
@@ -717,9 +615,8 @@ WHERE flask_jobs_partitions.number = :partition;
 --   :row_seq     number of the row
 UPDATE flask_jobs
 SET state=1,
-    at=CASE WHEN (:not_before > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6)) THEN :not_before ELSE (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) END
+    at=CASE WHEN (:not_before > (julianday('now') - 2440587.5) * 86400.0) THEN :not_before
+    ELSE (julianday('now') - 2440587.5) * 86400.0 END
 WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 3;
 
@@ -753,16 +650,17 @@ WHERE flask_jobs.id = :job_id;
 --   :job_id  id of the job
 SELECT flask_jobs_partitions.first, (
     SELECT count(*) AS count_1
-    FROM flask_jobs AS `before`
-    WHERE `before`.state = 3
-        AND `before`.queue = flask_jobs.queue
-        AND `before`.at = flask_jobs.at
-        AND `before`.seq < flask_jobs.seq
+    FROM flask_jobs AS "before"
+    WHERE "before".state = 3
+        AND "before".queue = flask_jobs.queue
+        AND "before".at = flask_jobs.at
+        AND "before".seq < flask_jobs.seq
 ) AS anon_1, CASE WHEN (EXISTS (
     SELECT flask_jobs_failed.seq
     FROM flask_jobs_failed
     WHERE flask_jobs_failed.id = flask_jobs_partitions.first
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 )) THEN 1 ELSE 0 END AS anon_2
 FROM flask_jobs_partitions, flask_jobs
 WHERE flask_jobs.id = :job_id
@@ -785,51 +683,75 @@ SELECT flask_jobs_partitions.number, flask_jobs_partitions.queue, CASE WHEN ((EX
     SELECT flask_jobs.seq
     FROM flask_jobs
     WHERE flask_jobs.id = flask_jobs_partitions.first
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 )) OR flask_jobs_partitions.stops = 1 AND (EXISTS (
     SELECT flask_jobs_failed.seq
     FROM flask_jobs_failed
     WHERE flask_jobs_failed.id = flask_jobs_partitions.first
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 ))) THEN 1 ELSE 0 END AS anon_1
 FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number > :number_after
 ORDER BY flask_jobs_partitions.number
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- pop, every 5 seconds, if such a job waits: reads whether each partition has a first job.
 -- [Partitions._stopped]
 --   :queue         name of the queue
 --   :number_after  number of the last partition of the look before, 0 for the first
 --   :limit         how many rows at most
-SELECT found.number, EXISTS (
+WITH RECURSIVE walk(number, place) AS (
+    SELECT (
+        SELECT flask_jobs.at
+        FROM flask_jobs
+        WHERE flask_jobs.state = 3
+            AND flask_jobs.queue = :queue
+            AND flask_jobs.at > :number_after
+        ORDER BY flask_jobs.at
+        LIMIT 1
+        OFFSET 0
+    ) AS number, 1 AS place
+    UNION ALL
+    SELECT (
+        SELECT flask_jobs.at
+        FROM flask_jobs
+        WHERE flask_jobs.state = 3
+            AND flask_jobs.queue = :queue
+            AND flask_jobs.at > walk.number
+        ORDER BY flask_jobs.at
+        LIMIT 1
+        OFFSET 0
+    ) AS anon_2, walk.place + 1 AS anon_3
+    FROM walk
+    WHERE walk.number IS NOT NULL
+        AND walk.place < :limit
+)
+SELECT walk.number, EXISTS (
     SELECT flask_jobs_partitions.number
     FROM flask_jobs_partitions
-    WHERE flask_jobs_partitions.number = found.number
+    WHERE flask_jobs_partitions.number = walk.number
         AND ((EXISTS (
             SELECT flask_jobs.seq
             FROM flask_jobs
             WHERE flask_jobs.id = flask_jobs_partitions.first
-            LIMIT 0, 1
+            LIMIT 1
+            OFFSET 0
         )) OR flask_jobs_partitions.stops = 1 AND (EXISTS (
             SELECT flask_jobs_failed.seq
             FROM flask_jobs_failed
             WHERE flask_jobs_failed.id = flask_jobs_partitions.first
-            LIMIT 0, 1
+            LIMIT 1
+            OFFSET 0
         )))
-    LIMIT 0, 1
+    LIMIT 1
+    OFFSET 0
 ) AS anon_1
-FROM (
-    SELECT DISTINCT flask_jobs.at AS number
-    FROM flask_jobs
-    WHERE flask_jobs.state = 3
-        AND flask_jobs.queue = :queue
-        AND flask_jobs.at > :number_after
-    ORDER BY flask_jobs.at
-    LIMIT 0, :limit
-) AS found
-WHERE found.number IS NOT NULL
-ORDER BY found.number;
+FROM walk
+WHERE walk.number IS NOT NULL
+ORDER BY walk.number;
 
 -- push_batch: stores a batch.
 -- [_BatchStatements.insert]
@@ -838,10 +760,10 @@ ORDER BY found.number;
 --   :allows  whether the batch goes on when members fail
 INSERT INTO flask_jobs_batches (id, name, allow_failures, created_at, total, pending, done, failed, skipped,
     callbacks)
-SELECT :batch AS anon_1, :name AS anon_2, :allows AS anon_3,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), 0, 0, 0, 0, 0, 0
-FROM DUAL
-WHERE true = 1;
+SELECT :batch AS anon_1, :name AS anon_2, :allows AS anon_3, (julianday('now') - 2440587.5) * 86400.0 AS anon_4, 0,
+    0, 0, 0, 0, 0
+WHERE 1 = 1
+ON CONFLICT DO NOTHING;
 
 -- batch: reads a batch.
 -- [_BatchStatements.find]
@@ -862,7 +784,8 @@ SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total,
     flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
 FROM flask_jobs_batches
 ORDER BY flask_jobs_batches.id DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- batches: reads the next page.
 -- [_BatchStatements.before]
@@ -875,19 +798,18 @@ SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total,
 FROM flask_jobs_batches
 WHERE flask_jobs_batches.id < :batch
 ORDER BY flask_jobs_batches.id DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- settle, push_batch, add_to_batch: locks a batch, and reads it with the server's time.
 -- [_BatchStatements.lock]
 --   :batch  id of the batch
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs_batches.id,
-    flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending, flask_jobs_batches.done,
-    flask_jobs_batches.failed, flask_jobs_batches.skipped, flask_jobs_batches.allow_failures,
-    flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at, flask_jobs_batches.finished_at,
-    flask_jobs_batches.callbacks
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, flask_jobs_batches.id, flask_jobs_batches.name,
+    flask_jobs_batches.total, flask_jobs_batches.pending, flask_jobs_batches.done, flask_jobs_batches.failed,
+    flask_jobs_batches.skipped, flask_jobs_batches.allow_failures, flask_jobs_batches.created_at,
+    flask_jobs_batches.cancelled_at, flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
 FROM flask_jobs_batches
-WHERE flask_jobs_batches.id = :batch
-FOR UPDATE;
+WHERE flask_jobs_batches.id = :batch;
 
 -- settle, push_batch, add_to_batch: stores the counts of a batch.
 -- [_BatchStatements.update]
@@ -909,7 +831,7 @@ WHERE flask_jobs_batches.id = :batch;
 -- [_BatchStatements.cancel]
 --   :batch  id of the batch
 UPDATE flask_jobs_batches
-SET cancelled_at=(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+SET cancelled_at=((julianday('now') - 2440587.5) * 86400.0)
 WHERE flask_jobs_batches.id = :batch
     AND flask_jobs_batches.cancelled_at IS NULL
     AND flask_jobs_batches.finished_at IS NULL;
@@ -920,12 +842,12 @@ WHERE flask_jobs_batches.id = :batch
 --   :limit  how many rows at most
 SELECT flask_jobs_batches.id
 FROM flask_jobs_batches
-WHERE flask_jobs_batches.finished_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+WHERE flask_jobs_batches.finished_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND flask_jobs_batches.callbacks = 0
     AND flask_jobs_batches.failed = 0
 ORDER BY flask_jobs_batches.finished_at
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- prune_batches: deletes a batch.
 -- [_BatchStatements.delete]
@@ -946,7 +868,8 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -963,7 +886,8 @@ FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.name = :name
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -980,7 +904,8 @@ FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.queue = :queue
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -999,7 +924,8 @@ WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -1016,7 +942,8 @@ FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -1035,7 +962,8 @@ WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -1054,7 +982,8 @@ WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
@@ -1075,7 +1004,8 @@ WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- find_failed: reads a failed job.
 -- [_FailedStatements.find]
@@ -1161,7 +1091,7 @@ SELECT 1
 FROM flask_jobs_ended
 WHERE flask_jobs_ended.id = :job_id
     AND flask_jobs_ended.settlement IS NULL
-    AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs_ended.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- ended_at: tells when a job ended.
 -- [_OperatorStatements.ended_at]
@@ -1175,15 +1105,16 @@ WHERE flask_jobs_ended.id = :job_id
 -- [_OperatorStatements.levels]
 --   :queue  name of the queue
 --   :limit  how many rows at most
-SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), (
+SELECT :queue AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2, (
     SELECT count(*) AS count_1
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 0
-        LIMIT 0, :limit
-    ) AS anon_3
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_4
 ) + (
     SELECT count(*) AS count_2
     FROM (
@@ -1191,9 +1122,10 @@ SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 1
-            AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_4
+            AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_5
 ) + (
     SELECT count(*) AS count_3
     FROM (
@@ -1201,230 +1133,162 @@ SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 2
-            AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_5
-) AS anon_2, (
+            AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_6
+) AS anon_3, (
     SELECT count(*) AS count_4
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 1
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_7
-) AS anon_6, (
+            AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_8
+) AS anon_7, (
     SELECT count(*) AS count_5
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 2
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_9
-) AS anon_8, (
+            AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_10
+) AS anon_9, (
     SELECT count(*) AS count_6
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 3
-        LIMIT 0, :limit
-    ) AS anon_11
-) AS anon_10, (
-    SELECT min(anon_13.pushed_at) AS min_1
+        LIMIT :limit
+        OFFSET 0
+    ) AS anon_12
+) AS anon_11, (
+    SELECT min(anon_14.pushed_at) AS min_1
     FROM (
         SELECT flask_jobs.pushed_at AS pushed_at
         FROM flask_jobs
         WHERE flask_jobs.queue = :queue
             AND flask_jobs.state = 0
         ORDER BY flask_jobs.at, flask_jobs.seq
-        LIMIT 0, 20
-    ) AS anon_13
-) AS anon_12, (
+        LIMIT 20
+        OFFSET 0
+    ) AS anon_14
+) AS anon_13, (
     SELECT min(flask_jobs.at) AS min_2
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+        AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 1
-) AS anon_14, (
+) AS anon_15, (
     SELECT min(flask_jobs.at) AS min_2
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+        AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 2
-) AS anon_15;
+) AS anon_16;
 
 -- levels_of: does the same for several queues.
 -- [_OperatorStatements.levels_of]
 --   :queue0  name of the queue
---   :limit   how many rows at most
 --   :queue1  name of the queue
-SELECT :queue0 AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), (
+--   :limit   how many rows at most
+WITH given AS (SELECT :queue0 AS queue UNION SELECT :queue1 AS queue)
+SELECT given.queue, (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
     SELECT count(*) AS count_1
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 0
-        LIMIT 0, :limit
+        LIMIT :limit
+        OFFSET 0
     ) AS anon_3
 ) + (
     SELECT count(*) AS count_2
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 1
-            AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
+            AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
     ) AS anon_4
 ) + (
     SELECT count(*) AS count_3
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 2
-            AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
+            AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
     ) AS anon_5
 ) AS anon_2, (
     SELECT count(*) AS count_4
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 1
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
+            AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
     ) AS anon_7
 ) AS anon_6, (
     SELECT count(*) AS count_5
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 2
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
+            AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
+        LIMIT :limit
+        OFFSET 0
     ) AS anon_9
 ) AS anon_8, (
     SELECT count(*) AS count_6
     FROM (
         SELECT flask_jobs.seq AS seq
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 3
-        LIMIT 0, :limit
+        LIMIT :limit
+        OFFSET 0
     ) AS anon_11
 ) AS anon_10, (
     SELECT min(anon_13.pushed_at) AS min_1
     FROM (
         SELECT flask_jobs.pushed_at AS pushed_at
         FROM flask_jobs
-        WHERE flask_jobs.queue = :queue0
+        WHERE flask_jobs.queue = given.queue
             AND flask_jobs.state = 0
         ORDER BY flask_jobs.at, flask_jobs.seq
-        LIMIT 0, 20
+        LIMIT 20
+        OFFSET 0
     ) AS anon_13
 ) AS anon_12, (
     SELECT min(flask_jobs.at) AS min_2
     FROM flask_jobs
-    WHERE flask_jobs.queue = :queue0
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+    WHERE flask_jobs.queue = given.queue
+        AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 1
 ) AS anon_14, (
     SELECT min(flask_jobs.at) AS min_2
     FROM flask_jobs
-    WHERE flask_jobs.queue = :queue0
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+    WHERE flask_jobs.queue = given.queue
+        AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 2
 ) AS anon_15
-UNION ALL
-SELECT :queue1 AS anon_16, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), (
-    SELECT count(*) AS count_7
-    FROM (
-        SELECT flask_jobs.seq AS seq
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 0
-        LIMIT 0, :limit
-    ) AS anon_18
-) + (
-    SELECT count(*) AS count_8
-    FROM (
-        SELECT flask_jobs.seq AS seq
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 1
-            AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_19
-) + (
-    SELECT count(*) AS count_9
-    FROM (
-        SELECT flask_jobs.seq AS seq
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 2
-            AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_20
-) AS anon_17, (
-    SELECT count(*) AS count_10
-    FROM (
-        SELECT flask_jobs.seq AS seq
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 1
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_22
-) AS anon_21, (
-    SELECT count(*) AS count_11
-    FROM (
-        SELECT flask_jobs.seq AS seq
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 2
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        LIMIT 0, :limit
-    ) AS anon_24
-) AS anon_23, (
-    SELECT count(*) AS count_12
-    FROM (
-        SELECT flask_jobs.seq AS seq
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 3
-        LIMIT 0, :limit
-    ) AS anon_26
-) AS anon_25, (
-    SELECT min(anon_28.pushed_at) AS min_3
-    FROM (
-        SELECT flask_jobs.pushed_at AS pushed_at
-        FROM flask_jobs
-        WHERE flask_jobs.queue = :queue1
-            AND flask_jobs.state = 0
-        ORDER BY flask_jobs.at, flask_jobs.seq
-        LIMIT 0, 20
-    ) AS anon_28
-) AS anon_27, (
-    SELECT min(flask_jobs.at) AS min_4
-    FROM flask_jobs
-    WHERE flask_jobs.queue = :queue1
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        AND flask_jobs.state = 1
-) AS anon_29, (
-    SELECT min(flask_jobs.at) AS min_4
-    FROM flask_jobs
-    WHERE flask_jobs.queue = :queue1
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-        AND flask_jobs.state = 2
-) AS anon_30;
+FROM given;
 
 -- causes: counts the failed jobs of each cause.
 -- [_FailedStatements.causes]
@@ -1434,7 +1298,8 @@ SELECT flask_jobs_failed.cause, count(*) AS count_1, min(flask_jobs_failed.seq) 
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause IS NOT NULL GROUP BY flask_jobs_failed.cause
 ORDER BY max(flask_jobs_failed.seq) DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- causes: reads the first and the last failed job of each cause.
 -- [_FailedStatements.errors]
@@ -1453,7 +1318,8 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.name, flask_jobs_failed.error_ty
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause IS NULL
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- group_failed: notes the cause of a failed job.
 -- [_FailedStatements.set_cause]
@@ -1476,8 +1342,7 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, fla
     flask_jobs_failed.unique_key
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.id = :job_id
-ORDER BY flask_jobs_failed.seq DESC
-FOR UPDATE;
+ORDER BY flask_jobs_failed.seq DESC;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1492,13 +1357,13 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1514,14 +1379,14 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.name = :name
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1537,14 +1402,14 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.queue = :queue
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1561,15 +1426,15 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1585,14 +1450,14 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1609,15 +1474,15 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1634,15 +1499,15 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
@@ -1660,16 +1525,16 @@ WHERE flask_jobs_failed.seq <= :upto
         SELECT flask_jobs.seq
         FROM flask_jobs
         WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-                UTC_TIMESTAMP(6)) / 1e6))
-        LIMIT 0, 1
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
     )))
     AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- retry, retry_many: stores a failed job again.
 -- [_FailedStatements.put_back]
@@ -1712,10 +1577,10 @@ INSERT INTO flask_jobs (id, name, queue, body, state, at, pushed_at, retry_until
 SELECT :new_id AS anon_1, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.body, 0, 0.0,
     :pushed_at AS anon_2, :retry_until AS anon_3, flask_jobs_failed.id, :past AS anon_4, flask_jobs_failed.ties,
     flask_jobs_failed.unique_key,
-    :key_amount + CASE WHEN (:key_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END AS anon_5
+    :key_amount + CASE WHEN (:key_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0 ELSE 0.0 END AS anon_5
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.seq = :row_seq;
+WHERE flask_jobs_failed.seq = :row_seq
+ON CONFLICT DO NOTHING;
 
 -- retry, retry_many: stores a failed job again, unless its unique key is held.
 -- [_FailedStatements.put_back_keyed]
@@ -1732,10 +1597,10 @@ INSERT INTO flask_jobs (id, name, queue, body, state, at, pushed_at, retry_until
 SELECT :new_id AS anon_1, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.body, 1, :due AS anon_2,
     :pushed_at AS anon_3, :retry_until AS anon_4, flask_jobs_failed.id, :past AS anon_5, flask_jobs_failed.ties,
     flask_jobs_failed.unique_key,
-    :key_amount + CASE WHEN (:key_relative = 1) THEN (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-    UTC_TIMESTAMP(6)) / 1e6) ELSE 0.0 END AS anon_6
+    :key_amount + CASE WHEN (:key_relative = 1) THEN (julianday('now') - 2440587.5) * 86400.0 ELSE 0.0 END AS anon_6
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.seq = :row_seq;
+WHERE flask_jobs_failed.seq = :row_seq
+ON CONFLICT DO NOTHING;
 
 -- retry, retry_many, flush: removes a failed job.
 -- [_FailedStatements.remove]
@@ -1748,8 +1613,7 @@ WHERE flask_jobs_failed.seq = :row_seq;
 --   :job_id  id of the job
 SELECT flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.id = :job_id
-FOR UPDATE;
+WHERE flask_jobs_failed.id = :job_id;
 
 -- forget: removes a failed job.
 -- [_FailedStatements.forget]
@@ -1762,8 +1626,8 @@ WHERE flask_jobs_failed.id = :job_id;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1772,8 +1636,8 @@ FOR UPDATE;
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1782,10 +1646,10 @@ FOR UPDATE;
 --   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+WHERE flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1796,10 +1660,10 @@ FOR UPDATE;
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
-    AND flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1808,8 +1672,8 @@ FOR UPDATE;
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause = :cause
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1820,8 +1684,8 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1832,10 +1696,10 @@ FOR UPDATE;
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.cause = :cause
-    AND flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
 -- [_FailedStatements.old]
@@ -1848,10 +1712,10 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause
-    AND flask_jobs_failed.failed_at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :age
+    AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- note_hook: stores what became of the job's `failed()` method.
 -- [_FailedStatements.note_hook]
@@ -1874,25 +1738,25 @@ SELECT (
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
         AND flask_jobs.state = 1
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+        AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
 ) + (
     SELECT count(*) AS count_3
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
         AND flask_jobs.state = 2
-        AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+        AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
 ) AS anon_1, (
     SELECT count(*) AS count_4
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
         AND flask_jobs.state = 1
-        AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+        AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
 ) AS anon_2, (
     SELECT count(*) AS count_5
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
         AND flask_jobs.state = 2
-        AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+        AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
 ) AS anon_3, (
     SELECT count(*) AS count_6
     FROM flask_jobs
@@ -1902,44 +1766,42 @@ SELECT (
 
 -- queues: gives the names of the queues that have a job or a pause.
 -- [_OperatorStatements.queues]
-SELECT DISTINCT flask_jobs.state, flask_jobs.queue
-FROM flask_jobs
-WHERE flask_jobs.queue > ''
-    AND flask_jobs.state = 0
-UNION
-SELECT DISTINCT flask_jobs.state, flask_jobs.queue
-FROM flask_jobs
-WHERE flask_jobs.queue > ''
-    AND flask_jobs.state = 1
-UNION
-SELECT DISTINCT flask_jobs.state, flask_jobs.queue
-FROM flask_jobs
-WHERE flask_jobs.queue > ''
-    AND flask_jobs.state = 2
-UNION
-SELECT DISTINCT flask_jobs.state, flask_jobs.queue
-FROM flask_jobs
-WHERE flask_jobs.queue > ''
-    AND flask_jobs.state = 3
+WITH RECURSIVE walk(state, queue) AS (
+    SELECT 0 AS state, '' AS queue
+    UNION ALL
+    SELECT CASE WHEN (walk.queue IS NULL) THEN walk.state + 1 ELSE walk.state END AS anon_1,
+        CASE WHEN (walk.queue IS NULL) THEN '' ELSE (
+        SELECT min(flask_jobs.queue) AS min_1
+        FROM flask_jobs
+        WHERE flask_jobs.state = walk.state
+            AND flask_jobs.queue > walk.queue
+    ) END AS anon_2
+    FROM walk
+    WHERE walk.state < 3
+        OR walk.queue IS NOT NULL
+)
+SELECT walk.state, walk.queue
+FROM walk
+WHERE walk.queue > ''
 UNION
 SELECT 0, flask_jobs_paused.queue
 FROM flask_jobs_paused
 WHERE flask_jobs_paused.queue > ''
-    AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6));
+    AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0);
 
 -- all_jobs: reads a page of the jobs of all queues.
 -- [_OperatorStatements.all_jobs]
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.seq, flask_jobs.state,
-    flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue,
-    flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at,
-    flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
-FROM flask_jobs FORCE INDEX (uq_flask_jobs_id)
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, flask_jobs.seq, flask_jobs.state, flask_jobs.at,
+    flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts,
+    flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until,
+    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+FROM flask_jobs
 WHERE flask_jobs.id > :after
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs_in_order: reads a page of the jobs of a queue.
 -- [_ListingStatements.next]
@@ -1950,18 +1812,19 @@ LIMIT 0, :limit;
 --   :at            `at` of the last job on the page before, or a number below or above all
 --   :seq           number of the last row on the page before
 --   :limit         how many rows at most
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.seq, flask_jobs.state,
-    flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue,
-    flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at,
-    flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
-FROM flask_jobs FORCE INDEX (ix_flask_jobs_next)
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, flask_jobs.seq, flask_jobs.state, flask_jobs.at,
+    flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts,
+    flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until,
+    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+FROM flask_jobs
 WHERE flask_jobs.state = :stored_state
     AND flask_jobs.queue = :queue
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :low
-    AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :high
-    AND (flask_jobs.at > :at OR flask_jobs.at = :at AND flask_jobs.seq > :seq)
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0 + :low
+    AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0 + :high
+    AND (flask_jobs.at, flask_jobs.seq) > (:at, :seq)
 ORDER BY flask_jobs.at, flask_jobs.seq
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs_in_order: reads a page of the jobs of a queue, the last ones first.
 -- [_ListingStatements.previous]
@@ -1972,18 +1835,19 @@ LIMIT 0, :limit;
 --   :at            `at` of the last job on the page before, or a number below or above all
 --   :seq           number of the last row on the page before
 --   :limit         how many rows at most
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.seq, flask_jobs.state,
-    flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue,
-    flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at,
-    flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
-FROM flask_jobs FORCE INDEX (ix_flask_jobs_next)
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, flask_jobs.seq, flask_jobs.state, flask_jobs.at,
+    flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts,
+    flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until,
+    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+FROM flask_jobs
 WHERE flask_jobs.state = :stored_state
     AND flask_jobs.queue = :queue
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :low
-    AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :high
-    AND (flask_jobs.at < :at OR flask_jobs.at = :at AND flask_jobs.seq < :seq)
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0 + :low
+    AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0 + :high
+    AND (flask_jobs.at, flask_jobs.seq) < (:at, :seq)
 ORDER BY flask_jobs.at DESC, flask_jobs.seq DESC
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs_in_order: reads a page of the jobs of all queues, queue by queue.
 -- [_ListingStatements.of_all]
@@ -1994,18 +1858,18 @@ LIMIT 0, :limit;
 --   :at            `at` of the last job on the page before, or a number below or above all
 --   :seq           number of the last row on the page before
 --   :limit         how many rows at most
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.seq, flask_jobs.state,
-    flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue,
-    flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at,
-    flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
-FROM flask_jobs FORCE INDEX (ix_flask_jobs_next)
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, flask_jobs.seq, flask_jobs.state, flask_jobs.at,
+    flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts,
+    flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at, flask_jobs.retry_until,
+    flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+FROM flask_jobs
 WHERE flask_jobs.state = :stored_state
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :low
-    AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :high
-    AND (flask_jobs.queue > :queue OR flask_jobs.queue = :queue
-        AND (flask_jobs.at > :at OR flask_jobs.at = :at AND flask_jobs.seq > :seq))
+    AND flask_jobs.at + 0.0 > (julianday('now') - 2440587.5) * 86400.0 + :low
+    AND flask_jobs.at + 0.0 <= (julianday('now') - 2440587.5) * 86400.0 + :high
+    AND (flask_jobs.queue, flask_jobs.at, flask_jobs.seq) > (:queue, :at, :seq)
 ORDER BY flask_jobs.queue, flask_jobs.at, flask_jobs.seq
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2021,7 +1885,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.state IN (0, 1, 2, 3)
     AND flask_jobs.id > :after
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2037,7 +1902,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.state + 0 IN (0, 1, 2, 3)
     AND flask_jobs.id > :after
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2055,7 +1921,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.id > :after
     AND flask_jobs.at <= :now
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2073,7 +1940,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.id > :after
     AND flask_jobs.at <= :now
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2091,7 +1959,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.id > :after
     AND flask_jobs.at > :now
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2109,7 +1978,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.id > :after
     AND flask_jobs.at > :now
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2127,7 +1997,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.id > :after
     AND flask_jobs.at > :now
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2145,7 +2016,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.id > :after
     AND flask_jobs.at > :now
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2161,7 +2033,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.state IN (3)
     AND flask_jobs.id > :after
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
 -- [_OperatorStatements.pages]
@@ -2177,7 +2050,8 @@ WHERE flask_jobs.queue = :queue
     AND flask_jobs.state + 0 IN (3)
     AND flask_jobs.id > :after
 ORDER BY flask_jobs.id
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- find: reads a job.
 -- [_OperatorStatements.find]
@@ -2197,8 +2071,8 @@ SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
 WHERE flask_jobs.queue = :queue
     AND flask_jobs.state = 3
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- cancel, cancel_within: locks a job that waits.
 -- [_OperatorStatements.cancellable]
@@ -2206,27 +2080,25 @@ FOR UPDATE;
 SELECT flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
 WHERE flask_jobs.id = :job_id
-    AND (flask_jobs.state != 2 OR flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6))
-FOR UPDATE;
+    AND (flask_jobs.state != 2 OR flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0);
 
 -- cancel, cancel_within: notes the end of a job that waits.
 -- [_OperatorStatements.note_cancelled]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :job_id      id of the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
-SELECT flask_jobs.id, :settlement AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
-    flask_jobs.pushed_at + 3600.0 AS anon_2
+SELECT flask_jobs.id, :settlement AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2,
+    flask_jobs.pushed_at + 3600.0 AS anon_3
 FROM flask_jobs
 WHERE flask_jobs.id = :job_id
-    AND (flask_jobs.state != 2 OR flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6))
-FOR UPDATE;
+    AND (flask_jobs.state != 2 OR flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0);
 
 -- cancel, cancel_within: removes a job that waits.
 -- [_OperatorStatements.cancel]
 --   :job_id  id of the job
 DELETE FROM flask_jobs
 WHERE flask_jobs.id = :job_id
-    AND (flask_jobs.state != 2 OR flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6));
+    AND (flask_jobs.state != 2 OR flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0);
 
 -- clear: locks jobs that wait.
 -- [_OperatorStatements.clearable]
@@ -2236,8 +2108,8 @@ SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
 WHERE flask_jobs.queue = :queue
     AND flask_jobs.state IN (0, 1)
-LIMIT 0, :limit
-FOR UPDATE;
+LIMIT :limit
+OFFSET 0;
 
 -- clear: locks jobs whose lease is over.
 -- [_OperatorStatements.abandoned]
@@ -2247,9 +2119,9 @@ SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
 WHERE flask_jobs.queue = :queue
     AND flask_jobs.state = 2
-    AND flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-LIMIT 0, :limit
-FOR UPDATE;
+    AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
+LIMIT :limit
+OFFSET 0;
 
 -- run_now: finds and locks a delayed job.
 -- [_OperatorStatements.delayed]
@@ -2258,28 +2130,26 @@ SELECT flask_jobs.queue
 FROM flask_jobs
 WHERE flask_jobs.id = :job_id
     AND flask_jobs.state = 1
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-FOR UPDATE;
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
 -- run_now: makes a delayed job due now.
 -- [_OperatorStatements.promote]
 --   :job_id  id of the job
 UPDATE flask_jobs
-SET at=(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+SET at=((julianday('now') - 2440587.5) * 86400.0)
 WHERE flask_jobs.id = :job_id
     AND flask_jobs.state = 1
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
 -- clear: notes the end of a job.
 -- [_OperatorStatements.note_cleared]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
-SELECT flask_jobs.id, :settlement AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
-    flask_jobs.pushed_at + 3600.0 AS anon_2
+SELECT flask_jobs.id, :settlement AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2,
+    flask_jobs.pushed_at + 3600.0 AS anon_3
 FROM flask_jobs
-WHERE flask_jobs.seq = :row_seq
-FOR UPDATE;
+WHERE flask_jobs.seq = :row_seq;
 
 -- clear: removes a job.
 -- [_OperatorStatements.remove]
@@ -2292,7 +2162,7 @@ WHERE flask_jobs.seq = :row_seq;
 SELECT flask_jobs_paused.queue, flask_jobs_paused.until
 FROM flask_jobs_paused
 WHERE flask_jobs_paused.until IS NULL
-    OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- resume: asks whether a queue is paused.
 -- [_OperatorStatements.is_paused]
@@ -2300,8 +2170,7 @@ WHERE flask_jobs_paused.until IS NULL
 SELECT flask_jobs_paused.queue
 FROM flask_jobs_paused
 WHERE flask_jobs_paused.queue = :queue
-    AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6));
+    AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0);
 
 -- pause, resume: removes the pause of a queue.
 -- [_OperatorStatements.resume]
@@ -2314,24 +2183,9 @@ WHERE flask_jobs_paused.queue = :queue;
 --   :queue    name of the queue
 --   :seconds  seconds from now
 INSERT INTO flask_jobs_paused (queue, until)
-SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :seconds AS anon_2
-FROM DUAL
-WHERE true = 1
-ON DUPLICATE KEY UPDATE queue = flask_jobs_paused.queue;
-
--- cancel_within: reads what changes with a job, to compare the app's snapshot with the present.
--- [Snapshots._job]
---   :job_id  id of the job
-SELECT flask_jobs.state, flask_jobs.at, flask_jobs.token, flask_jobs.ties
-FROM flask_jobs
-WHERE flask_jobs.id = :job_id;
-
--- cancel_within: asks whether a job has booked a turn.
--- [Snapshots._booked]
---   :job_id  id of the job
-SELECT flask_jobs_bookings.`key`
-FROM flask_jobs_bookings
-WHERE flask_jobs_bookings.owner = :job_id;
+SELECT :queue AS anon_1, (julianday('now') - 2440587.5) * 86400.0 + :seconds AS anon_2
+WHERE 1 = 1
+ON CONFLICT (queue) DO NOTHING;
 
 -- write_notes: stores a note in place of the one with its kind and key.
 -- [_NoteStatements.write]
@@ -2340,9 +2194,10 @@ WHERE flask_jobs_bookings.owner = :job_id;
 --   :note_at     the instant that the note is about
 --   :note_until  when the note ends
 --   :note_text   text of the note
-INSERT INTO flask_jobs_notes (kind, `key`, at, until, text)
+INSERT INTO flask_jobs_notes (kind, "key", at, until, text)
 VALUES (:note_kind, :note_key, :note_at, :note_until, :note_text)
-ON DUPLICATE KEY UPDATE at = VALUES(at), until = VALUES(until), text = VALUES(text);
+ON CONFLICT (kind, "key") DO UPDATE
+SET at = excluded.at, until = excluded.until, text = excluded.text;
 
 -- notes: reads a page of notes.
 -- [_NoteStatements.page]
@@ -2351,16 +2206,17 @@ ON DUPLICATE KEY UPDATE at = VALUES(at), until = VALUES(until), text = VALUES(te
 --   :last_at    `at` of the last note on the page before, or a number above all
 --   :last_key   key of the last note on the page before
 --   :limit      how many rows at most
-SELECT flask_jobs_notes.`key`, flask_jobs_notes.text, flask_jobs_notes.at, flask_jobs_notes.until,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - flask_jobs_notes.at AS anon_1
+SELECT flask_jobs_notes."key", flask_jobs_notes.text, flask_jobs_notes.at, flask_jobs_notes.until,
+    (julianday('now') - 2440587.5) * 86400.0 - flask_jobs_notes.at AS anon_1
 FROM flask_jobs_notes
 WHERE flask_jobs_notes.kind = :note_kind
     AND flask_jobs_notes.at >= :since
     AND flask_jobs_notes.at <= :last_at
-    AND (flask_jobs_notes.at < :last_at OR flask_jobs_notes.`key` < :last_key)
-    AND flask_jobs_notes.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes.`key` DESC
-LIMIT 0, :limit;
+    AND (flask_jobs_notes.at < :last_at OR flask_jobs_notes."key" < :last_key)
+    AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes."key" DESC
+LIMIT :limit
+OFFSET 0;
 
 -- newest_notes: reads the newest notes of several kinds.
 -- [_NoteStatements.newest]
@@ -2368,42 +2224,42 @@ LIMIT 0, :limit;
 --   :most0       how many notes of this kind are read at most
 --   :note_kind1  kind of the note
 --   :most1       how many notes of this kind are read at most
-SELECT anon_1.kind, anon_1.`key`, anon_1.text, anon_1.at, anon_1.until, anon_1.anon_2
+SELECT anon_1.kind, anon_1."key", anon_1.text, anon_1.at, anon_1.until, anon_1.anon_2
 FROM (
-    SELECT flask_jobs_notes.`key` AS `key`, flask_jobs_notes.text AS text, flask_jobs_notes.at AS at,
-        flask_jobs_notes.until AS until,
-        (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - flask_jobs_notes.at AS anon_2,
+    SELECT flask_jobs_notes."key" AS "key", flask_jobs_notes.text AS text, flask_jobs_notes.at AS at,
+        flask_jobs_notes.until AS until, (julianday('now') - 2440587.5) * 86400.0 - flask_jobs_notes.at AS anon_2,
         flask_jobs_notes.kind AS kind
     FROM flask_jobs_notes
     WHERE flask_jobs_notes.kind = :note_kind0
-        AND flask_jobs_notes.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-    ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes.`key` DESC
-    LIMIT 0, :most0
+        AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+    ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes."key" DESC
+    LIMIT :most0
+    OFFSET 0
 ) AS anon_1
 UNION ALL
-SELECT anon_3.kind, anon_3.`key`, anon_3.text, anon_3.at, anon_3.until, anon_3.anon_2
+SELECT anon_3.kind, anon_3."key", anon_3.text, anon_3.at, anon_3.until, anon_3.anon_2
 FROM (
-    SELECT flask_jobs_notes.`key` AS `key`, flask_jobs_notes.text AS text, flask_jobs_notes.at AS at,
-        flask_jobs_notes.until AS until,
-        (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - flask_jobs_notes.at AS anon_2,
+    SELECT flask_jobs_notes."key" AS "key", flask_jobs_notes.text AS text, flask_jobs_notes.at AS at,
+        flask_jobs_notes.until AS until, (julianday('now') - 2440587.5) * 86400.0 - flask_jobs_notes.at AS anon_2,
         flask_jobs_notes.kind AS kind
     FROM flask_jobs_notes
     WHERE flask_jobs_notes.kind = :note_kind1
-        AND flask_jobs_notes.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-    ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes.`key` DESC
-    LIMIT 0, :most1
+        AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+    ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes."key" DESC
+    LIMIT :most1
+    OFFSET 0
 ) AS anon_3;
 
 -- find_note: reads a note.
 -- [_NoteStatements.find]
 --   :note_kind  kind of the note
 --   :note_key   key of the note
-SELECT flask_jobs_notes.`key`, flask_jobs_notes.text, flask_jobs_notes.at, flask_jobs_notes.until,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - flask_jobs_notes.at AS anon_1
+SELECT flask_jobs_notes."key", flask_jobs_notes.text, flask_jobs_notes.at, flask_jobs_notes.until,
+    (julianday('now') - 2440587.5) * 86400.0 - flask_jobs_notes.at AS anon_1
 FROM flask_jobs_notes
 WHERE flask_jobs_notes.kind = :note_kind
-    AND flask_jobs_notes.`key` = :note_key
-    AND flask_jobs_notes.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs_notes."key" = :note_key
+    AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- delete_notes: deletes notes.
 -- [_NoteStatements.delete]
@@ -2412,27 +2268,29 @@ WHERE flask_jobs_notes.kind = :note_kind
 --   :note_key1  key of the note
 DELETE FROM flask_jobs_notes
 WHERE flask_jobs_notes.kind = :note_kind
-    AND flask_jobs_notes.`key` IN (:note_key0, :note_key1);
+    AND flask_jobs_notes."key" IN (:note_key0, :note_key1);
 
 -- write_notes, now and then: finds notes that have ended.
 -- [_NoteStatements.ended]
 --   :limit  how many rows at most
-SELECT flask_jobs_notes.kind, flask_jobs_notes.`key`, flask_jobs_notes.at
+SELECT flask_jobs_notes.kind, flask_jobs_notes."key", flask_jobs_notes.at
 FROM flask_jobs_notes
-WHERE flask_jobs_notes.until <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+WHERE flask_jobs_notes.until <= (julianday('now') - 2440587.5) * 86400.0
 ORDER BY flask_jobs_notes.until
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- write_notes, now and then: finds the oldest notes beyond those to keep.
 -- [_NoteStatements.surplus]
 --   :note_kind  kind of the note
---   :keep       how many notes to keep
 --   :limit      how many rows at most
-SELECT flask_jobs_notes.kind, flask_jobs_notes.`key`, flask_jobs_notes.at
+--   :keep       how many notes to keep
+SELECT flask_jobs_notes.kind, flask_jobs_notes."key", flask_jobs_notes.at
 FROM flask_jobs_notes
 WHERE flask_jobs_notes.kind = :note_kind
-ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes.`key` DESC
-LIMIT :keep, :limit;
+ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes."key" DESC
+LIMIT :limit
+OFFSET :keep;
 
 -- write_notes, now and then: deletes a note, unless it was written again.
 -- [_NoteStatements.delete_old]
@@ -2441,7 +2299,7 @@ LIMIT :keep, :limit;
 --   :note_at    the instant that the note is about
 DELETE FROM flask_jobs_notes
 WHERE flask_jobs_notes.kind = :note_kind
-    AND flask_jobs_notes.`key` = :note_key
+    AND flask_jobs_notes."key" = :note_key
     AND flask_jobs_notes.at = :note_at;
 
 -- advance: writes a schedule, unless another process has changed it.
@@ -2455,9 +2313,9 @@ WHERE flask_jobs_notes.kind = :note_kind
 UPDATE flask_jobs_notes
 SET at=:note_at, until=:note_until, text=:note_text
 WHERE flask_jobs_notes.kind = :note_kind
-    AND flask_jobs_notes.`key` = :note_key
+    AND flask_jobs_notes."key" = :note_key
     AND flask_jobs_notes.text = :note_before
-    AND flask_jobs_notes.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- advance: deletes the ended note of a schedule that is new again.
 -- [_ScheduleStatements.remove_ended]
@@ -2465,8 +2323,8 @@ WHERE flask_jobs_notes.kind = :note_kind
 --   :note_key   key of the note
 DELETE FROM flask_jobs_notes
 WHERE flask_jobs_notes.kind = :note_kind
-    AND flask_jobs_notes.`key` = :note_key
-    AND flask_jobs_notes.until <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs_notes."key" = :note_key
+    AND flask_jobs_notes.until <= (julianday('now') - 2440587.5) * 86400.0;
 
 -- advance: stores a new schedule.
 -- [_ScheduleStatements.add]
@@ -2475,10 +2333,10 @@ WHERE flask_jobs_notes.kind = :note_kind
 --   :note_text   text of the note
 --   :note_at     the instant that the note is about
 --   :note_until  when the note ends
-INSERT INTO flask_jobs_notes (kind, `key`, text, at, until)
+INSERT INTO flask_jobs_notes (kind, "key", text, at, until)
 SELECT :note_kind AS anon_1, :note_key AS anon_2, :note_text AS anon_3, :note_at AS anon_4, :note_until AS anon_5
-FROM DUAL
-WHERE true = 1;
+WHERE 1 = 1
+ON CONFLICT DO NOTHING;
 
 -- advance: notes that the job of a tick was dropped.
 -- [_ScheduleStatements.correct]
@@ -2488,26 +2346,23 @@ WHERE true = 1;
 UPDATE flask_jobs_notes
 SET text=:note_text
 WHERE flask_jobs_notes.kind = :note_kind
-    AND flask_jobs_notes.`key` = :note_key;
+    AND flask_jobs_notes."key" = :note_key;
 
 -- book: locks a quota.
 -- [RateLimits._limit]
 --   :quota_key  key of the quota
 SELECT flask_jobs_limits.amount, flask_jobs_limits.frontier, flask_jobs_limits.last
 FROM flask_jobs_limits
-WHERE flask_jobs_limits.`key` = :quota_key
-FOR UPDATE;
+WHERE flask_jobs_limits."key" = :quota_key;
 
 -- book: stores a new quota.
 -- [RateLimits._add_limit]
 --   :quota_key  key of the quota
 --   :amount     how many starts the quota allows
-INSERT INTO flask_jobs_limits (`key`, amount, frontier, last, until)
-SELECT :quota_key AS anon_1, :amount AS anon_2, 0, 0,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-FROM DUAL
-WHERE true = 1
-ON DUPLICATE KEY UPDATE `key` = flask_jobs_limits.`key`;
+INSERT INTO flask_jobs_limits ("key", amount, frontier, last, until)
+SELECT :quota_key AS anon_1, :amount AS anon_2, 0, 0, (julianday('now') - 2440587.5) * 86400.0 AS anon_3
+WHERE 1 = 1
+ON CONFLICT ("key") DO NOTHING;
 
 -- book: stores where the quota has room.
 -- [RateLimits._keep_limit]
@@ -2518,7 +2373,7 @@ ON DUPLICATE KEY UPDATE `key` = flask_jobs_limits.`key`;
 --   :quota_key     key of the quota
 UPDATE flask_jobs_limits
 SET amount=:amount_now, frontier=:frontier_now, last=:last_now, until=:until_now
-WHERE flask_jobs_limits.`key` = :quota_key;
+WHERE flask_jobs_limits."key" = :quota_key;
 
 -- book: reads how often the slices of a quota are taken.
 -- [RateLimits._taken]
@@ -2527,7 +2382,7 @@ WHERE flask_jobs_limits.`key` = :quota_key;
 --   :end        number of the first slice that does not belong to them
 SELECT flask_jobs_slices.number, flask_jobs_slices.taken
 FROM flask_jobs_slices
-WHERE flask_jobs_slices.`key` = :quota_key
+WHERE flask_jobs_slices."key" = :quota_key
     AND flask_jobs_slices.number >= :first
     AND flask_jobs_slices.number < :end;
 
@@ -2537,21 +2392,21 @@ WHERE flask_jobs_slices.`key` = :quota_key
 --   :slice_number  number of the slice
 UPDATE flask_jobs_slices
 SET taken=(flask_jobs_slices.taken + 1)
-WHERE flask_jobs_slices.`key` = :quota_key
+WHERE flask_jobs_slices."key" = :quota_key
     AND flask_jobs_slices.number = :slice_number;
 
 -- book: takes a slice for the first time.
 -- [RateLimits._add_slice]
 --   :quota_key     key of the quota
 --   :slice_number  number of the slice
-INSERT INTO flask_jobs_slices (`key`, number, taken)
+INSERT INTO flask_jobs_slices ("key", number, taken)
 VALUES (:quota_key, :slice_number, 1);
 
 -- book, give_back, and each end of a job: finds what jobs have booked.
 -- [RateLimits._find_bookings]
 --   :owner0  id of the job that has booked
 --   :owner1  id of the job that has booked
-SELECT flask_jobs_bookings.owner, flask_jobs_bookings.name, flask_jobs_bookings.`key`, flask_jobs_bookings.number,
+SELECT flask_jobs_bookings.owner, flask_jobs_bookings.name, flask_jobs_bookings."key", flask_jobs_bookings.number,
     flask_jobs_bookings.reopens
 FROM flask_jobs_bookings
 WHERE flask_jobs_bookings.owner IN (:owner0, :owner1);
@@ -2564,7 +2419,7 @@ WHERE flask_jobs_bookings.owner IN (:owner0, :owner1);
 --   :slice_number  number of the slice
 --   :reopens       number of the first slice that may have room once the slice is given back
 --   :until         when the booking is over, in epoch seconds
-INSERT INTO flask_jobs_bookings (owner, name, `key`, number, reopens, until)
+INSERT INTO flask_jobs_bookings (owner, name, "key", number, reopens, until)
 VALUES (:owner, :limiter, :quota_key, :slice_number, :reopens, :until);
 
 -- book, give_back, and each end of a job: removes a booking.
@@ -2575,7 +2430,7 @@ VALUES (:owner, :limiter, :quota_key, :slice_number, :reopens, :until);
 DELETE FROM flask_jobs_bookings
 WHERE flask_jobs_bookings.owner = :owner
     AND flask_jobs_bookings.name = :limiter
-    AND flask_jobs_bookings.`key` = :quota_key;
+    AND flask_jobs_bookings."key" = :quota_key;
 
 -- give_back, and each end of a job: lets the next search begin at an earlier slice.
 -- [RateLimits._reopen]
@@ -2583,7 +2438,7 @@ WHERE flask_jobs_bookings.owner = :owner
 --   :quota_key  key of the quota
 UPDATE flask_jobs_limits
 SET frontier=CASE WHEN (flask_jobs_limits.frontier > :reopens) THEN :reopens ELSE flask_jobs_limits.frontier END
-WHERE flask_jobs_limits.`key` = :quota_key;
+WHERE flask_jobs_limits."key" = :quota_key;
 
 -- give_back, and each end of a job: gives back a slice.
 -- [RateLimits._put_back]
@@ -2591,38 +2446,39 @@ WHERE flask_jobs_limits.`key` = :quota_key;
 --   :slice_number  number of the slice
 UPDATE flask_jobs_slices
 SET taken=(flask_jobs_slices.taken - 1)
-WHERE flask_jobs_slices.`key` = :quota_key
+WHERE flask_jobs_slices."key" = :quota_key
     AND flask_jobs_slices.number = :slice_number
     AND flask_jobs_slices.taken > 0;
 
 -- turns: reads which jobs have booked turns that are not over.
 -- [RateLimits._turns]
 --   :limit  how many rows at most
-SELECT flask_jobs_bookings.`key`, flask_jobs_bookings.owner, flask_jobs_bookings.until
+SELECT flask_jobs_bookings."key", flask_jobs_bookings.owner, flask_jobs_bookings.until
 FROM flask_jobs_bookings
-WHERE flask_jobs_bookings.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+WHERE flask_jobs_bookings.until > (julianday('now') - 2440587.5) * 86400.0
 ORDER BY flask_jobs_bookings.until
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- book, now and then: finds bookings that are over.
 -- [RateLimits._old_bookings]
 --   :limit  how many rows at most
-SELECT flask_jobs_bookings.owner, flask_jobs_bookings.name, flask_jobs_bookings.`key`
+SELECT flask_jobs_bookings.owner, flask_jobs_bookings.name, flask_jobs_bookings."key"
 FROM flask_jobs_bookings
-WHERE flask_jobs_bookings.until < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+WHERE flask_jobs_bookings.until < (julianday('now') - 2440587.5) * 86400.0
 ORDER BY flask_jobs_bookings.until
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- book, now and then: finds quotas that are over.
 -- [RateLimits._old_limits]
 --   :limit  how many rows at most
-SELECT flask_jobs_limits.`key`
+SELECT flask_jobs_limits."key"
 FROM flask_jobs_limits
-WHERE flask_jobs_limits.until < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+WHERE flask_jobs_limits.until < (julianday('now') - 2440587.5) * 86400.0
 ORDER BY flask_jobs_limits.until
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- book, now and then: finds slices that are over.
 -- [RateLimits._old_slices]
@@ -2631,24 +2487,25 @@ FOR UPDATE SKIP LOCKED;
 --   :limit      how many rows at most
 SELECT flask_jobs_slices.number
 FROM flask_jobs_slices
-WHERE flask_jobs_slices.`key` = :quota_key
+WHERE flask_jobs_slices."key" = :quota_key
     AND flask_jobs_slices.number < :end
 ORDER BY flask_jobs_slices.number
-LIMIT 0, :limit;
+LIMIT :limit
+OFFSET 0;
 
 -- book, now and then: removes slices that are over.
 -- [RateLimits._remove_slices]
 --   :quota_key  key of the quota
 --   :end        number of the first slice that does not belong to them
 DELETE FROM flask_jobs_slices
-WHERE flask_jobs_slices.`key` = :quota_key
+WHERE flask_jobs_slices."key" = :quota_key
     AND flask_jobs_slices.number < :end;
 
 -- book, now and then: removes a quota that is over.
 -- [RateLimits._remove_limit]
 --   :quota_key  key of the quota
 DELETE FROM flask_jobs_limits
-WHERE flask_jobs_limits.`key` = :quota_key;
+WHERE flask_jobs_limits."key" = :quota_key;
 
 -- acquire: locks the places of a key.
 -- [Locks._rows]
@@ -2656,10 +2513,9 @@ WHERE flask_jobs_limits.`key` = :quota_key;
 --   :places    how many places the key has
 SELECT flask_jobs_locks.place
 FROM flask_jobs_locks
-WHERE flask_jobs_locks.`key` = :lock_key
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place < :places
-ORDER BY flask_jobs_locks.place
-FOR UPDATE;
+ORDER BY flask_jobs_locks.place;
 
 -- acquire: reads the places of a key that are held, by whom, and until when.
 -- [Locks._live]
@@ -2671,11 +2527,11 @@ FROM flask_jobs_locks
 LEFT OUTER JOIN flask_jobs ON flask_jobs.seq = flask_jobs_locks.seq
     AND flask_jobs.token = flask_jobs_locks.token
     AND flask_jobs.state = 2
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-WHERE flask_jobs_locks.`key` = :lock_key
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place < :places
-    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6) OR flask_jobs.seq IS NOT NULL);
+    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
+        OR flask_jobs.seq IS NOT NULL);
 
 -- acquire: takes a place whose holder is gone.
 -- [Locks._take_over]
@@ -2688,8 +2544,8 @@ WHERE flask_jobs_locks.`key` = :lock_key
 --   :lock_place   number of the place
 UPDATE flask_jobs_locks
 SET holder=:lock_holder, job_id=:lock_job, seq=:lock_seq, token=:lock_token,
-    until=((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :seconds)
-WHERE flask_jobs_locks.`key` = :lock_key
+    until=((julianday('now') - 2440587.5) * 86400.0 + :seconds)
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place = :lock_place;
 
 -- acquire: takes a place that was never held.
@@ -2701,12 +2557,11 @@ WHERE flask_jobs_locks.`key` = :lock_key
 --   :lock_seq     number of the holder's reserved row, or NULL
 --   :lock_token   token of the pop that reserved the holder's job, or NULL
 --   :seconds      seconds from now
-INSERT INTO flask_jobs_locks (`key`, place, holder, job_id, seq, token, until)
+INSERT INTO flask_jobs_locks ("key", place, holder, job_id, seq, token, until)
 SELECT :lock_key AS anon_1, :lock_place AS anon_2, :lock_holder AS anon_3, :lock_job AS anon_4, :lock_seq AS anon_5,
-    :lock_token AS anon_6, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :seconds AS anon_7
-FROM DUAL
-WHERE true = 1
-ON DUPLICATE KEY UPDATE `key` = flask_jobs_locks.`key`;
+    :lock_token AS anon_6, (julianday('now') - 2440587.5) * 86400.0 + :seconds AS anon_7
+WHERE 1 = 1
+ON CONFLICT ("key", place) DO NOTHING;
 
 -- extend: asks whether a job still holds its place.
 -- [Locks._is_held]
@@ -2714,16 +2569,16 @@ ON DUPLICATE KEY UPDATE `key` = flask_jobs_locks.`key`;
 --   :lock_holder  id of the holder
 SELECT flask_jobs_locks.place
 FROM flask_jobs_locks
-WHERE flask_jobs_locks.`key` = :lock_key
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.holder = :lock_holder
-    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6) OR (EXISTS (
+    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
+        OR (EXISTS (
         SELECT *
         FROM flask_jobs
         WHERE flask_jobs.seq = flask_jobs_locks.seq
             AND flask_jobs.token = flask_jobs_locks.token
             AND flask_jobs.state = 2
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+            AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
     )));
 
 -- extend: moves the end of a place that is held.
@@ -2732,18 +2587,18 @@ WHERE flask_jobs_locks.`key` = :lock_key
 --   :lock_key     key of the lock
 --   :lock_holder  id of the holder
 UPDATE flask_jobs_locks
-SET until=((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :seconds)
-WHERE flask_jobs_locks.`key` = :lock_key
+SET until=((julianday('now') - 2440587.5) * 86400.0 + :seconds)
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.holder = :lock_holder
     AND flask_jobs_locks.seq IS NULL
-    AND flask_jobs_locks.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+    AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- release: gives up the places of a holder.
 -- [Locks._release]
 --   :lock_key     key of the lock
 --   :lock_holder  id of the holder
 DELETE FROM flask_jobs_locks
-WHERE flask_jobs_locks.`key` = :lock_key
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.holder = :lock_holder;
 
 -- holds: reads a page of the places that are held.
@@ -2751,29 +2606,30 @@ WHERE flask_jobs_locks.`key` = :lock_key
 --   :lock_key    key of the lock
 --   :lock_place  number of the place
 --   :limit       how many rows at most
-SELECT flask_jobs_locks.`key`, flask_jobs_locks.place, flask_jobs_locks.holder, flask_jobs_locks.job_id,
+SELECT flask_jobs_locks."key", flask_jobs_locks.place, flask_jobs_locks.holder, flask_jobs_locks.job_id,
     coalesce(flask_jobs.at, flask_jobs_locks.until) AS coalesce_1
 FROM flask_jobs_locks
 LEFT OUTER JOIN flask_jobs ON flask_jobs.seq = flask_jobs_locks.seq
     AND flask_jobs.token = flask_jobs_locks.token
     AND flask_jobs.state = 2
-    AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-WHERE flask_jobs_locks.`key` >= :lock_key
-    AND (flask_jobs_locks.`key` > :lock_key OR flask_jobs_locks.place > :lock_place)
-    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6) OR flask_jobs.seq IS NOT NULL)
-ORDER BY flask_jobs_locks.`key`, flask_jobs_locks.place
-LIMIT 0, :limit;
+    AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
+WHERE flask_jobs_locks."key" >= :lock_key
+    AND (flask_jobs_locks."key" > :lock_key OR flask_jobs_locks.place > :lock_place)
+    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
+        OR flask_jobs.seq IS NOT NULL)
+ORDER BY flask_jobs_locks."key", flask_jobs_locks.place
+LIMIT :limit
+OFFSET 0;
 
 -- acquire, now and then: finds places that may be abandoned.
 -- [Locks._old]
 --   :limit  how many rows at most
-SELECT flask_jobs_locks.`key`, flask_jobs_locks.place
+SELECT flask_jobs_locks."key", flask_jobs_locks.place
 FROM flask_jobs_locks
-WHERE flask_jobs_locks.until < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+WHERE flask_jobs_locks.until < (julianday('now') - 2440587.5) * 86400.0
 ORDER BY flask_jobs_locks.until
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
 
 -- acquire, now and then: asks whether a place is held.
 -- [Locks._is_live]
@@ -2781,16 +2637,16 @@ FOR UPDATE SKIP LOCKED;
 --   :lock_place  number of the place
 SELECT flask_jobs_locks.place
 FROM flask_jobs_locks
-WHERE flask_jobs_locks.`key` = :lock_key
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place = :lock_place
-    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
-        UTC_TIMESTAMP(6)) / 1e6) OR (EXISTS (
+    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
+        OR (EXISTS (
         SELECT *
         FROM flask_jobs
         WHERE flask_jobs.seq = flask_jobs_locks.seq
             AND flask_jobs.token = flask_jobs_locks.token
             AND flask_jobs.state = 2
-            AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+            AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
     )));
 
 -- acquire, now and then: notes when to look at a held place again.
@@ -2799,8 +2655,8 @@ WHERE flask_jobs_locks.`key` = :lock_key
 --   :lock_key    key of the lock
 --   :lock_place  number of the place
 UPDATE flask_jobs_locks
-SET until=((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + :seconds)
-WHERE flask_jobs_locks.`key` = :lock_key
+SET until=((julianday('now') - 2440587.5) * 86400.0 + :seconds)
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place = :lock_place;
 
 -- acquire, now and then: removes an abandoned place.
@@ -2808,54 +2664,45 @@ WHERE flask_jobs_locks.`key` = :lock_key
 --   :lock_key    key of the lock
 --   :lock_place  number of the place
 DELETE FROM flask_jobs_locks
-WHERE flask_jobs_locks.`key` = :lock_key
+WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place = :lock_place;
 
 -- tally: reads the server's time and a count.
 -- [Counts._read]
 --   :tally_key  key of the count
-SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), (
+SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
     SELECT flask_jobs_tallies.count
     FROM flask_jobs_tallies
-    WHERE flask_jobs_tallies.`key` = :tally_key
-) AS anon_1, (
+    WHERE flask_jobs_tallies."key" = :tally_key
+) AS anon_2, (
     SELECT flask_jobs_tallies.until
     FROM flask_jobs_tallies
-    WHERE flask_jobs_tallies.`key` = :tally_key
-) AS anon_2;
+    WHERE flask_jobs_tallies."key" = :tally_key
+) AS anon_3;
 
 -- counts: reads those of several counts that are not over.
 -- [Counts._read_many]
 --   :tally_key0  key of the count
 --   :tally_key1  key of the count
-SELECT flask_jobs_tallies.`key`, flask_jobs_tallies.count
+SELECT flask_jobs_tallies."key", flask_jobs_tallies.count
 FROM flask_jobs_tallies
-WHERE flask_jobs_tallies.`key` IN (:tally_key0, :tally_key1)
-    AND flask_jobs_tallies.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+WHERE flask_jobs_tallies."key" IN (:tally_key0, :tally_key1)
+    AND flask_jobs_tallies.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- clear: reads a count.
 -- [Counts._find]
 --   :tally_key  key of the count
 SELECT flask_jobs_tallies.count, flask_jobs_tallies.until
 FROM flask_jobs_tallies
-WHERE flask_jobs_tallies.`key` = :tally_key;
-
--- tally: locks a count.
--- [Counts._lock]
---   :tally_key  key of the count
-SELECT flask_jobs_tallies.count, flask_jobs_tallies.until
-FROM flask_jobs_tallies
-WHERE flask_jobs_tallies.`key` = :tally_key
-FOR UPDATE;
+WHERE flask_jobs_tallies."key" = :tally_key;
 
 -- tally: stores a new count.
 -- [Counts._add]
 --   :tally_key  key of the count
-INSERT INTO flask_jobs_tallies (`key`, count, until)
-SELECT :tally_key AS anon_1, 0, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
-FROM DUAL
-WHERE true = 1
-ON DUPLICATE KEY UPDATE `key` = flask_jobs_tallies.`key`;
+INSERT INTO flask_jobs_tallies ("key", count, until)
+SELECT :tally_key AS anon_1, 0, (julianday('now') - 2440587.5) * 86400.0 AS anon_2
+WHERE 1 = 1
+ON CONFLICT ("key") DO NOTHING;
 
 -- tally: changes a count.
 -- [Counts._write]
@@ -2864,20 +2711,20 @@ ON DUPLICATE KEY UPDATE `key` = flask_jobs_tallies.`key`;
 --   :tally_key  key of the count
 UPDATE flask_jobs_tallies
 SET count=:count_now, until=:until_now
-WHERE flask_jobs_tallies.`key` = :tally_key;
+WHERE flask_jobs_tallies."key" = :tally_key;
 
 -- clear, and tally now and then: removes a count.
 -- [Counts._remove]
 --   :tally_key  key of the count
 DELETE FROM flask_jobs_tallies
-WHERE flask_jobs_tallies.`key` = :tally_key;
+WHERE flask_jobs_tallies."key" = :tally_key;
 
 -- tally, now and then: finds counts that are over.
 -- [Counts._old]
 --   :limit  how many rows at most
-SELECT flask_jobs_tallies.`key`
+SELECT flask_jobs_tallies."key"
 FROM flask_jobs_tallies
-WHERE flask_jobs_tallies.until < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+WHERE flask_jobs_tallies.until < (julianday('now') - 2440587.5) * 86400.0
 ORDER BY flask_jobs_tallies.until
-LIMIT 0, :limit
-FOR UPDATE SKIP LOCKED;
+LIMIT :limit
+OFFSET 0;
