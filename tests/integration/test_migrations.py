@@ -19,7 +19,7 @@ from tests.support.databases import POSTGRESQL, own_database, required_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # commands are processes of their own
 
-PAGE = (Path(__file__).parents[2] / "docs" / "schema.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "stores" / "schema.md").read_text("utf-8")
 
 APP = """
 from flask import Flask
