@@ -86,7 +86,7 @@ def test_control_commands_are_read(driver: MemoryDriver) -> None:
     commands = read_commands(driver)
 
     assert commands.stops == {RUNNING: StopRequest(RUNNING, 1, "cy")}
-    assert {(each.order.value, each.supervisor, each.pid, each.by) for each in commands.workers} == {
+    assert {(each.command.value, each.supervisor, each.pid, each.by) for each in commands.workers} == {
         ("pause", read_heartbeats(driver)[0].key, 41, "ann"),
         ("restart", "*", None, "bob"),
     }

@@ -197,7 +197,7 @@ def test_workers_are_told_to_leave(ops: Shop, browser: Browser) -> None:
 
     assert "The workers of supervisor 4711 on web-1 will leave after the present job." in after.text
     (order,) = read_commands(ops.driver()).workers
-    assert (order.order, order.by) == (ControlCommand.LEAVE, "ada@shop")
+    assert (order.command, order.by) == (ControlCommand.LEAVE, "ada@shop")
 
 
 def test_the_log_tells_who_did_what(ops: Shop, browser: Browser) -> None:

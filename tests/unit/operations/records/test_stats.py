@@ -139,7 +139,7 @@ def test_the_log_says_how_many_attempts_are_missing(caplog: pytest.LogCaptureFix
     with Recorder(driver, host="web-1") as recorder:
         recorder.add(marshal.dumps((7, [tuple(attempt())]), 2))
 
-    assert "7 attempts are missing in the figures" in caplog.text
+    assert "7 attempts are missing from the statistics" in caplog.text
     assert recorder.totals.total().outcomes == {"done": 1}
     assert recorder.totals.lost == 7
 
