@@ -14,7 +14,7 @@ DIRECTIVES = {"{toctree}", "{eval-rst}", "{literalinclude}", "{include}"}
 LANGUAGES = {"python", "console", "text", "ini", "sql", "dockerfile", "yaml", *DIRECTIVES}
 
 # Where the paths in CONTRIBUTING.md begin.
-PLACES = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "benchmarks")
+PLACES = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
