@@ -8,11 +8,20 @@ from dataclasses import dataclass
 
 from .envelope import NOW, When, fast_dataclass
 from .errors import InvalidArgument
-from .packages import BatchPush as BatchPush
-from .packages import ChainPush as ChainPush
-from .packages import Package as Package
-from .packages import Push as Push
-from .packages import Role as Role
+from .packages import BatchPush, ChainPush, Package, Push, Role
+
+__all__ = [
+    "LONGEST_NOTE",
+    "BatchPush",
+    "ChainPush",
+    "Note",
+    "Package",
+    "Push",
+    "Pushed",
+    "Role",
+    "ScheduleStep",
+    "pushes_in",
+]
 
 
 @fast_dataclass
