@@ -29,17 +29,19 @@ class CommitQueue:
     `frames` has one frame for the transaction and one for each open savepoint, the transaction's first. It is empty
     while no transaction is open. `stored` are jobs that were stored within the transaction, `discarded` those whose
     savepoint was rolled back; their handlers are told when the transaction ends. `began_unwatched`: the transaction
-    was open before the session was watched, so it may have written through any engine.
+    was open before the session was watched, so it may have written through any engine. `has_jobs`: a job was
+    added during this transaction.
     """
 
-    __slots__ = ("__weakref__", "began_unwatched", "connections", "discarded", "frames", "stored")
+    __slots__ = ("__weakref__", "began_unwatched", "connections", "discarded", "frames", "has_jobs", "stored")
 
     def __init__(self) -> None:
         self.clear()
 
     def __del__(self) -> None:
         # A session that is garbage collected with an open transaction sends no event, but its jobs must be reported.
-        report_discarded(self._unreported(), Reason.DROPPED)
+        if self.frames:
+            report_discarded(self._unreported(), Reason.DROPPED)
 
     def clear(self) -> None:
         """Return to the state before the first transaction."""
@@ -48,16 +50,12 @@ class CommitQueue:
         self.stored: list[QueuedItem] = []
         self.discarded: list[QueuedItem] = []
         self.began_unwatched = False
+        self.has_jobs = False
 
     @property
     def is_open(self) -> bool:
         """Whether there is a transaction that can still commit."""
         return bool(self.frames) and not self.frames[0].is_rolled_back
-
-    @property
-    def has_jobs(self) -> bool:
-        """Whether any job waits."""
-        return any(frame.queued for frame in self.frames)
 
     @property
     def has_written(self) -> bool:
@@ -77,6 +75,7 @@ class CommitQueue:
         """Add jobs to the innermost frame that can still be committed."""
         open_frames = [frame for frame in self.frames if not frame.is_rolled_back] or self.frames
         open_frames[-1].queued.extend(jobs)
+        self.has_jobs = True
 
     def begin(self, transaction: SessionTransaction) -> None:
         """Open a frame for a transaction or savepoint that begins."""
@@ -125,6 +124,9 @@ class CommitQueue:
 
         The queue is empty before any handler is called, because a handler may dispatch jobs itself.
         """
+        if not self.has_jobs:
+            self.clear()
+            return
         root = self.frames[0]
         if root.is_committed and root.queued:
             self._store_in_outer_transaction(root)
@@ -147,7 +149,8 @@ class CommitQueue:
         for handler, items in _by_handler(fitting):
             postponed = set(map(id, handler.store_within(connection, items, is_joined=is_joined)))
             fitting = [queued for queued in fitting if id(queued.item) not in postponed]
-        frame.queued = [queued for queued in frame.queued if queued not in fitting]
+        stored = set(fitting)
+        frame.queued = [queued for queued in frame.queued if queued not in stored]
         self.stored += fitting
 
     def _store_in_outer_transaction(self, root: TransactionFrame) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import sqlite3
 import threading
+from collections.abc import Callable, Sequence
 
 import sqlalchemy as sa
 from sqlalchemy import event
@@ -18,11 +19,11 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionm
 from sqlalchemy.sql.expression import ClauseElement, GenerativeSelect, UpdateBase
 from sqlalchemy.sql.visitors import iterate
 
-from .commit_queue import QUEUE, CommitQueue
+from .commit_queue import QUEUE, CommitQueue, QueuedItem
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
 
-# These names are set as an attribute on session classes and dialects, and go away with those objects.
+# These names are set as an attribute on session classes, dialects and connections, and go away with those objects.
 _WATCHED = "_flask_jobs_watched"
 
 _BEGINS = "_flask_jobs_begins"
@@ -110,9 +111,10 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
         watch_engine(engine)
     queue.connections[engine] = connection
     if queue.has_jobs:
-        listen_to_commit(connection)
+        listen_to_commit(connection, queue.queued())
     # Several sessions may have joined one connection. A write on the connection then counts for all of them.
-    others = (other for other in _queues_on(connection) if other.frames and other is not queue)
+    if others := _queues_on(connection):
+        others = tuple(other for other in others if other.frames and other is not queue)
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
@@ -156,10 +158,22 @@ def _on_execute(
             queue.frames[-1].written.add(connection.engine)
 
 
-def listen_to_commit(connection: sa.Connection) -> None:
-    if not event.contains(connection, "commit", _on_connection_commit):
-        event.listen(connection, "commit", _on_connection_commit)
-        event.listen(connection, "prepare_twophase", _on_connection_prepare)
+def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
+    """Store queued jobs right before the connection commits, if any of these can be stored through it."""
+    # Adding a listener costs as much as the rest of a dispatch, so only the one that will be called is added.
+    if not any(job.handler.shares(job.item, connection.engine) for job in jobs):
+        return
+    if isinstance(connection.get_transaction(), sa.TwoPhaseTransaction):
+        _listen_once(connection, "prepare_twophase", _on_connection_prepare)
+    else:
+        _listen_once(connection, "commit", _on_connection_commit)
+
+
+def _listen_once(connection: sa.Connection, name: str, listener: Callable[..., None]) -> None:
+    marker = f"{_WATCHED}_{name}"
+    if marker not in vars(connection):
+        event.listen(connection, name, listener)
+        setattr(connection, marker, True)
 
 
 def _on_connection_commit(connection: sa.Connection) -> None:
@@ -215,6 +229,8 @@ def is_read_only(statement: str, context: ExecutionContext | None) -> bool:
     """
     compiled = context.compiled if context is not None else None
     element = compiled.statement if compiled is not None else None
+    if isinstance(element, UpdateBase):
+        return False
     if isinstance(element, GenerativeSelect):
         return not _locks(element, statement) and not _changes_data(element, statement)
     return _READ_ONLY.match(statement) is not None and _LOCKING.search(statement) is None

@@ -64,9 +64,10 @@ def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item])
         session.begin()
     of_any_item = cast("CommitHandler[object]", handler)  # the handler only ever gets its own items back
     queue = _queue_of(session)
-    queue.add(QueuedItem(of_any_item, item) for item in items)
+    added = [QueuedItem(of_any_item, item) for item in items]
+    queue.add(added)
     for connection in queue.connections.values():
-        session_events.listen_to_commit(connection)
+        session_events.listen_to_commit(connection, added)
 
 
 def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[Item]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import lru_cache
 from typing import Any
 
 import sqlalchemy as sa
@@ -17,6 +18,8 @@ from .codec import Reference
 
 VALUES = 500
 """The largest number of key values in one query. Every database accepts this many."""
+
+_KEY = "flask_jobs_key"
 
 
 class ModelReferences:
@@ -141,19 +144,29 @@ def _load_model(session: Session, model: Model, references: Sequence[Reference])
                 f"A stored reference to {model.name!r} has {len(reference.identity)} key columns, its table has "
                 f"{len(keys)}."
             )
-    rows = [row for chunk in _chunks(references, VALUES // len(keys)) for row in _query(session, model, keys, chunk)]
+    rows = [row for chunk in _chunks(references, VALUES // len(keys)) for row in _query(session, model, mapper, chunk)]
     return _rows_by_reference(references, rows)
 
 
-def _query(
-    session: Session, model: Model, keys: Sequence[sa.ColumnElement[Any]], references: Sequence[Reference]
-) -> Sequence[object]:
-    if len(keys) == 1:
-        wanted = keys[0].in_([reference.identity[0] for reference in references])
-    else:
-        wanted = sa.tuple_(*keys).in_([reference.identity for reference in references])
+@lru_cache(maxsize=256)
+def _select_by_key(mapper: Mapper[Any], *, is_single: bool) -> sa.Select[Any]:
+    """Select the rows whose key is in the parameter `_KEY`, or equals it if `is_single`.
+
+    Cached, because building a statement and its cache key takes longer than executing it.
+    """
+    keys = mapper.primary_key
+    key = keys[0] if len(keys) == 1 else sa.tuple_(*keys)
+    wanted = sa.bindparam(_KEY, type_=key.type, expanding=not is_single)
+    return sa.select(mapper.class_).where(key == wanted if is_single else key.in_(wanted))
+
+
+def _query(session: Session, model: Model, mapper: Mapper[Any], references: Sequence[Reference]) -> Sequence[object]:
+    is_composite = len(mapper.primary_key) > 1
+    keys = [reference.identity if is_composite else reference.identity[0] for reference in references]
+    is_single = len(keys) == 1 and not is_composite
+    select = _select_by_key(mapper, is_single=is_single)
     try:
-        return session.scalars(sa.select(model.cls).where(wanted)).unique().all()
+        return session.scalars(select, {_KEY: keys[0] if is_single else keys}).unique().all()
     except exc.DBAPIError as error:
         if isinstance(error, exc.DataError):
             raise _key_mismatch(model) from error
