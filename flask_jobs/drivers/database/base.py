@@ -200,14 +200,16 @@ class DatabaseBase(Driver):
 
         A worker that gets no notification finds the jobs a little later by itself.
         """
-        if self.notifier.is_active:
+        if queues_due := self.notifier.queues_to_notify(queues):
             with suppress(JobsError), self.translating(), self.lending() as connection:
-                self._wake(connection, queues)
+                self._send_notification(connection, queues_due)
 
     def _wake(self, connection: PoolProxiedConnection, queues: Collection[str]) -> None:
-        if not (queues_due := self.notifier.queues_to_notify(queues)):
-            return
-        statement, parameters = self.notifier.notification(queues_due)
+        if queues_due := self.notifier.queues_to_notify(queues):
+            self._send_notification(connection, queues_due)
+
+    def _send_notification(self, connection: PoolProxiedConnection, queues: Collection[str]) -> None:
+        statement, parameters = self.notifier.notification(queues)
         alone = SingleStatement(statement, statement.bind(parameters, clocks.now()), (), lasting=True)
         module = self.engine.dialect.loaded_dbapi
         with suppress(module.Error):  # a failed notification does not undo the commit before it

@@ -181,8 +181,8 @@ class JobInserter:
 
 def check_names(pushes: Sequence[Push]) -> None:
     """Raise `InvalidArgument` for an invalid queue name, before any statement is sent."""
-    for push in pushes:
-        queue_name(push.envelope.queue)
+    for queue in {push.envelope.queue for push in pushes}:
+        queue_name(queue)
 
 
 def select_head() -> sa.Select[Any]:

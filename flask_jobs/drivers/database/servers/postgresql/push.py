@@ -30,6 +30,7 @@ class PostgresqlJobInserter(JobInserter):
         self._free_keys = text_statement(sql.FREE_KEYS, local_clock=local_clock)
         self._store = _for_each_target(sql.STORE, local_clock=local_clock)
         self._store_one = _for_each_target(sql.STORE_ONE, local_clock=local_clock)
+        self._store_new = _for_each_target(sql.STORE_NEW, local_clock=local_clock)
 
     def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
@@ -60,11 +61,15 @@ class PostgresqlJobInserter(JobInserter):
 
     def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new ones of up to `PORTION` jobs."""
-        rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=have_ties(pushes))
+        # In the driver's own transaction, a generated id may belong to a push that is repeated after a lost reply.
+        is_new = len(pushes) == 1 and pushes[0].has_new_id and not isinstance(transaction, OwnTransaction)
+        rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
         if keys := _keys(pushes):
             transaction.run(self._free_keys, keys)
-        found = self._rows_left_out(transaction, rows)
-        answers = _answers(pushes, found)
+        if is_new:
+            answers = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
+        else:
+            answers = _answers(pushes, self._rows_left_out(transaction, rows))
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
         return self._explained(transaction, answers, rows) if keys else answers
 
@@ -101,12 +106,11 @@ def _for_each_target(text: str, *, local_clock: bool) -> dict[bool, Statement]:
 
 def _given(rows: Sequence[Parameters], *, within: bool) -> dict[str, object]:
     # The server takes longer to read JSON than to store rows, so 0 and NULL are left out.
-    sent = [{name: value for name, value in row.items() if value or _counts(name, value)} for row in rows]
+    sent = [
+        {name: value for name, value in row.items() if value or (value is not None and name in sql.ZERO_COUNTS)}
+        for row in rows
+    ]
     return {"rows": json.dumps(sent, separators=(",", ":")), "within": within}
-
-
-def _counts(name: str, value: object) -> bool:
-    return value is not None and name in sql.ZERO_COUNTS
 
 
 def _keys(pushes: Sequence[Push]) -> dict[str, object]:
@@ -128,6 +132,6 @@ def _answers(pushes: Sequence[Push], found: Sequence[tuple[Any, ...]]) -> list[P
     answers: list[Pushed] = []
     for push in pushes:
         id_ = push.envelope.id
-        answers.append(Pushed(id_, stored=id_ not in left_out))
+        answers.append(Pushed(id_, id_ not in left_out))
         left_out.add(id_)
     return answers

@@ -4,7 +4,7 @@ After an expired lease, and with settlements other than plain acknowledgements, 
 several statements: change both.
 
 Each changes rows in its common table expressions and takes rows as JSON, so that one text serves any number of rows.
-`{now}` stands for the present time. `docs/statements/postgresql.sql` shows each statement whole, with its arguments.
+`{now}` stands for the present time. `tests/snapshots/postgresql.sql` shows each statement whole, with its arguments.
 
 Plans must not depend on statistics. So rows are named by an array, which the planner always expects to be short; `IS
 TRUE` hides a comparison from other indexes; and `OFFSET 0` keeps a subquery from becoming a join that reads a whole
@@ -32,9 +32,9 @@ stored AS (
         retry_until, retried_from, body, ties, unique_key, key_until
     )
     SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
-        coalesce(g.due_amount, 0) + coalesce(g.due_relative, 0) * {now}, '', {now},
-        g.retry_amount + coalesce(g.retry_relative, 0) * {now}, g.retried_from, g.body, g.ties, g.unique_key,
-        g.key_amount + coalesce(g.key_relative, 0) * {now}
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative, 0) * (SELECT {now}), '', (SELECT {now}),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT {now}), g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT {now})
     FROM given g
     WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until > {now} OFFSET 0)
         AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
@@ -46,11 +46,12 @@ stored AS (
 SELECT g.id FROM given g WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id)"""
 """Stores new jobs, and returns the ids of those that it left out because their id is used or their unique key is held.
 
-`within` says that this happens in a transaction of the app, which may have any isolation level.
+`within` says that this happens in a transaction of the app, which may have any isolation level. `(SELECT {now})`
+is computed once instead of for each row.
 """
 
 CONFLICT_TARGETS = {False: "(id)", True: ""}
-"""The `{target}` of `STORE` and `STORE_ONE`, by whether any job has a unique key.
+"""The `{target}` of the `STORE` statements, by whether any job has a unique key.
 
 A target names a single index, so statements with keys have none. They also skip a row whose `seq` is taken, and the
 caller must find the reason for every skipped row.
@@ -75,6 +76,20 @@ WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until >
 ON CONFLICT {target} DO NOTHING
 RETURNING j.id"""
 """Stores one job like `STORE`, and returns its id if it was stored. The server plans it in much less time."""
+
+STORE_NEW = """
+INSERT INTO flask_jobs (
+    id, name, queue, state, at, token, pushed_at,
+    retry_until, retried_from, body, ties, unique_key, key_until
+)
+VALUES (
+    %(id)s::text, %(name)s::text, %(queue)s::text, %(state)s::smallint,
+    %(due_amount)s::float8 + %(due_relative)s::int * {now}, '', {now},
+    %(retry_amount)s::float8 + %(retry_relative)s::int * {now}, %(retried_from)s::text, %(body)s::text,
+    %(ties)s::text, %(unique_key)s::text, %(key_amount)s::float8 + %(key_relative)s::int * {now}
+)
+ON CONFLICT {target} DO NOTHING"""
+"""Stores one job with a newly generated id in the app's transaction. It reads no table, so there is nothing to plan."""
 
 FREE_KEYS = """
 UPDATE flask_jobs SET unique_key = NULL, key_until = NULL
