@@ -82,7 +82,8 @@ def json_events(app: Flask, name: str) -> Iterator[None]:
     """Within the block, write each event of the app's jobs to stdout as a line of JSON."""
     worker = {"worker": name, "pid": os.getpid()}
     with ExitStack() as stack:
-        for signal in events.OWN_SIGNALS:
+        # Readers rely on `worker-started` being a worker's first line.
+        for signal in set(events.OWN_SIGNALS) - {events.worker_process_started}:
             stack.enter_context(signal.connected_to(_writer(signal, worker), app))
         yield
 
