@@ -5,12 +5,13 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from .control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, ReleaseJob, current_job
+    from .control import Cursor, DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, ReleaseJob, current_job
     from .dashboard.access import Access
     from .dispatch.results import Batch, Cancellation, CancelStatus, Dispatched, Status
     from .errors import (
         BatchNotFound,
         CapabilityMissing,
+        CheckpointError,
         ConfigurationError,
         ConnectionLost,
         InvalidArgument,
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
         ModelNotFound,
         NewerVersion,
         NoCurrentJob,
+        NoResult,
         NotRegistered,
         PushFailed,
         SchemaMissing,
@@ -63,6 +65,7 @@ if TYPE_CHECKING:
     from .middleware.locks import ConcurrencyLimit, WithoutOverlapping
     from .middleware.rate_limited import RateLimited
     from .middleware.throttles_exceptions import ThrottlesExceptions
+    from .records.info import JobInfo, JobState
     from .registry.consumers import Message
     from .registry.limits import Limit
 
@@ -73,16 +76,20 @@ __all__ = [
     "CancelStatus",
     "Cancellation",
     "CapabilityMissing",
+    "CheckpointError",
     "ConcurrencyLimit",
     "ConfigurationError",
     "ConnectionLost",
+    "Cursor",
     "DiscardJob",
     "Dispatched",
     "FailJob",
     "FailOnException",
     "InvalidArgument",
     "Job",
+    "JobInfo",
     "JobInterrupted",
+    "JobState",
     "JobStopped",
     "JobTimeout",
     "Jobs",
@@ -96,6 +103,7 @@ __all__ = [
     "ModelNotFound",
     "NewerVersion",
     "NoCurrentJob",
+    "NoResult",
     "NotRegistered",
     "PushFailed",
     "RateLimited",
@@ -153,6 +161,7 @@ _MODULES = (
     "middleware.locks",
     "middleware.rate_limited",
     "middleware.throttles_exceptions",
+    "records.info",
     "registry.consumers",
     "registry.limits",
 )

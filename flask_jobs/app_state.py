@@ -16,6 +16,7 @@ from flask import Flask, current_app, has_app_context, request_started
 
 from . import config, drivers, log
 from .config import ConnectionSettings
+from .dispatch.builder import NamedConnection
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
 from .dispatch.session_discovery import sessions_of, watch_from_first_context
@@ -35,14 +36,17 @@ from .middleware.rate_limited import RateLimited
 from .middleware.services import AppServices, LocalServices
 from .migrations import exclude_tables_from_autogenerate
 from .pushes import Push, Pushed
+from .records.checkpoints import Checkpoints, Simulation
+from .records.service import AppRecords
 from .registry.consumers import Message
+from .registry.options import record_options
 from .registry.registry import Registry
 from .registry.schedules import Schedule
 from .scheduling.scheduler import LOOK_EVERY, ScheduleKeeper
 from .serializer.late_references import LateReferences
 from .serializer.metadata import JobTick
 from .serializer.serializer import Serializer
-from .serializer.signing import Signer, Unsigned
+from .serializer.signing import ENVELOPE_SALT, Signer, Unsigned
 from .store import Store
 from .ticks import Timing
 
@@ -100,8 +104,9 @@ class AppState:
             connections=self.connections,
             sessions=lambda: self.sessions,
             events=self.events,
-            check=self.check_limiters,
+            check=self.check_job,
         )
+        self.records = AppRecords(self)
         self.workflows = WorkflowDispatcher(self.dispatcher, self.events)
 
     @property
@@ -118,7 +123,7 @@ class AppState:
             self._lacks_key, tracing = not self.app.secret_key, self._find_tracing()
             self._serializer = Serializer(
                 self.registry,
-                signer=self._signer(),
+                signer=self.new_signer(ENVELOPE_SALT),
                 references=LateReferences(self.registry, lambda: self.sessions.current()),
                 max_payload=self.config.max_payload,
                 trace=None if tracing is None else tracing.dispatch,
@@ -208,12 +213,16 @@ class AppState:
             self._executors[connection] = self.new_executor(connection)
         return self._executors[connection]
 
-    def new_executor(self, connection: str, test_store: Callable[[str], Store] | None = None) -> Executor:
+    def new_executor(
+        self, connection: str, test_store: Callable[[str], Store] | None = None, simulation: Simulation | None = None
+    ) -> Executor:
         """Create an executor. In a test, `test_store` returns the store for locks and limits."""
         tracing = self._find_tracing()
         return Executor(
             decode=lambda envelope: self.serializer.decode(envelope, restores=True),
             find_redactor=lambda envelope: self.serializer.redactor(envelope),
+            record_options=self.records.options_of,
+            new_checkpoints=partial(Checkpoints, self, connection, simulation),
             context=self.job_context,
             cleanup=lambda: self.sessions.remove(),
             expire_rows=lambda: self.sessions.expire_rows(),
@@ -264,6 +273,14 @@ class AppState:
             finally:
                 self.sessions.remove()
 
+    def check_job(self, job: Job, connection: NamedConnection) -> None:
+        """Raise if a worker of this connection could not run the job."""
+        cls = type(job)
+        if cls.middleware is not Job.middleware:
+            self.check_limiters(job)
+        if record_options(cls) is not None:
+            self.records.check(cls, connection.settings, connection.driver)
+
     def check_limiters(self, job: Job) -> None:
         """Raise if the job's middleware names a limiter that there is not, or is made with a wrong argument."""
         if type(job).middleware is Job.middleware:
@@ -278,11 +295,12 @@ class AppState:
             if isinstance(layer, RateLimited):
                 self.registry.require_limiter(layer.limiter)
 
-    def _signer(self) -> Signer | Unsigned:
+    def new_signer(self, salt: bytes) -> Signer | Unsigned:
+        """Create a signer with the app's current keys."""
         key = self.app.secret_key
         if not key or not self.config.sign:
             return Unsigned()
-        return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or ())
+        return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or (), salt=salt)
 
     def _make_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
         surroundings = replace(self._surroundings(settings), answer_within=answer_within)

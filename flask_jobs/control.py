@@ -9,7 +9,8 @@ import datetime as dt
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NoReturn, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
 from werkzeug.local import LocalProxy
 
@@ -22,6 +23,10 @@ from .validation import seconds
 
 if TYPE_CHECKING:
     from .dispatch.results import Batch
+    from .records.checkpoints import Checkpoints
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class ReleaseJob(BaseException):
@@ -160,6 +165,27 @@ class Run(Protocol):
     def find_batch(self) -> Batch | None:
         """Return the job's batch, or None if the job belongs to none."""
 
+    def open_checkpoints(self) -> Checkpoints:
+        """Return the steps and cursors of this attempt."""
+
+
+class Cursor(Generic[T]):
+    """A job's position in a loop, which survives the attempt. See `current_job.cursor`."""
+
+    def __init__(self, value: T, checkpoint: Callable[[T], None]) -> None:
+        self._value = value
+        self._checkpoint = checkpoint
+
+    @property
+    def value(self) -> T:
+        """The last committed position, or the start."""
+        return self._value
+
+    def commit(self, value: T) -> None:
+        """Commit the app's session and store the position. The job may yield here, and resume from the top."""
+        self._checkpoint(value)
+        self._value = value
+
 
 @dataclass(frozen=True, slots=True)
 class ChainPosition:
@@ -226,6 +252,18 @@ class JobContext:
         if not isinstance(done, int | float) or not isinstance(total, int | float | None):
             raise InvalidArgument("progress() takes numbers: done, and total if it is known.")
         self.run.report(Progress(done, total, redact(str(message))))
+
+    def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call the function, commit the app's session and store the value. Later attempts get the stored value.
+
+        If the function raises, the session is rolled back. For a coroutine function, await the step. The job may yield
+        before a new step, and resume from the top.
+        """
+        return cast("T", self.run.open_checkpoints().step(name, partial(function, *args, **kwargs)))
+
+    def cursor(self, name: str, *, start: T) -> Cursor[T]:
+        """Return a cursor at the position that an earlier attempt committed under this name, or at `start`."""
+        return self.run.open_checkpoints().cursor(name, start)
 
     def release(self, delay: float = 0) -> NoReturn:
         """Stop here and put the job back into its queue, due in `delay` seconds. The attempt is spent."""

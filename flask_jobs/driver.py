@@ -20,13 +20,19 @@ from . import clock
 from .envelope import Exchange, Hook, Popped, Progress, Reservation, Room, Settled, Settlement
 from .pushes import BatchPush, ChainPush, Note, Package, Push, Pushed, ScheduleStep
 from .store import Store
-from .stored import FailedJob, Sizes, State, StoredBatch, StoredChain, StoredJob, StoredNote
+from .stored import FailedJob, Sizes, State, StoredBatch, StoredChain, StoredJob, StoredNote, StoredRecord
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
 
 PORTION = 1_000
 """The most jobs that one atomic step touches: in `push`, and in the steps for operators even with a higher `limit`."""
+
+UNFINISHED_RECORD = 7 * 86_400.0
+"""Seconds from the first claim or the latest checkpoint until a record is due for deletion."""
+
+POSTPONE_RECORD = 3_600.0
+"""Seconds by which the deletion of a record is postponed while it is still needed."""
 
 _DELETED_AT_ONCE, _DELETE_EVERY = 100, 60.0
 
@@ -244,6 +250,10 @@ class Inspectable(Driver):
     def find(self, job_id: str) -> StoredJob | None:
         """Return the stored job with this id, from any queue, or None."""
 
+    def find_in_store(self, job_id: str) -> StoredJob | None:
+        """Like `find`, but never contacts a message broker, so it is cheap enough to poll."""
+        return self.find(job_id)
+
     @abstractmethod
     def cancel(self, job_id: str) -> bool:
         """Remove a job that is not reserved, and say whether it was there. A job with an expired lease can go, too."""
@@ -454,6 +464,66 @@ class KeepsSchedules(KeepsNotes):
         The answer to a step is False if the note has another text than the step expects: then nothing was written.
         Otherwise it is that of the push, or True for a step without one.
         """
+
+
+class KeepsRecords(Driver):
+    """Keeps a record for each job that uses `keep_result`, `atomic`, steps or cursors.
+
+    `retry` and `retry_many` move a job's record to the new id in the same atomic step.
+    """
+
+    @abstractmethod
+    def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
+        """Give the job's record a new stamp and return it, so that earlier holders can no longer write.
+
+        Lock the record first, then check the reservation: a stale one changes nothing and returns None. A job without a
+        record takes over that of `retried_from`. Failing that, `create` stores `StoredRecord.new`, due in
+        `UNFINISHED_RECORD` seconds; without `create` the call returns None.
+        """
+
+    @abstractmethod
+    def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
+        """Replace the text and the stamp, as durably as a settlement, and make the record due in `seconds`.
+
+        Returns the new record, or None if the stored one is gone or has another stamp.
+        """
+
+    @abstractmethod
+    def find_record(self, job_id: str) -> StoredRecord | None:
+        """Return the record with this `job_id`, else the newest with this `first_id`, else None."""
+
+    @abstractmethod
+    def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
+        """Return a page of the records of a chain or batch by `first_id`; `after` is the last of the previous page."""
+
+    @abstractmethod
+    def move_record(self, old_id: str, new_id: str) -> None:
+        """Change a record's `job_id` and stamp. Does nothing if `old_id` has no record, or `new_id` has one."""
+
+    @abstractmethod
+    def delete_old_records(self, limit: int = PORTION) -> int:
+        """Delete or postpone up to `limit` due records, and return how many. 0 means that none is left.
+
+        A record is postponed by `POSTPONE_RECORD`, keeping its stamp, while its job is stored or has failed, its chain
+        exists, or its batch has pending or failed members or callbacks.
+        """
+
+
+class WritesRecordsWithin(KeepsRecords):
+    """Writes records within a transaction of the application, which makes atomic jobs possible.
+
+    `delete_old_records` must skip the records of reserved jobs: a write would conflict with the application's snapshot.
+    """
+
+    @abstractmethod
+    def shares(self, engine: sa.Engine) -> bool:
+        """Whether records can be written through a connection of this engine."""
+
+    @abstractmethod
+    def write_record_within(
+        self, connection: sa.Connection, record: StoredRecord, text: str, seconds: float
+    ) -> StoredRecord | None:
+        """Like `write_record`, but through the application's connection. Claims wait until its transaction ends."""
 
 
 class KeepsTables(Driver):

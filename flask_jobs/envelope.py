@@ -112,6 +112,11 @@ class Envelope:
     ties: Ties | None = None
 
     @property
+    def owner(self) -> str | None:
+        """The id of the job's chain or batch, or None."""
+        return None if self.ties is None else self.ties.chain or self.ties.batch
+
+    @property
     def stops_partition(self) -> bool:
         """Whether the job blocks its partition after a permanent failure."""
         return self.partition is not None and self.partition.stops

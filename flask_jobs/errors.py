@@ -16,6 +16,8 @@
     ├── MaxAttemptsExceeded     a limit of the job was reached before its body could run again
     ├── WorkerDied              the worker process ended while the job's body ran
     ├── CapabilityMissing       the connection's driver does not support this operation
+    ├── CheckpointError         a job broke a rule of steps, cursors or `atomic`
+    ├── NoResult                the job has no stored return value
     ├── BatchNotFound           the batch is not stored, or not any more
     ├── KeyHeld                 another job holds the unique key of a failed job, which cannot be retried now
     ├── StoreError              a store failed; has the jobs that are to be pushed again
@@ -107,6 +109,14 @@ class WorkerDied(JobsError):
 
 class CapabilityMissing(JobsError):
     """The connection's driver does not support this operation."""
+
+
+class CheckpointError(JobsError):
+    """A job broke a rule of steps, cursors or `atomic`. It fails permanently; the message says what to change."""
+
+
+class NoResult(JobsError):
+    """The job has no stored return value: it has not succeeded, or does not set `keep_result`."""
 
 
 class BatchNotFound(JobsError):

@@ -6,7 +6,7 @@ import what they need; the rest is imported when the first app is connected.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta, tzinfo
 from functools import cache
@@ -25,6 +25,7 @@ from .errors import StoreError
 from .job import Job, Task
 from .migrations import exclude_tables_from_autogenerate
 from .pushes import Role
+from .records.info import JobInfo, Returns
 from .registry.consumers import Message, check_consumer
 from .registry.limits import LimiterFunction
 from .registry.options import options_of_dispatch
@@ -47,6 +48,9 @@ V = TypeVar("V")
 L = TypeVar("L", bound=LimiterFunction)
 U = TypeVar("U", bound=Callable[[dict[str, Any]], dict[str, Any]])
 S = TypeVar("S", bound=type[Job] | Task[..., Any])
+
+JobOf = Task[..., R] | type[Returns[R]]
+AsyncJobOf = JobOf[Coroutine[Any, Any, R]]
 
 
 class Jobs:
@@ -336,6 +340,71 @@ class Jobs:
         callbacks = {Role.THEN: then, Role.CATCH: catch, Role.FINALLY: finally_}
         return state.workflows.batch(jobs, callbacks, options, name=name, allow_failures=allow_failures)
 
+    @overload
+    def find_job(
+        self,
+        id: str | UUID | Dispatched,
+        *,
+        of: AsyncJobOf[R],
+        wait: float | timedelta = 0,
+        connection: str | None = None,
+    ) -> JobInfo[R] | None: ...
+
+    @overload
+    def find_job(
+        self, id: str | UUID | Dispatched, *, of: JobOf[R], wait: float | timedelta = 0, connection: str | None = None
+    ) -> JobInfo[R] | None: ...
+
+    @overload
+    def find_job(
+        self,
+        id: str | UUID | Dispatched,
+        *,
+        of: None = None,
+        wait: float | timedelta = 0,
+        connection: str | None = None,
+    ) -> JobInfo[Any] | None: ...
+
+    def find_job(
+        self,
+        id: str | UUID | Dispatched,  # noqa: A002  # as in `dispatch`
+        *,
+        of: JobOf[Any] | None = None,
+        wait: float | timedelta = 0,
+        connection: str | None = None,
+    ) -> JobInfo[Any] | None:
+        """Return a job's state, progress, error and result. None if the id is unknown or malformed.
+
+        `of` is the expected task or class: it types the result, supplies the default connection, and makes any other
+        job None. `wait` polls for up to that many seconds until the job has ended, and raises `InvalidArgument` where
+        that could deadlock: inside a job, or before the caller's own commit.
+        """
+        from .records.lookup import JobLookup
+
+        return JobLookup(self.state, of).find(id, wait=wait, connection=connection)
+
+    @overload
+    def results(
+        self, of: AsyncJobOf[R], *, within: str | UUID | None = None, connection: str | None = None
+    ) -> Iterator[R]: ...
+
+    @overload
+    def results(
+        self, of: JobOf[R], *, within: str | UUID | None = None, connection: str | None = None
+    ) -> Iterator[R]: ...
+
+    def results(
+        self, of: JobOf[Any], *, within: str | UUID | None = None, connection: str | None = None
+    ) -> Iterator[Any]:
+        """Iterate over the results of one task or class in a chain or batch, in dispatch order.
+
+        `within` is the id of the chain or batch, by default that of the running job. Jobs that have not succeeded are
+        left out. Raises `InvalidArgument` if `of` does not set `keep_result`.
+        """
+        from .records.lookup import JobLookup
+
+        return JobLookup(self.state, of).results(within=within, connection=connection)
+
     def find_batch(self, batch_id: str, *, connection: str | None = None) -> Batch | None:
         """Return the batch with this id, or None if there is none or it was pruned."""
         return self.state.workflows.find_batch(batch_id, Options(connection=connection))
@@ -385,15 +454,28 @@ class Jobs:
 
         return queue_of(self.state, connection)
 
-    def run(self, job: Job, *, attempt: int = 1, scheduled_for: datetime | None = None) -> Result:
+    def run(
+        self,
+        job: Job,
+        *,
+        attempt: int = 1,
+        scheduled_for: datetime | None = None,
+        resume: bool = False,
+        crash_at: str | None = None,
+    ) -> Result:
         """Run one attempt of a job as a worker would, and return its result. For tests.
 
         `attempt` is the number of the attempt, so that a test can also try the last one. `scheduled_for` is the tick
         that `current_job` tells, as if a schedule had made the job.
+
+        `resume` makes the job yield at every checkpoint. `crash_at` ends one attempt just before that step or cursor is
+        stored. In both cases the job continues in a fresh context.
         """
         from .testing.run import run_once
 
-        return run_once(self.state, job, attempt_number=attempt, scheduled_for=scheduled_for)
+        return run_once(
+            self.state, job, attempt_number=attempt, scheduled_for=scheduled_for, resume=resume, crash_at=crash_at
+        )
 
     def work_one(self, *queues: str, connection: str | None = None) -> Result | None:
         """Run one due job of these queues as a worker would, and return its result. None if no job is due.

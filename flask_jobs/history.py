@@ -97,6 +97,11 @@ def summary(error: BaseException) -> str:
     return storable(f"{_type_name(error)}: {_message(error)}").splitlines()[0][:500]
 
 
+def latest_failure(history: Sequence[Entry]) -> str | None:
+    """Return the reason of the latest failed attempt, or None."""
+    return next((entry.reason for entry in reversed(history) if entry.event in _FAILURES), None)
+
+
 def latest_traceback(error: BaseException) -> str:
     """Return the traceback for the history of a job that is tried again. A long one loses its middle."""
     if not needs_traceback(error):

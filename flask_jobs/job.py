@@ -9,7 +9,7 @@ import sys
 import uuid
 import warnings
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dis import opmap
 from functools import lru_cache
 from types import CodeType
@@ -103,6 +103,13 @@ class Job:
     delete_when_missing: bool | None = None
     """Whether the job ends quietly if a database row that it refers to is gone; None: what the row's model says."""
 
+    # These two have no value here, which a dataclass field of the same name would inherit as its default.
+    keep_result: ClassVar[float | dt.timedelta | None]
+    """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. By default it is not."""
+
+    atomic: ClassVar[bool]
+    """Whether the library commits the job's session exactly once, with the jobs it dispatches. Off by default."""
+
     version: int = 1
     """The version of the stored fields. Raise it when the fields change, and register an upcaster."""
 
@@ -115,8 +122,8 @@ class Job:
         if isinstance(cls.sensitive, Iterable | None) and names.keys() - sensitive_names(cls.sensitive):
             cls.sensitive = tuple(names)
 
-    def handle(self) -> Awaitable[None] | None:
-        """Do the work. May be `async def`."""
+    def handle(self) -> object:
+        """Do the work. May be `async def`. The return value is stored if the job sets `keep_result`."""
         raise TypeError(f"{type(self).__name__} has no handle() method. Define the job's work there.")
 
     def middleware(self) -> Sequence[Middleware]:
@@ -161,10 +168,9 @@ class TaskJob(Job):
     def __init__(self, arguments: Mapping[str, object]) -> None:
         self.arguments = dict(arguments)
 
-    def handle(self) -> Awaitable[None] | None:
+    def handle(self) -> object:
         """Call the function with the stored arguments."""
-        result = self.call_with_arguments(type(self).function)
-        return result if result is not None and inspect.isawaitable(result) else None
+        return self.call_with_arguments(type(self).function)
 
     def call_with_arguments(self, function: Callable[..., Any]) -> Any:
         """Call any function with the stored arguments and return its result."""
@@ -192,6 +198,11 @@ class Task(Generic[P, R]):
             self._unchecked_calls -= 1
             _warn_if_thrown_away(job, self.__name__)
         return job
+
+
+def body_of(cls: type[Job]) -> Callable[..., Any]:
+    """Return the function of a task, or the `handle` method of any other job class."""
+    return cls.function if issubclass(cls, TaskJob) else cls.handle
 
 
 def require_job(job: object) -> None:

@@ -1,4 +1,4 @@
-"""What operators see of a store: jobs, failed jobs, chains, batches and notes."""
+"""What operators see of a store: jobs, failed jobs, chains, batches, notes and records."""
 
 from __future__ import annotations
 
@@ -169,3 +169,23 @@ class StoredNote:
     at: float
     until: float
     age: float
+
+
+@dataclass(frozen=True, slots=True)
+class StoredRecord:
+    """The record of a job: its steps, cursors and result, in a `text` that drivers never parse.
+
+    `first_id` is the id that the dispatch returned, `owner` the id of the job's chain or batch. Every claim, write and
+    move replaces `stamp`. An empty `text` means that the job starts from the beginning.
+    """
+
+    job_id: str
+    first_id: str
+    owner: str | None
+    stamp: str
+    text: str = field(repr=False)
+
+    @classmethod
+    def new(cls, envelope: Envelope, stamp: str) -> StoredRecord:
+        """Return the empty record that a job's first claim creates."""
+        return cls(envelope.id, envelope.retried_from or envelope.id, envelope.owner, stamp, "")

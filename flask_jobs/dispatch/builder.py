@@ -14,7 +14,7 @@ from ..errors import CapabilityMissing, InvalidArgument
 from ..ids import derived_id, new_id
 from ..job import Job, require_body, require_job
 from ..pushes import BatchPush, ChainPush, Push, Role
-from ..registry.options import Checker, deadline, partition_of, unique_key_of
+from ..registry.options import Checker, deadline, partition_of, record_options, unique_key_of
 from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
 from ..serializer.serializer import Serializer
 from ..validation import job_id, queue_name, when
@@ -52,7 +52,7 @@ class EnvelopeBuilder:
         self,
         connections: Connections,
         serializer: Callable[[Driver], Serializer],
-        check: Callable[[Job], None],
+        check: Callable[[Job, NamedConnection], None],
     ) -> None:
         self._check = check
         self._check_options = Checker()
@@ -79,6 +79,8 @@ class EnvelopeBuilder:
         envelope = self._envelope(job, connection, queue, None, id_, options.overrides)
         # By position: keywords in a call of a class cost a dictionary for each job.
         push = Push(envelope, _due(options), options.front, deadline(job), False, not is_named, is_named)
+        if (recorded := record_options(type(job))) is not None and recorded.keep_result:
+            push = replace(push, is_named=True)  # bypasses a broker, in which `find_job` could not see the job
         return push if envelope.ties is None else _require_order(push)
 
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
@@ -158,7 +160,7 @@ class EnvelopeBuilder:
         tick: JobTick | None = None,
     ) -> Envelope:
         self._check_options(job)
-        self._check(job)
+        self._check(job, connection)
         # The connection's default queue was checked when the settings were read.
         queue = connection.settings.queue if queue is None else queue_name(queue)
         serializer = self._serializer(connection.driver)

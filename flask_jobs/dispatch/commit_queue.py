@@ -97,6 +97,7 @@ class CommitQueue:
         frame = self.frames[-1]
         frame.is_rolled_back = True
         frame.written.clear()
+        frame.changed.clear()
         self.discarded += frame.queued
         frame.queued = []
 
@@ -108,6 +109,7 @@ class CommitQueue:
             return
         self.frames[-1].queued += frame.queued
         self.frames[-1].written |= frame.written
+        self.frames[-1].changed |= frame.changed
 
     def store_within(self, connection: sa.Connection) -> None:
         """Store the jobs that can be stored through this connection, which is about to commit.
@@ -216,11 +218,13 @@ class TransactionFrame:
     """The queued jobs of one transaction or savepoint, and the engines through which it has written.
 
     After a rollback the frame stays, with `is_rolled_back`, until the session has left the transaction.
+    `changed` is `written` without the engines that only ran statements such as ``SET search_path``.
     """
 
     transaction: SessionTransaction
     queued: list[QueuedItem] = field(default_factory=list)
     written: set[sa.Engine] = field(default_factory=set)
+    changed: set[sa.Engine] = field(default_factory=set)
     is_committed: bool = False
     is_rolled_back: bool = False
 

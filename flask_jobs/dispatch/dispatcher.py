@@ -71,7 +71,7 @@ class Dispatcher:
         connections: Connections,
         sessions: Callable[[], Sessions],
         events: Callable[[str], JobEvents],
-        check: Callable[[Job], None],
+        check: Callable[[Job, NamedConnection], None],
     ) -> None:
         self._sessions = sessions
         self._events = events

@@ -152,10 +152,12 @@ def _on_execute(
         return
     connection = context.root_connection
     for queue in _queues_on(connection):
-        if not queue.frames or connection.engine in queue.frames[-1].written:
+        if not queue.frames or connection.engine in queue.frames[-1].changed:
             continue
         if not is_read_only(statement, context):
             queue.frames[-1].written.add(connection.engine)
+            if not _SETTING.fullmatch(statement):
+                queue.frames[-1].changed.add(connection.engine)
 
 
 def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
@@ -213,6 +215,8 @@ _READ_ONLY = re.compile(
     r"(?:\s|\(|--[^\n]*\n|/\*.*?\*/)*(?:SELECT|SAVEPOINT|RELEASE|ROLLBACK\s+TO|BEGIN)\b",
     re.IGNORECASE | re.DOTALL,
 )
+
+_SETTING = re.compile(r"\s*(?:SET|USE|SHOW|PRAGMA)\b[^;]*;?\s*", re.IGNORECASE)
 
 _WITH = re.compile(r"(?:\s|\()*WITH\b", re.IGNORECASE)
 

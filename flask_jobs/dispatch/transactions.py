@@ -96,6 +96,21 @@ def has_written(session: Session) -> bool:
     return queue.has_written or (queue.is_open and _has_changes(session))
 
 
+def has_uncommitted_work(session: Session) -> bool:
+    """Whether a commit is known to change rows or store jobs."""
+    if not session.in_transaction():
+        return False
+    return any(frame.changed or frame.queued for frame in _queue_of(session).frames) or _has_changes(session)
+
+
+def watch(session: Session) -> None:
+    """Track the session's writes from now on, even if its factory is not watched."""
+    if QUEUE not in session.info:
+        from . import session_events
+
+        session_events.watch(session)
+
+
 def holds_write_lock(session: Session, is_shared: Callable[[sa.Engine], bool]) -> bool:
     """Whether the session's open transaction has written to a SQLite file, through an engine that `is_shared`."""
     queue: CommitQueue | None = session.info.get(QUEUE)

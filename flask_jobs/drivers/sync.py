@@ -12,13 +12,16 @@ from ..driver import PORTION, Driver, HoldsKeys, RunsBatches, RunsChains, RunsIn
 from ..envelope import Envelope, Popped, Reservation, Room, Settled, Settlement
 from ..ids import new_id
 from ..pushes import BatchPush, ChainPush, Push, Pushed
-from ..stored import Sizes, State, StoredBatch, StoredChain
+from ..stored import FailedJob, Sizes, State, StoredBatch, StoredChain
 from . import Surroundings
 from .memory.driver import MemoryDriver
 from .transitions import End
 
 # Seconds for which a finished batch can still be read.
 _KEEP_BATCHES = 3_600.0
+
+# How many ended jobs, and how many records, `jobs.find_job` can still find.
+_KEEP_ENDED = 1_000
 
 AttemptResult = tuple[Settled, Exception | None]
 """The result of an attempt: the answer to its settlement, and the error to raise from the dispatch."""
@@ -36,7 +39,12 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
 
     def __init__(self, run: Callable[[Driver, Reservation], AttemptResult]) -> None:
         self._attempt = run
-        self._jobs = _InlineStore(remember_ids=0)
+        self._jobs = _InlineStore()
+
+    @property
+    def inline_store(self) -> MemoryDriver:
+        """The running jobs, the most recently ended ones, and their records."""
+        return self._jobs
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the jobs until `run` runs them."""
@@ -143,6 +151,20 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
 class _InlineStore(MemoryDriver):
     """Holds running jobs with their unique keys, chains, batches and partitions."""
 
+    runs_inline: ClassVar[bool] = True
+
+    def __init__(self) -> None:
+        super().__init__(remember_ids=0)
+        self._recent: dict[str, tuple[float, FailedJob | None]] = {}
+
+    def ended_at(self, job_id: str) -> float | None:
+        """Return when a recent job ended."""
+        return self._recent.get(job_id, (None, None))[0]
+
+    def find_failed(self, job_id: str) -> FailedJob | None:
+        """Return a recent job that failed."""
+        return super().find_failed(job_id) or self._recent.get(job_id, (None, None))[1]
+
     def first_of_partition(self, envelope: Envelope) -> list[str]:
         """Return the job that is now the first in the partition of this ended job, if there is one."""
         with self.lock:
@@ -154,6 +176,8 @@ class _InlineStore(MemoryDriver):
         with self.lock:
             job = self.table.jobs.get(job_id)
             is_free = job is not None and job.state not in (State.RESERVED, State.WAITING)
+            if is_free:  # nothing resumes here, so a record belongs to an earlier job with this id
+                self._records.pop(job_id, None)
             return self.reserve_alone(job, new_id()) if job is not None and is_free else None
 
     def delete(self, job_id: str) -> bool:
@@ -165,7 +189,18 @@ class _InlineStore(MemoryDriver):
                 self.job_ended(job.envelope, End.REMOVED)
             if failure is not None:
                 self.delete_chain(failure.job.envelope)
+            self._recent[job_id] = self.now(), None if failure is None else failure.to_failed_job()
+            self._evict_oldest()
             return job is not None
+
+    def _evict_oldest(self) -> None:
+        if len(self._recent) > _KEEP_ENDED:
+            del self._recent[next(iter(self._recent))]
+        while len(self._records) > _KEEP_ENDED:
+            oldest, _ = next(iter(self._records.values()))
+            if self.table.jobs and self._is_in_use(oldest):  # a callback needs all results of its batch
+                return
+            del self._records[oldest.job_id]
 
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> SyncDriver:

@@ -19,12 +19,13 @@ from ..control import JobTimeout
 _PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 
 
-def await_result(result: object, limit: float) -> None:
-    """Await what a method has returned, if it is awaitable. Any other result is ignored."""
+def await_result(result: object, limit: float) -> object:
+    """Return what a method has returned, after awaiting it if it is awaitable."""
     if inspect.isawaitable(result):
-        _run_awaitable(result, limit=0 if math.isinf(limit) else limit)
-    elif inspect.isgenerator(result) or inspect.isasyncgen(result):
+        return _run_awaitable(result, limit=0 if math.isinf(limit) else limit)
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("The method is a generator function, so none of its code ran. Remove the yield.")
+    return result
 
 
 def close_coroutine(result: object) -> None:
@@ -33,7 +34,7 @@ def close_coroutine(result: object) -> None:
         result.close()
 
 
-def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> None:
+def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> object:
     """Run the awaitable on an event loop, cancel it after `limit` seconds (0: no limit), and end tasks that it left.
 
     Within `shared_event_loop` that loop is used, otherwise a new one. The awaitable sees the caller's context
@@ -43,9 +44,8 @@ def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> None:
     """
     if _is_in_event_loop():
         with ThreadPoolExecutor(1) as pool:
-            pool.submit(copy_context().run, _run, awaitable, limit).result()
-    else:
-        _run(awaitable, limit)
+            return pool.submit(copy_context().run, _run, awaitable, limit).result()
+    return _run(awaitable, limit)
 
 
 @contextmanager
@@ -71,7 +71,7 @@ class _SharedLoop:
         self._runner: asyncio.Runner | None = None
         self._is_clean = True
 
-    def run(self, body: Coroutine[Any, Any, None]) -> None:
+    def run(self, body: Coroutine[Any, Any, object]) -> object:
         """Run the coroutine, and end the tasks that it leaves running."""
         runner, wakeup_fd = self._open(), _signal_wakeup_fd()
         self._is_clean = False
@@ -79,7 +79,7 @@ class _SharedLoop:
             # Leaving the block waits for functions that the job runs in threads.
             with ThreadPoolExecutor(thread_name_prefix="asyncio") as threads:
                 runner.get_loop().set_default_executor(threads)
-                runner.run(self._run_and_end_tasks(body), context=copy_context())
+                return runner.run(self._run_and_end_tasks(body), context=copy_context())
         finally:
             # Closing the loop also removes signal handlers that the job has added to the loop.
             if not self._is_clean or _signal_wakeup_fd() != wakeup_fd:
@@ -97,9 +97,9 @@ class _SharedLoop:
             self._runner = asyncio.Runner()
         return self._runner
 
-    async def _run_and_end_tasks(self, body: Coroutine[Any, Any, None]) -> None:
+    async def _run_and_end_tasks(self, body: Coroutine[Any, Any, object]) -> object:
         try:
-            await body
+            return await body
         finally:
             await _end_tasks()
             self._is_clean = True
@@ -147,30 +147,30 @@ def _signal_wakeup_fd() -> int:
     return descriptor
 
 
-def _run(awaitable: Awaitable[object], limit: float) -> None:
+def _run(awaitable: Awaitable[object], limit: float) -> object:
     body = _with_limit(awaitable, limit) if limit else _without_limit(awaitable)
     if _thread.loop is not None:
-        _thread.loop.run(body)
-        return
+        return _thread.loop.run(body)
     with asyncio.Runner() as runner:
-        runner.run(body)
+        return runner.run(body)
 
 
-async def _without_limit(awaitable: Awaitable[object]) -> None:
-    await awaitable
+async def _without_limit(awaitable: Awaitable[object]) -> object:
+    return await awaitable
 
 
-async def _with_limit(awaitable: Awaitable[object], limit: float) -> None:
+async def _with_limit(awaitable: Awaitable[object], limit: float) -> object:
     scope = asyncio.timeout(limit)
     try:
         async with scope:
-            await awaitable
+            value = await awaitable
     except BaseException as error:  # an error raised during the cancellation must not hide the timeout
         if scope.expired():
             raise _timeout_error() from error
         raise
     if scope.expired():
         raise _timeout_error()
+    return value
 
 
 def _timeout_error() -> JobTimeout:

@@ -29,7 +29,7 @@ from ..errors import (
 from ..events import JobEvents, log_fields
 from ..job import Job
 from ..redaction import Redactor, current_redactor, redact
-from ..registry.options import JobOptions, Resolver, WorkerDefaults, override
+from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
 from . import policy
@@ -39,6 +39,7 @@ from .pipeline import GRACE, JobRun, Timer, never, untimed
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
+    from ..records.checkpoints import Checkpoints
 
 logger = logging.getLogger(__name__)
 
@@ -56,7 +57,8 @@ class Executor:
     attempt used. `find_batch` returns the batch with an id. `services` gives middleware its limiters and stores.
     `run_in_span` makes the call of an attempt within a span, if the application traces. `find_redactor` returns the
     redactor for a job's sensitive values.
-    `expire_rows` and `holds_sqlite_lock` are those of the app's `Sessions`.
+    `expire_rows` and `holds_sqlite_lock` are those of the app's `Sessions`. `record_options` looks up
+    `keep_result` and `atomic` by a job's name, and `new_checkpoints` opens the record of an attempt.
     """
 
     def __init__(
@@ -72,7 +74,11 @@ class Executor:
         services: MiddlewareServices | None = None,
         run_in_span: Callable[[JobRun, AttemptCall], BaseException | None] | None = None,
         find_redactor: Callable[[Envelope], Redactor | None] = lambda envelope: None,
+        record_options: Callable[[str], RecordOptions | None] = lambda name: None,
+        new_checkpoints: Callable[[JobRun], Checkpoints] | None = None,
     ) -> None:
+        self._record_options = record_options
+        self._new_checkpoints = new_checkpoints
         self._find_redactor = find_redactor
         self._run_in_span = run_in_span
         self._find_batch = find_batch
@@ -117,6 +123,7 @@ class Executor:
             self._services,
             self._find_batch,
             self._expire_rows,
+            self._new_checkpoints,
         )
         attempt: AttemptCall = partial(self._attempt, run, defaults, started_at)
         if self._run_in_span is not None:
@@ -130,12 +137,23 @@ class Executor:
         options = run.options or self._resolve(None, defaults)
         assert run.outcome is not None
         return Attempt(
-            run.outcome, options, run.job, clock.monotonic() - began, run.undo_calls(), started_at, run.redactor
+            run.outcome,
+            options,
+            run.job,
+            clock.monotonic() - began,
+            run.undo_calls(),
+            started_at,
+            run.redactor,
+            run.checkpoints,
         )
 
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
         reservation = run.reservation
+        # First, because a job that has finished may have deleted its rows or used its last attempt.
+        if self._record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
+            run.end(outcome)
+            return getattr(outcome, "error", None)
         try:
             reason = None if reservation.envelope.ties is None else run.reason_to_skip()
         except (ConnectionLost, StoreRefused) as error:
@@ -149,7 +167,7 @@ class Executor:
             run.options = override(self._resolve(run.job, defaults), options_of(reservation.envelope))
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
-            run.end(_outcome_of_rebuilding(error))
+            run.end(outcome_of_rebuilding(error))
             return error
         if run.job.sensitive:
             run.redactor = self._start_redacting(reservation.envelope)
@@ -205,7 +223,7 @@ class Executor:
             return Hook.NONE
         try:
             seconds = limit(job)
-            timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value]
+            timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value,arg-type]
         except BaseException as raised:  # an error of the hook must not change the stored failure or end the worker
             message = "failed() of job %s (%s) raised."
             log.write(logger, logging.ERROR, message, envelope.id, envelope.name, fields=fields, error=raised)
@@ -252,6 +270,7 @@ class Attempt:
     undo: tuple[Callable[[], object], ...] = ()
     started_at: float = 0.0
     redactor: Redactor | None = None
+    checkpoints: Checkpoints | None = None
 
     def run_undo(self) -> None:
         """Cancel the job's bookings, because it will not be released. Never raises: bookings expire by themselves."""
@@ -278,7 +297,8 @@ def _outlasts_lease(timeout: float, lease: float, reservation: Reservation) -> C
     )
 
 
-def _outcome_of_rebuilding(error: BaseException) -> Outcome:
+def outcome_of_rebuilding(error: BaseException) -> Outcome:
+    """Return the outcome of an attempt whose job or record could not be decoded."""
     match error:
         case UnknownJob():
             return UnknownJobName(error)

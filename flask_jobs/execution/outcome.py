@@ -33,6 +33,11 @@ class Released:
 
 
 @fast_dataclass
+class Yielded:
+    """The job stopped at a checkpoint, and resumes in a new attempt."""
+
+
+@fast_dataclass
 class Raised:
     """The body, a middleware or the rebuilding of the job raised an error."""
 
@@ -97,6 +102,7 @@ Outcome = (
     Done
     | Skipped
     | Released
+    | Yielded
     | Raised
     | TimedOut
     | Interrupted

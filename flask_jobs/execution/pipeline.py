@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Protocol
 
 from .. import clock, log
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob
-from ..driver import Driver, HoldsKeys, RunsBatches
+from ..driver import Driver, HoldsKeys, KeepsRecords, RunsBatches
 from ..envelope import Event, Progress, Reservation
 from ..errors import ConfigurationError
-from ..job import Job, Middleware, TaskJob, advice_on_missing_field
+from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..redaction import Redactor, redact
 from ..registry.options import JobOptions
 from ..scoreboard.writer import NullWriter
@@ -28,6 +28,7 @@ from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, Time
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
+    from ..records.checkpoints import Checkpoints
 
 logger = logging.getLogger(__name__)
 
@@ -67,6 +68,8 @@ class JobRun:
     options: JobOptions | None = None
     outcome: Outcome | None = None
     redactor: Redactor | None = None
+    progress: Progress | None = None
+    checkpoints: Checkpoints | None = None
     _deadline = math.inf
     _innermost = ""
     _interruption: JobTimeout | JobInterrupted | None = None
@@ -82,9 +85,10 @@ class JobRun:
         services: MiddlewareServices,
         find_batch: Callable[[str | None], Batch | None],
         expire_rows: Callable[[], None],
+        new_checkpoints: Callable[[JobRun], Checkpoints] | None,
     ) -> None:
         self.reservation = reservation
-        self.report = report
+        self._report = report
         self.services = services
         self.cleanups: list[Callable[[], object]] = []
         self.undo: list[Callable[[], object]] = []
@@ -94,6 +98,12 @@ class JobRun:
         self._scoreboard = scoreboard
         self._find_batch = find_batch
         self._expire_rows = expire_rows
+        self._new_checkpoints = new_checkpoints
+
+    @property
+    def driver(self) -> Driver | None:
+        """The driver that holds the job."""
+        return self._driver
 
     def run(self) -> BaseException | None:
         """Call middleware and body within the time limit, set the outcome, and return the error that they raised."""
@@ -115,7 +125,8 @@ class JobRun:
         # A middleware may swallow a timeout or an interruption. The attempt was interrupted all the same.
         if self._interruption is not None and not isinstance(error, JobTimeout | JobInterrupted):
             error = self._interruption
-        self.end(self._outcome_of_return() if error is None else self._outcome_of(error))
+        outcome = self._outcome_of_return() if error is None else self._outcome_of(error)
+        self.end(outcome if self.checkpoints is None else self.checkpoints.conclude(outcome))
         if error is not None and isinstance(self.outcome, Raised | TimedOut):
             self._call_backoff_again(options)
         return error
@@ -141,8 +152,33 @@ class JobRun:
             # A job that has started before is finished.
             return None
         batch = self._driver.batch(ties.batch)
-        is_cancelled = batch is not None and batch.cancelled_at is not None
+        is_cancelled = batch is not None and batch.cancelled_at is not None and not self.has_checkpoint()
         return f"its batch {ties.batch} was cancelled" if is_cancelled else None
+
+    def has_checkpoint(self) -> bool:
+        """Whether an earlier attempt reached a checkpoint. The attempt number cannot tell: yielding resets it."""
+        if not self.reservation.history or not isinstance(self._driver, KeepsRecords):
+            return False
+        record = self._driver.find_record(self.reservation.envelope.id)
+        return record is not None and bool(record.text)
+
+    def open_checkpoints(self) -> Checkpoints:
+        """Return the steps and cursors of this attempt."""
+        if self._new_checkpoints is None or self._driver is None:
+            raise ConfigurationError("There is no store for steps and cursors here. Run the job through its app.")
+        if self.checkpoints is None:
+            self.checkpoints = self._new_checkpoints(self)
+        return self.checkpoints
+
+    def report(self, progress: Progress) -> None:
+        """Store the job's progress, and remember it for the next checkpoint."""
+        self.progress = progress
+        self._report(progress)
+
+    def should_yield(self) -> bool:
+        """Whether the worker is stopping or half of the time limit is used."""
+        assert self.options is not None
+        return self._is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
 
     def should_stop(self) -> bool:
         """Whether the worker is stopping or the time limit is near."""
@@ -214,7 +250,8 @@ class JobRun:
             )
 
     def _call_body(self) -> None:
-        assert self.job is not None
+        job = self.job
+        assert job is not None
         if self.has_started:
             raise RuntimeError(f"{self._innermost} called call_next() twice. The body starts once in an attempt.")
         if self.reservation.envelope.ties is not None:
@@ -222,12 +259,20 @@ class JobRun:
         self.has_started = True
         self._scoreboard.body_started()
         try:
-            result: object = self.job.handle()
-            if result is not None:
-                await_result(result, max(0.001, self._deadline - clock.monotonic()))
+            if self.checkpoints is not None:
+                result = self.checkpoints.call_body(lambda: self._await(job.handle()))
+            elif (result := job.handle()) is not None:
+                result = self._await(result)
         except (JobTimeout, JobInterrupted) as error:
             self._interruption = error
             raise
+        if self.checkpoints is not None:
+            self.checkpoints.body_returned(result)
+
+    def _await(self, result: object) -> object:
+        if isinstance(self.job, TaskJob) and not inspect.isawaitable(result):  # a task may return a generator
+            return result
+        return await_result(result, max(0.001, self._deadline - clock.monotonic()))
 
     def _release_unique_key(self) -> None:
         """Release a unique key that the job holds only until its body starts."""
@@ -314,4 +359,4 @@ def _is_control(error: BaseException) -> bool:
 
 @lru_cache(maxsize=1024)
 def _is_coroutine(cls: type[Job]) -> bool:
-    return inspect.iscoroutinefunction(cls.function if issubclass(cls, TaskJob) else cls.handle)
+    return inspect.iscoroutinefunction(body_of(cls))

@@ -41,6 +41,7 @@ from .outcome import (
     TimedOut,
     UnknownJobName,
     Unretryable,
+    Yielded,
 )
 
 FIRST_DELAY = 10.0
@@ -54,6 +55,9 @@ UNKNOWN_JOB_DELAYS = (1.0, 5.0, 30.0, 90.0)
 
 NEWER_VERSION_DELAYS = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0, 600.0)
 """The same delays for a job that was stored by newer code than this worker's, or signed with a newer key."""
+
+YIELDED = "yielded at a checkpoint"
+"""The reason in the history of a job that has yielded."""
 
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
@@ -85,6 +89,8 @@ def decide(
             return _after_error(case, error, Event.ERROR, history.summary(error))
         case Released():
             return _after_release(case, outcome)
+        case Yielded():
+            return case.release(NOW, replace(reservation.counters, attempts=0), Event.RELEASED, YIELDED)
         case TimedOut(limit, error, was_killed):
             reason = f"reached its limit of {limit:g} s" + (", and its worker process was ended" if was_killed else "")
             if options.fail_on_timeout:
@@ -107,6 +113,13 @@ def decide(
             return _leave_to_other_worker(case, error, Event.NEWER_VERSION, NEWER_VERSION_DELAYS)
         case _:
             assert_never(outcome)
+
+
+def postpone_failure(fail: Fail, now: float) -> Release:
+    """Release a job instead of failing it, because it may have finished. The attempt stays spent."""
+    reservation = fail.reservation
+    entry = fail.entry or Entry(Event.ERROR, now, reservation.attempt, fail.error.message)
+    return Release(reservation, NOW, replace(fail.counters, attempts=reservation.attempt), entry)
 
 
 def _has_run(outcome: Outcome) -> bool:

@@ -6,18 +6,20 @@ import logging
 import math
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from .. import clock, log
+from ..control import JobInterrupted
 from ..driver import Driver, TracksProgress
-from ..envelope import Ack, Progress, Release, Reservation, Settlement
-from ..errors import StoreRefused
+from ..envelope import Ack, Fail, Progress, Release, Reservation, Settlement
+from ..errors import JobsError, StoreRefused
 from ..events import log_fields
 from ..redaction import redacting
 from ..registry.options import WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from . import policy
 from .executor import Attempt, Executor
+from .outcome import Done
 from .pipeline import Timer, never, untimed
 
 logger = logging.getLogger(__name__)
@@ -54,7 +56,7 @@ class JobRunner:
         self._scoreboard = NullWriter() if scoreboard is None else scoreboard
 
     def run(self, held_job: HeldJob) -> FinishedJob:
-        """Run the job and decide its settlement. Nothing is sent to the store."""
+        """Run the job and decide its settlement. The settlement is not sent to the store."""
         return self.decide(held_job, self.attempt(held_job))
 
     def attempt(self, held_job: HeldJob) -> Attempt:
@@ -87,6 +89,14 @@ class JobRunner:
             jitter=self._jitter(),
             seconds=attempt.seconds,
         )
+        if attempt.checkpoints is not None and isinstance(settlement, Fail):
+            try:
+                with redacting(attempt.redactor):
+                    if attempt.checkpoints.has_finished_despite(attempt.outcome):
+                        attempt, settlement = replace(attempt, outcome=Done()), Ack(held_job.reservation)
+            except (JobInterrupted, JobsError):
+                assert isinstance(settlement, Fail)
+                settlement = policy.postpone_failure(settlement, held_job.store_time())
         if not isinstance(settlement, Release):
             attempt.run_undo()
         return FinishedJob(held_job, attempt, settlement)

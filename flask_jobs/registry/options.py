@@ -10,9 +10,9 @@ import logging
 import operator
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
-from functools import cached_property
-from typing import Any
+from dataclasses import asdict, dataclass, fields, is_dataclass, replace
+from functools import cached_property, lru_cache
+from typing import Any, cast
 
 from .. import log
 from ..envelope import Key, Partition, When
@@ -80,6 +80,37 @@ class JobOptions:
         return cls(**values, backoff=None if backoff is None else tuple(backoff))
 
 
+@dataclass(frozen=True, slots=True)
+class RecordOptions:
+    """The options that apply before a job is decoded, and can therefore only be set on its class."""
+
+    keep_result: float | None = None
+    atomic: bool = False
+
+
+def _read_record_options(cls: type[Job]) -> RecordOptions | None:
+    keep, atomic = _class_option(cls, "keep_result", None), _class_option(cls, "atomic", False)
+    if keep is not None and (keep := seconds(keep, what=_label(cls, "keep_result"))) <= 0:
+        raise InvalidArgument(f"{_label(cls, 'keep_result')} must be more than 0 seconds, or None to keep no result.")
+    return RecordOptions(keep, atomic) if _flag(atomic, what=_label(cls, "atomic")) or keep else None
+
+
+record_options = cast("Callable[[type[Job]], RecordOptions | None]", lru_cache(maxsize=4096)(_read_record_options))
+"""Returns `keep_result` and `atomic` of a class, or None if it sets neither. Raises `InvalidArgument`."""
+
+
+def _class_option(cls: type[Job], name: str, default: object) -> Any:
+    """Read an option, ignoring a field or method of the same name, which may be older than the option."""
+    value = getattr(cls, name, default)
+    is_field = is_dataclass(cls) and any(field.name == name for field in fields(cls))
+    if not (is_field or callable(value) or inspect.isdatadescriptor(value)):
+        return value
+    if value:
+        message = "%s is a field or method, so it does not set the job option. For that, use a plain class attribute."
+        log.write(logger, logging.WARNING, message, _label(cls, name))
+    return default
+
+
 def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
     """Return the job's options. For a job that cannot be rebuilt (None) they are the defaults."""
     attempts = 3 if defaults.tries is None else defaults.tries
@@ -102,6 +133,7 @@ def check(job: Job | type[Job]) -> None:
     """Raise `InvalidArgument`, which names class and option, if an option of the job or class is invalid."""
     _checked(job)
     _check_unique(job)
+    record_options(job if isinstance(job, type) else type(job))
     if not _is_set_by_instances(job, job.partition_stops):
         _flag(job.partition_stops, what=_label(job, "partition_stops"))
     if job.delete_when_missing is not None and not _is_set_by_instances(job, job.delete_when_missing):

@@ -327,7 +327,7 @@ def _warn_of_misspellings(cls: type[Job], *, stacklevel: int) -> None:
     for name in sorted(names):
         option = next((option for option in _JOB_MEMBERS if _is_misspelling(name.lower(), option)), None)
         if option is not None:
-            kind = "a method" if inspect.isfunction(getattr(Job, option)) else "an option"
+            kind = "a method" if inspect.isfunction(getattr(Job, option, None)) else "an option"
             warnings.warn(
                 f"{names[name].__qualname__}.{name} is not {kind} of a job. Did you mean {option!r}? "
                 "If not, choose a name that is less similar.",

@@ -80,6 +80,27 @@ class Annotations:
         return found
 
 
+RETURN = "return"
+
+
+class ReturnAnnotation(Annotations):
+    """Treats a single value as the field `RETURN` of this class.
+
+    `source` is a function whose return annotation applies to the value, or a class, or a tuple of classes.
+    """
+
+    def __init__(self, source: Any) -> None:
+        super().__init__()
+        self._source = source
+
+    def _fields(self, owner: type) -> Mapping[str, Candidates]:
+        if owner is ReturnAnnotation and owner not in self._known:
+            is_type = isinstance(self._source, type | tuple)
+            annotated, names = ({RETURN: self._source}, {}) if is_type else _of_function(self._source)
+            self._known[owner] = {RETURN: _candidates(annotated.get(RETURN), names)}
+        return super()._fields(owner)
+
+
 def _read(owner: type) -> dict[str, Candidates]:
     fields: dict[str, Candidates] = {}
     for annotated, names in _sources(owner):

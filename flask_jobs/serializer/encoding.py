@@ -13,7 +13,7 @@ from werkzeug.local import LocalProxy
 from ..errors import NotRegistered, UnserializableJob
 from ..job import attributes_of
 from ..registry.registry import Registry, ValueCodec, kebab
-from .annotations import Annotations, Scope
+from .annotations import RETURN, Annotations, Scope
 from .codec import (
     DEPTH,
     JSON,
@@ -182,6 +182,11 @@ class Encoder:
         if cls not in namesakes:
             unclear = self._annotations.for_encoding(*scope).unclear
             why = "uses names that do not exist at run time" if unclear else "does not name it"
+            if scope[1] == RETURN:
+                raise InvalidValue(
+                    f"is of type {cls.__qualname__}, but the return annotation (for a cursor, the type of `start`) "
+                    f"{why}. Add one, such as `-> {cls.__name__}`, or {_advice(cls)}"
+                )
             raise InvalidValue(
                 f"is of type {cls.__qualname__}, but the annotation of {scope[1]!r} in {scope[0].__qualname__} {why}. "
                 f"Annotate the field, such as `{scope[1]}: {cls.__name__}`, or {_advice(cls)}"

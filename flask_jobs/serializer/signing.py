@@ -12,7 +12,7 @@ import itsdangerous
 from ..errors import ConfigurationError, MalformedEnvelope
 
 # Distinguishes these signatures from others that the app creates with the same secret key.
-_SALT = b"flask_jobs.envelope"
+ENVELOPE_SALT = b"flask_jobs.envelope"
 
 _SIGNATURE_LENGTH = 43  # SHA-256 in base64 without padding
 
@@ -25,8 +25,8 @@ class Signer:
     For speed, the constructor derives the keys and prepares one HMAC object for each; a signature uses a copy of it.
     """
 
-    def __init__(self, secret_key: Key, fallbacks: Sequence[Key] = ()) -> None:
-        keys = [_derive_key(key) for key in (secret_key, *fallbacks)]
+    def __init__(self, secret_key: Key, fallbacks: Sequence[Key] = (), *, salt: bytes = ENVELOPE_SALT) -> None:
+        keys = [_derive_key(key, salt) for key in (secret_key, *fallbacks)]
         self._hmacs = [hmac.new(key, digestmod=hashlib.sha256) for key in keys]
 
     def sign(self, text: str) -> str:
@@ -76,13 +76,13 @@ def _signature(prepared: hmac.HMAC, text: str) -> str:
     return base64.urlsafe_b64encode(signing.digest()).rstrip(b"=").decode("ascii")
 
 
-def _derive_key(key: Key) -> bytes:
+def _derive_key(key: Key, salt: bytes) -> bytes:
     if not isinstance(key, str | bytes) or not key:
         raise ConfigurationError(
             "SECRET_KEY and each of SECRET_KEY_FALLBACKS must be a non-empty string or bytes, "
             f"not {'empty' if isinstance(key, str | bytes) else type(key).__name__}."
         )
-    deriving = itsdangerous.Signer(key, salt=_SALT, key_derivation="hmac", digest_method=hashlib.sha256)
+    deriving = itsdangerous.Signer(key, salt=salt, key_derivation="hmac", digest_method=hashlib.sha256)
     return deriving.derive_key()
 
 

@@ -10,7 +10,7 @@ from functools import partial
 from .. import clock
 from ..app_state import BoundConnection
 from ..background import PeriodicThread, RunsPeriodically
-from ..driver import Inspectable, KeepsLocks, KeepsNotes, KeepsSchedules
+from ..driver import PORTION, Inspectable, KeepsLocks, KeepsNotes, KeepsRecords, KeepsSchedules
 from ..errors import SchemaMissing
 from ..events import ConnectionEvents
 from ..ids import new_id
@@ -47,6 +47,9 @@ _CHECK_TABLES_EVERY = 300.0
 
 # Seconds between two searches for schedules that were removed from the code.
 _EXPIRE_SCHEDULES_EVERY = 3_600.0
+
+# Seconds between sweeps of expired job records, and the most that one sweep may delay the other tasks.
+_SWEEP_RECORDS_EVERY, _SWEEP_RECORDS_FOR = 60.0, 2.0
 
 # Seconds for which the leader serves a status in its metrics.
 _STATUS_VALID_FOR = 3 * ROUND_EVERY
@@ -123,6 +126,8 @@ class LeaderTasks:
         if isinstance(driver, KeepsSchedules):
             declared = {schedule.name for schedule in bound.state.schedules(bound.name)}
             tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
+        if isinstance(driver, KeepsRecords):
+            tasks.append(clock.cached_for(partial(_sweep_records, driver), every=_SWEEP_RECORDS_EVERY))
         return LeaderElection(driver, tasks, last=self._aggregate)
 
     def _aggregate(self) -> None:
@@ -184,3 +189,9 @@ class FindingWatch:
 
 def _name(finding: Finding) -> str:
     return f"{finding.kind} {(finding.subject or '')[:100]}"
+
+
+def _sweep_records(driver: KeepsRecords) -> None:
+    deadline = clock.monotonic() + _SWEEP_RECORDS_FOR
+    while driver.delete_old_records(PORTION) == PORTION and clock.monotonic() < deadline:
+        pass

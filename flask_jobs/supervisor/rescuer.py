@@ -20,9 +20,9 @@ from functools import partial
 from .. import clock, log
 from ..background import CallThread
 from ..control import JobTimeout
-from ..driver import Driver, StoresFailedJobs
-from ..envelope import Fail, Hook, Reservation, Settled
-from ..errors import ConnectionLost, StoreRefused, WorkerDied
+from ..driver import Driver, KeepsRecords, StoresFailedJobs
+from ..envelope import Ack, Fail, Hook, Reservation, Settled
+from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreRefused, WorkerDied
 from ..events import JobEvents
 from ..execution import policy
 from ..execution.attempt_log import AttemptLog
@@ -32,6 +32,8 @@ from ..execution.reporter import LEASE_PASSED, OutcomeReporter
 from ..execution.timeouts import stopped
 from ..registry.options import JobOptions, WorkerDefaults, resolve
 from ..scoreboard.layout import TIMER_STOPPED, HeldEntry, JobStage, ThreadView
+from ..serializer.records import load_record
+from ..serializer.signing import Unsigned
 from ..worker.leases import reservation_of
 from ..worker.outage import Outage, sleep
 from ..worker.prefetched import UnansweredPops
@@ -205,8 +207,22 @@ class Rescuer:
         settlement = policy.decide(
             reservation, outcome, options, now=reservation.now, jitter=random.random(), seconds=seconds or None
         )
+        if isinstance(settlement, Fail) and self._has_finished(reservation):
+            outcome, settlement = Done(), Ack(reservation)
         started_at = (reservation.now or clock.now()) - (clock.monotonic() - began)
         return Attempt(outcome, options, None, seconds, started_at=started_at), settlement
+
+    def _has_finished(self, reservation: Reservation) -> bool:
+        """Whether the worker died after it had stored the job's result. The claim waits for a commit in flight."""
+        if not isinstance(self._driver, KeepsRecords):
+            return False
+        record = self._driver.claim_record(reservation, create=False)
+        try:
+            # Not verified: the worker may have a newer key, and whoever can forge this flag can also delete the job.
+            data = None if record is None else load_record(record, Unsigned())
+        except (MalformedEnvelope, NewerVersion):
+            return False
+        return data is not None and data.finished and data.belongs_to(reservation)
 
     def _recover_pending_pop(self, token: str, keep: Collection[str]) -> None:
         self._driver.recover(token, keep)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import NoReturn
+from functools import partial
+from typing import Any, NoReturn
 
 from .. import clock, log
 from ..app_state import AppState
@@ -18,14 +19,16 @@ from ..envelope import Ack, At, Envelope, ErrorRecord, Fail, Popped, Release, Ro
 from ..errors import ConnectionLost, InvalidArgument, StoreRefused
 from ..execution.executor import Executor
 from ..execution.inline import InlineWorker
-from ..execution.outcome import Interrupted, Outcome, Raised, Skipped
+from ..execution.outcome import Interrupted, Outcome, Raised, Skipped, Yielded
 from ..execution.runner import HeldJob
 from ..execution.timeouts import SignalTimer
 from ..ids import new_id
 from ..job import Job, require_job
 from ..pushes import Push
+from ..records.checkpoints import Simulation
 from ..registry.options import WorkerDefaults, check, deadline
 from ..serializer.metadata import JobTick
+from ..serializer.records import RecordData
 from ..ticks import UTC
 from ..validation import count, when
 from ..validation import seconds as as_seconds
@@ -42,11 +45,21 @@ _MAX_CHARACTERS = 200
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Result:
-    """The result of one attempt of a job: its outcome, and its settlement."""
+    """The result of one attempt of a job: its outcome, and its settlement.
+
+    `steps` names the steps that ran, in order. Steps whose stored value was used are left out.
+    """
 
     name: str
     outcome: Outcome
     settlement: Settlement
+    steps: list[str] = field(default_factory=list, compare=False)
+    _decode: Callable[[], object] = field(default=lambda: None, compare=False)
+
+    @property
+    def value(self) -> Any:
+        """The stored return value. Raises `NoResult` unless the job sets `keep_result` and has succeeded."""
+        return self._decode()
 
     @property
     def id(self) -> str:
@@ -141,7 +154,10 @@ def run_attempt(
         worker.settle(finished)
     if isinstance(stop, KeyboardInterrupt):
         raise stop
-    return Result(held_job.reservation.envelope.name, attempt.outcome, finished.settlement)
+    name, outcome, checkpoints = held_job.reservation.envelope.name, finished.attempt.outcome, attempt.checkpoints
+    if checkpoints is None:
+        return Result(name, outcome, finished.settlement, [], partial(state.records.result_of, name, RecordData()))
+    return Result(name, outcome, finished.settlement, checkpoints.steps_run, checkpoints.result)
 
 
 def _executor_for(state: AppState, driver: Driver, connection: str) -> Executor:
@@ -182,7 +198,15 @@ def _pop_one(driver: Driver, queues: Sequence[str]) -> Popped:
         raise
 
 
-def run_once(state: AppState, job: Job, *, attempt_number: int = 1, scheduled_for: dt.datetime | None = None) -> Result:
+def run_once(
+    state: AppState,
+    job: Job,
+    *,
+    attempt_number: int = 1,
+    scheduled_for: dt.datetime | None = None,
+    resume: bool = False,
+    crash_at: str | None = None,
+) -> Result:
     """Run one job as a worker runs the attempt with this number. No store keeps anything of the run."""
     require_job(job)
     check(job)
@@ -193,17 +217,30 @@ def run_once(state: AppState, job: Job, *, attempt_number: int = 1, scheduled_fo
     tick = None if scheduled_for is None else _tick(scheduled_for, state.config.timezone)
     name, body = state.serializer.encode(job, tick=tick)
     driver = MemoryDriver(retry_after=settings.retry_after)
+    state.records.check(type(job), settings, driver)
     envelope = Envelope(new_id(), name, job.queue or settings.queue, body)
     driver.push([Push(envelope, retry_until=deadline(job))])
     reservation = driver.pop([envelope.queue], new_id(), Room()).reservations[0]
     counters = replace(reservation.counters, attempts=attempt_number, errors=attempt_number - 1)
-    executor = state.new_executor(settings.name, lambda name: driver.store)
+    reservation = replace(reservation, counters=counters)
+    simulation = Simulation(resume, crash_at)
+    executor = state.new_executor(settings.name, lambda name: driver.store, simulation)
+    steps: list[str] = []
     state.trial_ids.add(envelope.id)
     try:
-        held_job = HeldJob(replace(reservation, counters=counters))
-        return run_attempt(state, driver, held_job, settings.name, executor=executor)
+        while True:
+            pending_crash = simulation.crash_at
+            result = run_attempt(state, driver, HeldJob(reservation), settings.name, executor=executor)
+            steps += result.steps
+            resumes = isinstance(result.outcome, Yielded) or simulation.crash_at != pending_crash
+            if not resumes or not isinstance(result.settlement, Release):
+                break
+            (reservation,) = driver.pop([envelope.queue], new_id(), Room()).reservations
     finally:
         state.trial_ids.discard(envelope.id)
+    if simulation.crash_at is not None and isinstance(result.settlement, Ack):
+        raise InvalidArgument(f"{name} reached no checkpoint named {crash_at!r}. Pass the name of a step or cursor.")
+    return replace(result, steps=steps)
 
 
 def _tick(scheduled_for: dt.datetime, default_zone: str) -> JobTick:

@@ -84,6 +84,7 @@ class AllOfTheContract(
     contract.KeepsLocksContract,
     contract.InspectableStoreContract,
     contract.KeepsNotesContract,
+    contract.WritesRecordsWithinContract,
     contract.KeepsSchedulesContract,
     contract.ListsAllJobsContract,
     contract.ListsInOrderContract,

@@ -78,6 +78,7 @@ class AllButTheStore(
     contract.TracksProgressContract,
     contract.KeepsLocksContract,
     contract.KeepsNotesContract,
+    contract.KeepsRecordsContract,
     contract.KeepsSchedulesContract,
     contract.PromotableContract,
     contract.GroupsFailedJobsContract,
@@ -113,14 +114,23 @@ class TestRabbitMqOverSqlite(OverDatabase, OnSqlite, WhatTheBrokerChanges):
 
 @pytest.mark.repeated
 class TestAllOfRabbitMqOverSqlite(
-    OverDatabase, OnSqlite, AllButTheStore, contract.ListsAllJobsContract, contract.KeepsTablesContract
+    OverDatabase,
+    OnSqlite,
+    AllButTheStore,
+    contract.ListsAllJobsContract,
+    contract.KeepsTablesContract,
+    contract.WritesRecordsWithinContract,
 ):
     pass
 
 
 @pytest.mark.repeated
 class TestAllOfRabbitMqOverPostgresql(
-    OverDatabase, AllButTheStore, contract.ListsAllJobsContract, contract.KeepsTablesContract
+    OverDatabase,
+    AllButTheStore,
+    contract.ListsAllJobsContract,
+    contract.KeepsTablesContract,
+    contract.WritesRecordsWithinContract,
 ):
     server = POSTGRESQL
 
@@ -141,6 +151,11 @@ class TestAllOfRabbitMqOverRedis(OnRedis, AllButTheStore):
 
 @pytest.mark.repeated
 class TestAllOfSqsOverSqlite(
-    OverDatabase, OnSqlite, AllButTheStore, contract.ListsAllJobsContract, contract.KeepsTablesContract
+    OverDatabase,
+    OnSqlite,
+    AllButTheStore,
+    contract.ListsAllJobsContract,
+    contract.KeepsTablesContract,
+    contract.WritesRecordsWithinContract,
 ):
     own_queues = staticmethod(own_sqs_queues)

@@ -19,6 +19,8 @@ class TestMemory(
     contract.TracksProgressContract,
     contract.KeepsLocksContract,
     contract.KeepsNotesContract,
+    contract.KeepsRecordsContract,
+    contract.RemembersEndsContract,
     contract.KeepsSchedulesContract,
     contract.MeasuresQueuesContract,
     contract.ClearableContract,

@@ -87,6 +87,7 @@ class AllOnRedis(
     contract.KeepsLocksContract,
     contract.InspectableStoreContract,
     contract.KeepsNotesContract,
+    contract.KeepsRecordsContract,
     contract.KeepsSchedulesContract,
     contract.MeasuresQueuesContract,
     contract.ListsInOrderContract,

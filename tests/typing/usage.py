@@ -13,10 +13,10 @@ from decimal import Decimal
 from typing import Any, assert_type
 
 from blinker import Signal
-from flask import Flask
+from flask import Flask, abort
 from sqlalchemy.orm import DeclarativeBase, Session, scoped_session, sessionmaker
 
-from flask_jobs import Dispatched, Job, Jobs, Middleware, ReleaseJob, Status, Task, current_job
+from flask_jobs import Dispatched, Job, JobInfo, Jobs, Middleware, ReleaseJob, Status, Task, current_job
 from flask_jobs.driver import Driver
 from flask_jobs.testing import FakeQueue, PushedJob, Result
 
@@ -124,7 +124,7 @@ class Wrong(Job):
     timeout = "60"  # type: ignore[assignment]
     after_commit = "yes"  # type: ignore[assignment]
 
-    def handle(self) -> int:  # type: ignore[override]
+    def handle(self, number: int) -> int:  # type: ignore[override]
         return 1
 
     def failed(self, error: str) -> None:  # type: ignore[override]
@@ -280,3 +280,33 @@ def testing(jobs_fake: FakeQueue) -> None:
 
 def tasks_are_tasks(task: Task[[dt.date], int]) -> None:
     assert_type(task.call, Callable[[dt.date], int])
+
+
+@jobs.task("reports.export", keep_result=3600)
+def export(user_id: int) -> str:
+    assert_type(current_job.step("key", uuid.uuid4), uuid.UUID)
+    current_job.step("name", chr, "65")  # type: ignore[arg-type]
+    current_job.cursor("rows", start=0).commit("1")  # type: ignore[arg-type]
+    return "export.csv"
+
+
+@jobs.task("reports.count", keep_result=3600)
+async def count_rows() -> int:
+    return 1
+
+
+class Total(Job):
+    keep_result = dt.timedelta(hours=1)
+    atomic = True
+
+    async def handle(self) -> Decimal:
+        return Decimal(assert_type(await current_job.step("count", count_rows.call), int))
+
+
+def export_status(job_id: str) -> dict[str, object]:
+    info = jobs.find_job(job_id, of=export) or abort(404)
+    assert_type(info, JobInfo[str])
+    assert_type(jobs.find_job(job_id, of=Total), JobInfo[Decimal] | None)
+    assert_type(jobs.find_job(job_id), JobInfo[Any] | None)
+    assert_type(next(jobs.results(count_rows)), int)
+    return {"state": info.state, "progress": info.progress, "url": info.value if info.state == "done" else None}

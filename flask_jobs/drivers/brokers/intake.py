@@ -64,7 +64,7 @@ class Intake(StoreDriver):
     """Sends plain jobs through a broker, and takes them into the store a little before workers need them.
 
     Jobs that need an answer, a place or an instant are stored at once: those with a unique key or an id of the caller's
-    choice, members of chains and batches, delayed jobs, and jobs for the front of a queue.
+    choice or with `keep_result`, members of chains and batches, delayed jobs, and jobs for the front of a queue.
     """
 
     _transport: Transport
@@ -344,6 +344,10 @@ class Intake(StoreDriver):
         if found is None and self._show_some([*self._likely_queues(), *self._used_queues]):
             found = super().find(job_id)
         return found
+
+    def find_in_store(self, job_id: str) -> StoredJob | None:
+        """Return the job if it is in the store."""
+        return super().find(job_id)
 
     def cancel(self, job_id: str) -> bool:
         """Remove a waiting job if it is in the store, or among the next ones of the broker."""

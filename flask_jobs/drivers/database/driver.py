@@ -68,7 +68,7 @@ class TableDriver(
 ):
     """Keeps jobs in tables, on an engine of its own (see `open_engine` and `engine_beside`).
 
-    That is all of `DatabaseDriver` but its part in the app's own transactions.
+    That is all of `DatabaseDriver` except pushing and cancelling in the app's own transactions.
 
     `app_engine` is the app's engine for the same database, if there is one. The app's own transactions can then push
     jobs. `retry_after` is how long a lease lasts. `remember_ids` is how long the driver remembers an id after its push,
@@ -209,6 +209,12 @@ class TableDriver(
         """The store for locks, rate limits and counts, in tables of the same database."""
         return DatabaseStore(self)
 
+    def shares(self, engine: sa.Engine) -> bool:
+        """Whether this is the app's engine, and the driver can send statements through its connections."""
+        # An engine with other execution options is another object on the same pool.
+        is_the_apps = self._app_engine is not None and engine.pool is self._app_engine.pool
+        return is_the_apps and engine.dialect.paramstyle in PARAMETER_STYLES
+
     def create_sql(self) -> str:
         """Return the statements that create the tables on this database."""
         return create_sql(self.engine.dialect)
@@ -336,12 +342,6 @@ class DatabaseDriver(TableDriver, CancelsWithin):
     def _advance_after_commit(self, joined: Mapping[int, str]) -> None:
         with suppress(JobsError):  # a worker finds these partitions, only later
             self._advance(joined)
-
-    def shares(self, engine: sa.Engine) -> bool:
-        """Whether this is the app's engine, and the driver can send statements through its connections."""
-        # An engine with other execution options is another object on the same pool.
-        is_the_apps = self._app_engine is not None and engine.pool is self._app_engine.pool
-        return is_the_apps and engine.dialect.paramstyle in PARAMETER_STYLES
 
 
 class _Parts(NamedTuple):

@@ -16,9 +16,9 @@ from ...operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ...stored import FailedJob, FailureCause
 from ...validation import queue_name, seconds
 from ..transitions import key_held, moved_deadline, retried
-from .base import DatabaseBase
 from .chains import ends_of_forgotten
 from .push import MAX_KEY_ATTEMPTS, UniqueKeys, conflict_error, holds_key, key_until_parameters
+from .records import Records
 from .rows import FAILED_COLUMNS, FailedRow, load_ties
 from .schema import DELAYED, READY, failed, jobs
 from .servers.dialect import Parameters, Statement
@@ -30,7 +30,7 @@ _ID = parameter("job_id", sa.String)
 _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 
 
-class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
+class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries):
     """Keeps failed jobs until they are retried or forgotten."""
 
     keys: UniqueKeys
@@ -120,6 +120,7 @@ class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
     @retry_on_conflict
     def retry(self, job_id: str, new_id: str) -> bool:
         """Push the failed job again as `new_id`, in one transaction. Return False if there is no such failed job."""
+        has_records = self.has_records_table()
         with self.writing() as transaction:
             found = [
                 _Retried._make(row) for row in transaction.rows(self._failed_statements.to_retry, {"job_id": job_id})
@@ -127,6 +128,8 @@ class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
             retried_ids, holder = self._put_back(transaction, found, lambda: new_id)
             if holder is not None:
                 raise key_held(self._load(transaction, job_id).envelope, holder)
+            if has_records:
+                self.move_records(transaction, dict(retried_ids))
             return bool(retried_ids)
 
     @retry_on_conflict
@@ -145,11 +148,14 @@ class FailedJobs(DatabaseBase, GroupsFailedJobs, SpreadsRetries):
         """Retry up to `limit` of the oldest failed jobs with a `position` up to `upto`, in one transaction."""
         filters = {**self._filters(queue, name, cause), "upto": upto, "limit": min(limit, PORTION)}
         oldest = self._failed_statements.oldest[_filter_key(queue, name, cause)]
+        has_records = self.has_records_table()
         with self.writing() as transaction:
             # If several jobs want the same unique key, the first job takes it, and the next query skips the others.
             while found := transaction.rows(oldest, filters):
                 jobs_found, spread = [_Retried._make(row) for row in found], (delay, every)
                 retried_ids, _ = self._put_back(transaction, jobs_found, new_id, spread if delay or every else None)
+                if has_records:
+                    self.move_records(transaction, dict(retried_ids))
                 if retried_ids:
                     return retried_ids
             return []

@@ -260,6 +260,22 @@ notes = sa.Table(
     **TABLE_OPTIONS,
 )
 
+# The steps, cursors and result of a job (see `StoredRecord`). It may be deleted from `until` on.
+records = sa.Table(
+    "flask_jobs_records",
+    metadata,
+    sa.Column("job_id", sa.String(36), primary_key=True),
+    sa.Column("first_id", sa.String(36), nullable=False),
+    sa.Column("owner", sa.String(36)),
+    sa.Column("stamp", sa.String(36), nullable=False),
+    sa.Column("until", sa.Double, nullable=False),
+    sa.Column("text", LONG_TEXT, nullable=False),
+    sa.Index("ix_flask_jobs_records_first", "first_id"),
+    sa.Index("ix_flask_jobs_records_owner", "owner", "first_id"),
+    sa.Index("ix_flask_jobs_records_until", "until"),
+    **TABLE_OPTIONS,
+)
+
 schema = sa.Table(
     "flask_jobs_schema",
     metadata,

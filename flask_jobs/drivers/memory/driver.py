@@ -23,7 +23,7 @@ from ...envelope import (
     Settlement,
     instant,
 )
-from ...operator_capabilities import MeasuresQueues, Promotable
+from ...operator_capabilities import MeasuresQueues, Promotable, RemembersEnds
 from ...pushes import Push, Pushed
 from ...stored import Levels, Sizes, State, StoredJob
 from ...validation import queue_name, seconds
@@ -34,7 +34,7 @@ from .storage import FailedRecord, JobRecord
 from .workflows import Workflows
 
 
-class Operators(Workflows, MeasuresQueues, Promotable, Clearable, Pausable):
+class Operators(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable, Pausable):
     """Lists queues and jobs, deletes waiting jobs, and pauses queues."""
 
     def queues(self) -> list[str]:
@@ -78,6 +78,11 @@ class Operators(Workflows, MeasuresQueues, Promotable, Clearable, Pausable):
             self.cancelled.add(job_id)
             self.job_ended(job.envelope, End.REMOVED)
             return True
+
+    def ended_at(self, job_id: str) -> float | None:
+        """Return when the job ended, as long as its id is remembered."""
+        with self.lock:
+            return self.end_times[job_id] if self.ended.get(job_id, 0.0) > self.now() else None
 
     def was_cancelled(self, job_id: str) -> bool:
         """Whether the id is remembered as that of a cancelled or cleared job."""

@@ -14,11 +14,11 @@ from ...operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ...stored import FailedJob, FailureCause, State
 from ...validation import queue_name
 from ..transitions import key_held, moved_deadline, retried
+from .records import Records
 from .storage import FailedRecord, JobRecord
-from .workflows import Workflows
 
 
-class FailedJobs(Workflows, GroupsFailedJobs, SpreadsRetries):
+class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries):
     """Keeps failed jobs, the oldest first, until they are retried or deleted."""
 
     def failed(
@@ -159,6 +159,7 @@ class FailedJobs(Workflows, GroupsFailedJobs, SpreadsRetries):
         job.retry_until = moved_deadline(old.retry_until, pushed_at=old.pushed_at, now=now)
         job.history = history.extended(old.history, retried(old.envelope.id, old.counters, now))
         del self.failures[old.envelope.id]
+        self.move_record(old.envelope.id, new_id)
         partition = envelope.partition
         if partition is None or self.retake_place(partition, old.envelope.id, job):
             self.requeue(job, State.READY if due is None else State.DELAYED, due or 0.0)

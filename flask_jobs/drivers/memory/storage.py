@@ -46,6 +46,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.failures: dict[str, FailedRecord] = {}
         self.serial = count(1)
         self.ended: dict[str, float] = {}
+        self.end_times: dict[str, float] = {}
         self.cancelled: set[str] = set()
         self.paused_until: dict[str, float | None] = {}
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
@@ -96,6 +97,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self._store.give_back(job.envelope.id)
         self._forget_ended(now)
         self.ended[job.envelope.id] = job.pushed_at + self.remember_ids
+        self.end_times[job.envelope.id] = now
 
     def requeue(self, job: JobRecord, state: State, at: float) -> None:
         """Let the job wait in this state, without a reservation, and wake workers."""
@@ -179,7 +181,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
 
     def _forget_ended(self, now: float) -> None:
         while self.ended and (oldest := next(iter(self.ended.items())))[1] <= now:
-            del self.ended[oldest[0]]
+            del self.ended[oldest[0]], self.end_times[oldest[0]]
             self.cancelled.discard(oldest[0])
 
 

@@ -23,6 +23,7 @@ from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
 from .operators import RedisOperators
+from .records import RedisRecords
 from .scripts import SEPARATOR, Argument, KeyNames, Scripts, member
 from .store import RedisStore
 from .topology import with_limit
@@ -56,7 +57,9 @@ LOOK_ON_AFTER = 0.1
 """Seconds after which a look goes on with the next portion of partitions."""
 
 
-class RedisDriver(RedisWorkflows, RedisOperators, RedisFailedJobs, RedisNotes, Renewable, TracksProgress, KeepsLocks):
+class RedisDriver(
+    RedisWorkflows, RedisOperators, RedisFailedJobs, RedisNotes, RedisRecords, Renewable, TracksProgress, KeepsLocks
+):
     """Stores jobs in Redis or Valkey. `client` is a URL, or a client that the caller closes.
 
     All keys begin with `prefix` and `connection`. Drivers with the same two values share their jobs. `clock` is the

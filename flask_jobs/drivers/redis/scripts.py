@@ -154,6 +154,9 @@ class KeyNames:
     ``slices:KEY``        sorted set   starts in each slice of time of a rate limit
     ``bookings``          hash         id: the later starts that a job has booked; ``bookings:until`` has their ends
     ``tally:KEY``         hash         a count and its end
+    ``records``           hash         id: the job's record; ``records:until`` says when each is due for deletion
+    ``records:moved``     hash         first id of a retried job with a record: its current id
+    ``records:of:ID``     sorted set   first ids of the records of a chain or batch, all with score 0
     ``notes:KIND``        hash         notes by key; ``notes_at:KIND`` orders them, ``notes_until`` has the ends of all
     ====================  ===========  =============================================================================
 

@@ -10,7 +10,7 @@ from functools import partial
 from ... import clock, validation
 from ...app_state import AppState, BoundConnection
 from ...driver import Driver, Inspectable, Renewable
-from ...errors import ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
+from ...errors import CapabilityMissing, ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
 from ...introspection import signature_of
 from ...job import Job
 from ...registry import options
@@ -41,6 +41,7 @@ def check_app(
         except ConfigurationError as error:
             findings.append(Finding("settings", str(error), connection=name))
             continue
+        findings += check_record_options(state, name, driver)
         if driver.runs_inline:
             continue
         bound = BoundConnection(state, state.connections.settings(name), driver)
@@ -72,6 +73,18 @@ def check_jobs(state: AppState) -> Iterator[Finding]:
                 check()
             except (ConfigurationError, InvalidArgument) as error:
                 yield Finding(kind, f"The job {name} cannot be dispatched. {error}", subject=name)
+
+
+def check_record_options(state: AppState, connection: str, driver: Driver) -> Iterator[Finding]:
+    """Check that a connection supports `keep_result` and `atomic` for the jobs that use it by default."""
+    for name, cls in state.registry.jobs().items():
+        if (cls.connection or state.config.default) != connection:
+            continue
+        try:
+            with suppress(InvalidArgument):  # reported by `check_jobs`
+                state.records.check(cls, state.config.connection(connection), driver)
+        except (CapabilityMissing, ConfigurationError) as error:
+            yield Finding("options", f"The job {name} cannot be dispatched. {error}", "", name, connection)
 
 
 def check_consumers(state: AppState) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from ...app_state import BoundConnection
 from ...dispatch.results import Options
-from ...driver import Inspectable, StoresFailedJobs
+from ...driver import Inspectable, KeepsRecords, StoresFailedJobs
 from ...drivers.transitions import key_held
 from ...envelope import Envelope
 from ...errors import InvalidArgument
@@ -54,10 +54,14 @@ def retry_edited(
     (pushed,) = driver.push([push])
     if pushed.holder not in (None, pushed.id):
         raise key_held(replace(push.envelope, id=old.id), pushed.holder)
+    if isinstance(driver, KeepsRecords):
+        driver.move_record(old.id, pushed.id)
     is_first = driver.forget(old.id)
     if not pushed.stored:
         return pushed.id
     if not is_first and isinstance(driver, Inspectable) and driver.cancel(pushed.id):
+        if isinstance(driver, KeepsRecords):  # the other retry looks for it under the old id
+            driver.move_record(pushed.id, old.id)
         raise InvalidArgument(f"The job {old.id} was retried or deleted in the meantime, so it was not retried again.")
     bound.events.of_connection.retried(pushed.id, retried_from=old.id)
     if by is not None:

@@ -34,6 +34,7 @@ _PARTS = (
     "locks",
     "limits",
     "notes",
+    "records",
     "stores",
     "transactions",
     "unique_keys",
@@ -60,6 +61,7 @@ from .operating import ClearableContract, PausableContract, PromotableContract  
 from .partitions import RunsPartitionsContract  # noqa: E402
 from .popping import PopContract, RoomContract, WaitContract  # noqa: E402
 from .pushing import PushContract  # noqa: E402
+from .records import KeepsRecordsContract, WritesRecordsWithinContract  # noqa: E402
 from .settling import HoldingContract, SettleContract  # noqa: E402
 from .stores import InspectableStoreContract, KeepsLocksContract, StoreContract  # noqa: E402
 from .support import CapabilityContract, Contract  # noqa: E402
@@ -91,6 +93,7 @@ __all__ = [
     "InspectableStoreContract",
     "KeepsLocksContract",
     "KeepsNotesContract",
+    "KeepsRecordsContract",
     "KeepsSchedulesContract",
     "KeepsTablesContract",
     "ListsAllJobsContract",
@@ -108,4 +111,5 @@ __all__ = [
     "StoresFailedJobsContract",
     "TracksProgressContract",
     "TransactionalContract",
+    "WritesRecordsWithinContract",
 ]

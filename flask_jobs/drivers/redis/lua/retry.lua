@@ -6,7 +6,7 @@
 -- Returns the indexes of the retried jobs; then the index of each job whose unique key is held, with the job that
 -- holds it.
 -- uses: common job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records unique_keys(unique_keys)
--- uses: partitions(partitions)
+-- uses: partitions(partitions) job_records
 local MAX_BYTES = 8000000
 local delay, every = next_number(), next_number()
 local done, held, bytes, woken = {}, {}, 0, {}
@@ -41,6 +41,7 @@ local function retry(old, new, fields)
     return holder
   end
   delete_failed(old, fields)
+  move_record(old, new)
   reset(fields, old)
   local value, queue = value_of(fields), fields[QUEUE]
   call('HSET', JOBS, new, value)

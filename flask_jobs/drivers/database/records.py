@@ -1,0 +1,194 @@
+"""Job records in a table of their own, so that an app transaction that writes one never locks the job's row."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, cached_property
+from typing import Any
+
+import sqlalchemy as sa
+
+from ...driver import PORTION, POSTPONE_RECORD, UNFINISHED_RECORD, WritesRecordsWithin
+from ...envelope import Reservation
+from ...errors import SchemaMissing
+from ...ids import new_id as new_stamp
+from ...stored import StoredRecord
+from .base import DatabaseBase
+from .receipts import IS_LIVE, receipt_parameters
+from .schema import RESERVED, batches, chains, failed, jobs
+from .schema import records as table
+from .servers.errors import NotAllowed, retry_on_conflict
+from .statements import Compiler, Transaction, constant, in_portions, limited, padded, parameter, placeholders
+
+
+class _StaleClaim(Exception):
+    """Rolls back the transaction of a claim."""
+
+
+class Records(DatabaseBase, WritesRecordsWithin):
+    """Keeps job records. Only creating one requires the table, which databases of earlier releases lack."""
+
+    @retry_on_conflict
+    def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
+        """Lock and restamp the record, then check the reservation, in one transaction."""
+        if create:
+            self.require_table(table)
+        elif not self.has_records_table():
+            return None
+        statements, envelope = self._record_statements, reservation.envelope
+        new = StoredRecord.new(envelope, new_stamp())
+        row = {"record_id": new.job_id, "new_stamp": new.stamp}
+        # Not lasting: the first durable commit that depends on the claim also flushes it.
+        with suppress(_StaleClaim), self.writing(lasting=False) as transaction:
+            if envelope.retried_from is not None:
+                self.move_records(transaction, {envelope.retried_from: envelope.id})
+            if create:
+                values = {"first": new.first_id, "owner_id": new.owner, "seconds": UNFINISHED_RECORD}
+                transaction.run_later(statements.insert, {**row, **values})
+            # This waits for a checkpoint that is being committed. The lease may pass meanwhile, so it is checked last.
+            transaction.run_later(statements.restamp, row)
+            found, is_live = transaction.rows_of_each(
+                [(statements.by_id, row), (statements.is_live, receipt_parameters(reservation))]
+            )
+            if not is_live:
+                raise _StaleClaim
+            return StoredRecord(*found[0]) if found else None
+        return None
+
+    @retry_on_conflict
+    def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
+        """Replace the text if the stamp is unchanged."""
+        with self.writing() as transaction:
+            return self._write_record(transaction, record, text, seconds)
+
+    def write_record_within(
+        self, connection: sa.Connection, record: StoredRecord, text: str, seconds: float
+    ) -> StoredRecord | None:
+        """Replace the text in the app's transaction if the stamp is unchanged."""
+        with self.within(connection) as transaction:
+            return self._write_record(transaction, record, text, seconds)
+
+    def find_record(self, job_id: str) -> StoredRecord | None:
+        """Return the record with this current or first id."""
+        if not self.has_records_table():
+            return None
+        statements, row = self._record_statements, {"record_id": job_id}
+        found = self.read_alone(statements.by_id, row) or self.read_alone(statements.by_first_id, row)
+        return StoredRecord(*max(found)) if found else None
+
+    def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
+        """Return a page of the records of a chain or batch."""
+        if not self.has_records_table():
+            return []
+        page = {"owner_id": owner, "after": after or "", "limit": min(limit, PORTION)}
+        return [StoredRecord(*row) for row in self.read_alone(self._record_statements.page, page)]
+
+    @retry_on_conflict
+    def move_record(self, old_id: str, new_id: str) -> None:
+        """Give the record to another job, unless that job has one."""
+        if self.has_records_table():
+            with self.writing() as transaction:
+                self.move_records(transaction, {old_id: new_id})
+
+    @retry_on_conflict
+    def delete_old_records(self, limit: int = PORTION) -> int:
+        """Delete or postpone due records, and return how many were due."""
+        if not self.has_records_table():
+            return 0
+        statements = self._record_statements
+        due = self.read_alone(statements.due, {"limit": min(limit, PORTION)})
+        if due:
+            with self.writing(lasting=False) as transaction:
+                for job_id, stamp, is_needed in sorted(due):  # one lock order for concurrent calls
+                    row = {"record_id": job_id, "old_stamp": stamp, "seconds": POSTPONE_RECORD}
+                    transaction.run_later(statements.postpone if is_needed else statements.delete, row)
+        return len(due)
+
+    def has_records_table(self) -> bool:
+        """Whether the table exists and this database user may use it. Must be called outside a transaction."""
+        if table.name not in self._required and self.has_tables():
+            with suppress(SchemaMissing, NotAllowed):
+                self.read_alone(self._record_statements.by_id, {"record_id": ""})
+                self._required.add(table.name)
+        return table.name in self._required
+
+    def move_records(self, transaction: Transaction, new_ids: Mapping[str, str]) -> None:
+        """Move the records of retried jobs from their old ids to their new ones."""
+        statements = self._record_statements
+        existing: set[str] = set()
+        for portion in in_portions([*new_ids, *new_ids.values()]):
+            ids = padded("record_id", portion)
+            existing.update(job_id for (job_id,) in transaction.rows(statements.existing(len(ids)), ids))
+        for old_id, new_id in sorted(new_ids.items()):
+            if old_id in existing and new_id not in existing:
+                transaction.run(statements.move, {"record_id": old_id, "new_id": new_id, "new_stamp": new_stamp()})
+
+    def _write_record(
+        self, transaction: Transaction, record: StoredRecord, text: str, seconds: float
+    ) -> StoredRecord | None:
+        written = replace(record, stamp=new_stamp(), text=text)
+        row = {"record_id": record.job_id, "old_stamp": record.stamp, "new_stamp": written.stamp, "new_text": text}
+        return written if transaction.run(self._record_statements.write, {**row, "seconds": seconds}) else None
+
+    @cached_property
+    def _record_statements(self) -> _RecordStatements:
+        return _RecordStatements(self.compile)
+
+
+class _RecordStatements:
+    def __init__(self, compile_: Compiler) -> None:
+        job_id, owner, stamp = (parameter(name, sa.String) for name in ("record_id", "owner_id", "new_stamp"))
+        until = compile_.now + parameter("seconds", sa.Double)
+        new: dict[str, sa.ColumnElement[Any]] = {
+            "job_id": job_id,
+            "first_id": parameter("first", sa.String),
+            "owner": owner,
+            "stamp": stamp,
+            "until": until,
+            "text": sa.literal_column("''", sa.Text),
+        }
+        of_job, has_stamp = table.c.job_id == job_id, table.c.stamp == parameter("old_stamp", sa.String)
+        select = sa.select(table.c.job_id, table.c.first_id, table.c.owner, table.c.stamp, table.c.text)
+        update = sa.update(table).where(of_job)
+        page = select.where(table.c.owner == owner, table.c.first_id > parameter("after", sa.String))
+        values = sa.select(*new.values()).where(sa.true())
+        self.insert = compile_(compile_.dialect.insert_new(table, list(new), values, unique=table.c.job_id))
+        self.restamp = compile_(update.values(stamp=stamp))
+        self.is_live = compile_(sa.select(jobs.c.seq).where(*IS_LIVE))
+        self.write = compile_(
+            update.where(has_stamp).values(stamp=stamp, until=until, text=parameter("new_text", sa.Text))
+        )
+        self.by_id = compile_(select.where(of_job))
+        self.by_first_id = compile_(select.where(table.c.first_id == job_id))
+        self.page = compile_(limited(page.order_by(table.c.first_id)))
+        self.existing = cache(
+            lambda amount: compile_(
+                sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", amount, sa.String)))
+            )
+        )
+        self.move = compile_(update.values(job_id=parameter("new_id", sa.String), stamp=stamp))
+        self.due = compile_(_select_due(compile_))
+        self.postpone = compile_(update.where(has_stamp).values(until=until))
+        self.delete = compile_(sa.delete(table).where(of_job, has_stamp))
+
+
+def _select_due(compile_: Compiler) -> sa.Select[Any]:
+    """Select due records and whether each is needed. One snapshot sees a job that fails meanwhile in either table."""
+    open_jobs = batches.c.pending + batches.c.failed + batches.c.callbacks
+    is_needed = sa.or_(
+        _exists(jobs.c.id == table.c.job_id),
+        _exists(failed.c.id == table.c.job_id),
+        _exists(chains.c.id == table.c.owner),
+        _exists(batches.c.id == table.c.owner, open_jobs > constant(0)),
+    )
+    # Postponing the record of a running job would make its checkpoint fail under snapshot isolation.
+    is_reserved = _exists(jobs.c.id == table.c.job_id, jobs.c.state + constant(0) == constant(RESERVED))
+    due = sa.select(table.c.job_id, table.c.stamp, is_needed).where(table.c.until <= compile_.now, ~is_reserved)
+    return limited(due.order_by(table.c.until))
+
+
+def _exists(*conditions: sa.ColumnElement[bool]) -> sa.Exists:
+    # The offset makes the planner look up each row instead of hashing the whole table.
+    return sa.select(constant(1)).where(*conditions).correlate(table).limit(constant(1)).offset(constant(0)).exists()

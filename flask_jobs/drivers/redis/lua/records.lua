@@ -1,0 +1,11 @@
+-- Reads a page of the records of a chain or batch.
+--
+-- Arguments: owner, last first id of the previous page, limit.
+-- Returns the records, ordered by first id.
+-- uses: common job_records
+local owner, after, limit = next_arguments(3)
+local page = {}
+for _, id in ipairs(call('ZRANGEBYLEX', RECORDS_OF .. owner, '(' .. after, '+', 'LIMIT', 0, limit)) do
+  page[#page + 1] = find_record(id)
+end
+return page

@@ -1,0 +1,64 @@
+"""The status of a job, as `Jobs.find_job` returns it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Generic, Protocol, TypeVar
+
+from ..envelope import Progress
+from ..errors import NoResult
+
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Returns(Protocol[R_co]):
+    """A job whose `handle()` returns this type."""
+
+    def handle(self) -> R_co:
+        """Do the work."""
+
+
+class JobState(StrEnum):
+    """The state of a job.
+
+    `WAITING`: ready, delayed, between attempts, behind its partition, or waiting for the caller's commit. `RUNNING`:
+    reserved by a worker. `FAILED`: failed permanently. `DONE`: succeeded, with a stored result. `ENDED`: gone without a
+    result, because it was cancelled, skipped or forgotten, or does not set `keep_result`.
+    """
+
+    WAITING = "waiting"
+    RUNNING = "running"
+    FAILED = "failed"
+    DONE = "done"
+    ENDED = "ended"
+
+
+@dataclass(frozen=True)
+class JobInfo(Generic[R_co]):
+    """A snapshot of a job's status.
+
+    `id` is the current id, which a retry changes. `name` is None if the store only remembers that the job has ended.
+    `attempt` counts the attempts since the job last yielded. `error` is the latest failure, in one line.
+    """
+
+    id: str
+    name: str | None
+    state: JobState
+    attempt: int = 0
+    progress: Progress | None = None
+    error: str | None = None
+    _decode: Callable[[], R_co] | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the job is neither waiting nor running."""
+        return self.state not in (JobState.WAITING, JobState.RUNNING)
+
+    @property
+    def value(self) -> R_co:
+        """The job's return value, decoded on each access. Raises `NoResult` unless the state is `DONE`."""
+        if self._decode is None:
+            raise NoResult(f"Job {self.id} has no result: its state is '{self.state}'. Check for 'done' first.")
+        return self._decode()

@@ -1,0 +1,113 @@
+"""Connects job records to one app: its signing key, sessions and connections."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from ..config import ConnectionSettings
+from ..driver import Driver, KeepsRecords
+from ..drivers.sync import SyncDriver
+from ..errors import CapabilityMissing, NoResult, StoreError, UnknownJob
+from ..job import Job, body_of
+from ..registry.options import RecordOptions, record_options
+from ..serializer.codec import Reference
+from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
+from ..serializer.signing import Signing
+from ..stored import StoredRecord
+from .atomic import AtomicRequirements, keep_transaction_open
+
+if TYPE_CHECKING:
+    from ..app_state import AppState
+
+_SWEEP_EVERY, _SWEEP_LIMIT = 100, 200
+
+
+class AppRecords:
+    """Reads and writes the text of an app's records, and checks whether a connection supports them."""
+
+    def __init__(self, state: AppState) -> None:
+        self._state = state
+        self._claims = itertools.count(1)
+        self._signers: dict[bool, Signing] = {}
+        self.atomic = AtomicRequirements(state)
+
+    @cached_property
+    def values(self) -> ValueSerializer:
+        """The serializer for results, step values and cursors."""
+        state = self._state
+        return ValueSerializer(
+            state.registry, state.serializer.references, load=self._load_rows, max_payload=state.config.max_payload
+        )
+
+    def load(self, record: StoredRecord) -> RecordData:
+        """Verify and parse a record. Raises `MalformedEnvelope` or `NewerVersion`."""
+        return load_record(record, self._signer())
+
+    def dump(self, record: StoredRecord, data: RecordData) -> str:
+        """Return the signed text that stores `data` in this record."""
+        return dump_record(record, data, self._signer())
+
+    def options_of(self, name: str) -> RecordOptions | None:
+        """Return `keep_result` and `atomic` of the job with this name; None if it sets neither or is unknown."""
+        try:
+            return record_options(self._state.registry.job_class(name))
+        except UnknownJob:
+            return None
+
+    def result_of(self, name: str | None, data: RecordData) -> object:
+        """Decode the result of a job that has ended, or raise `NoResult`."""
+        if name is not None and data.has_value:
+            body = body_of(self._state.registry.job_class(name))
+            return self.values.decode(data.value, body, f"the result of {name}")
+        options = None if name is None else self.options_of(name)
+        if options is not None and options.keep_result is not None:
+            raise NoResult(f"{name} has no result: it did not run to completion, or its result has expired.")
+        raise NoResult(
+            f"{name or 'The job'} has no result. To store return values, add keep_result=3600 (seconds) to "
+            "@jobs.task(), or set it on the job class."
+        )
+
+    def check(self, cls: type[Job], settings: ConnectionSettings, driver: Driver) -> None:
+        """Raise if the connection cannot honor the job's options. Sends no statement."""
+        options = record_options(cls)
+        if options is None:
+            return
+        require_records(driver, settings.name)
+        if options.atomic:
+            self.atomic.check(self._state.registry.name_of(cls), settings, driver, connect=False)
+
+    def sweep_occasionally(self, driver: KeepsRecords) -> None:
+        """Delete due records twice as fast as claims create them. Called once per claim."""
+        if next(self._claims) % _SWEEP_EVERY == 0:
+            with suppress(StoreError):  # the next sweep catches up
+                driver.delete_old_records(_SWEEP_LIMIT)
+
+    def _signer(self) -> Signing:
+        has_key = bool(self._state.app.secret_key)  # it may be set after the first use
+        if has_key not in self._signers:
+            self._signers[has_key] = self._state.new_signer(RECORD_SALT)
+        return self._signers[has_key]
+
+    def _load_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        keep_transaction_open(self._state.sessions.current())
+        return self._state.serializer.references.load(wanted)
+
+
+def store_of(driver: Driver) -> Driver:
+    """Return the driver that holds the jobs and records of a connection's driver."""
+    return driver.inline_store if isinstance(driver, SyncDriver) else driver
+
+
+def require_records(driver: Driver, connection: str) -> KeepsRecords:
+    """Return the driver that holds the connection's records, or raise `CapabilityMissing`."""
+    store = store_of(driver)
+    if not isinstance(store, KeepsRecords):
+        raise CapabilityMissing(
+            f"The driver of the connection {connection!r} does not implement KeepsRecords, which keep_result, atomic, "
+            "steps and cursors require. Use a database or Redis connection for this job."
+        )
+    return store

@@ -1,0 +1,132 @@
+"""The text of a job's record, and the values in it: steps, cursors and the result."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import astuple, dataclass, field
+
+from ..envelope import Progress, Reservation
+from ..errors import MalformedEnvelope, NewerVersion, UnrebuildableJob, UnserializableJob
+from ..registry.registry import Registry
+from ..stored import StoredJob, StoredRecord
+from ..validation import known_fields
+from .annotations import RETURN, ReturnAnnotation
+from .codec import JSON, InvalidValue, LoadRows, References
+from .decoding import Decoder, references_in
+from .encoding import Encoder
+from .signing import Signing, Unsigned
+
+RECORD_FORMAT = 1
+"""The version of the text's layout."""
+
+RECORD_SALT = b"flask_jobs.record"
+
+_dumps = json.JSONEncoder(separators=(",", ":")).encode
+
+
+@dataclass(frozen=True)
+class RecordData:
+    """The content of a record, with its values still encoded. `revision` counts the writes."""
+
+    name: str | None = None
+    pushed_at: float | None = None
+    revision: int = 0
+    attempt: int = 0
+    steps: Mapping[str, JSON] = field(default_factory=dict)
+    cursors: Mapping[str, JSON] = field(default_factory=dict)
+    progress: Progress | None = None
+    finished: bool = False
+    has_value: bool = False
+    value: JSON = None
+
+    def belongs_to(self, job: Reservation | StoredJob) -> bool:
+        """False if an earlier job with the same id left this record."""
+        if self.pushed_at is None or job.envelope.retried_from is not None:
+            return True
+        return abs(self.pushed_at - job.pushed_at) < 1e-4  # a server may round the last digits
+
+
+def dump_record(record: StoredRecord, data: RecordData, signer: Signing) -> str:
+    """Return the signed text that stores `data` in this record."""
+    # `key` identifies the signing key, so that a reader can tell a key rotation from tampering.
+    header = {"v": RECORD_FORMAT, "key": signer.sign("{}"), "first_id": record.first_id}
+    return signer.sign(_dumps({**header, **vars(data), "progress": data.progress and astuple(data.progress)}))
+
+
+def load_record(record: StoredRecord, signer: Signing) -> RecordData:
+    """Verify and parse a record. Raises `MalformedEnvelope`, or `NewerVersion` for the format of a later release."""
+    if not record.text:
+        return RecordData()
+    subject = f"The record of job {record.job_id}"
+    try:
+        raw = json.loads(Unsigned().verify(record.text))
+        is_key_known = _is_signed(raw["key"], signer)
+        if _is_signed(record.text, signer) and raw["first_id"] == record.first_id:
+            if raw["v"] > RECORD_FORMAT:
+                raise NewerVersion(f"{subject} was written by a newer release of flask_jobs. Upgrade this process.")
+            progress = raw["progress"] and Progress(*raw["progress"][:3])
+            return RecordData(**known_fields(RecordData, {**raw, "progress": progress}))
+    except (ValueError, TypeError, KeyError, RecursionError, MalformedEnvelope):
+        is_key_known = True
+    if not is_key_known:
+        message = f"{subject} is signed with an unknown key. Add that key to SECRET_KEY_FALLBACKS."
+        raise MalformedEnvelope(message, has_unknown_key=True)
+    raise MalformedEnvelope(
+        f"{subject} is damaged or was modified. `flask jobs retry --from-start` discards it and reruns every step."
+    )
+
+
+def _is_signed(text: str, signer: Signing) -> bool:
+    try:
+        signer.verify(text)
+    except MalformedEnvelope:
+        return False
+    return True
+
+
+def size_of(encoded: JSON) -> int:
+    """Return the number of bytes that an encoded value takes in a record."""
+    return len(_dumps(encoded))
+
+
+class ValueSerializer:
+    """Encodes single values by the rules for job arguments.
+
+    In both methods, `source` is that of `ReturnAnnotation`, and `what` names the value in error messages.
+    """
+
+    def __init__(self, registry: Registry, references: References, *, load: LoadRows, max_payload: int) -> None:
+        self._registry = registry
+        self._references = references
+        self._load = load
+        self._max_payload = max_payload
+
+    def encode(self, value: object, source: object, what: str) -> JSON:
+        """Encode a value, or raise `UnserializableJob`. The message never contains the value."""
+        encoder = Encoder(self._registry, self._references, ReturnAnnotation(source), self._max_payload)
+        try:
+            encoded = encoder.fields(ReturnAnnotation, {RETURN: value})[RETURN]
+            if size_of(encoded) <= self._max_payload:
+                return encoded
+        except InvalidValue as invalid:
+            if not encoder.is_over_limit:
+                raise UnserializableJob(f"Cannot store {what}: {_explain(invalid)}") from invalid.__cause__
+        raise UnserializableJob(
+            f"Cannot store {what}: it exceeds JOBS_MAX_PAYLOAD ({self._max_payload} bytes). Save the data in the "
+            "database or a file, and return its key or path."
+        )
+
+    def decode(self, encoded: JSON, source: object, what: str) -> object:
+        """Decode a value and load its rows. Raises `UnrebuildableJob` or `ModelNotFound`."""
+        try:
+            wanted = set(references_in(encoded))
+            decoder = Decoder(self._registry, ReturnAnnotation(source), self._load(wanted) if wanted else {})
+            return decoder.fields(ReturnAnnotation, {RETURN: encoded})[RETURN]
+        except InvalidValue as invalid:
+            raise UnrebuildableJob(f"Cannot restore {what}: {_explain(invalid)}") from invalid.__cause__
+
+
+def _explain(invalid: InvalidValue) -> str:
+    # The path is left out because it may contain dict keys, which are values too.
+    return f"{'it' if invalid.path == RETURN else 'a part of it'} {invalid.reason}"

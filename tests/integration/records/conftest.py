@@ -1,0 +1,88 @@
+from __future__ import annotations
+
+import datetime as dt
+from contextlib import ExitStack
+
+import pytest
+import sqlalchemy as sa
+import time_machine
+
+from flask_jobs.cli import jobs_cli
+from tests.support.apps import Order, Shop
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.servers import own_prefix, required_redis
+
+SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
+SQL = ("sqlite", *SERVERS)
+STORES = (*SQL, "redis")
+QUEUED = (*STORES, "fake")
+EVERYWHERE = (*QUEUED, "sync")
+
+
+def on(*stores):
+    """Run the test with a `shop` on each of these stores."""
+    return pytest.mark.parametrize("store", stores)
+
+
+@pytest.fixture
+def store():
+    return "sqlite"
+
+
+@pytest.fixture
+def open_store(store, open_shop, request):
+    """Opens a shop whose default connection is the store, on the test's clock, and enters its app context."""
+
+    def open_(kind="flask_sqlalchemy", **config):
+        defaults = {"TESTING": True, "JOBS_DEFAULT": "database" if store in SQL else store}
+        if store in SERVERS:
+            defaults["url"] = request.getfixturevalue("databases").url(SERVERS[store]).render_as_string(False)
+        elif store == "redis":
+            url = required_redis()
+            prefix = stack.enter_context(own_prefix(url))
+            defaults["JOBS_CONNECTIONS"] = {"redis": {"url": url, "prefix": prefix, "clock": "local"}}
+        shop = open_shop(kind, **{**defaults, **config})
+        stack.enter_context(shop.context())
+        shop.driver().prepare()
+        return shop
+
+    with ExitStack() as stack:
+        yield open_
+
+
+@pytest.fixture
+def shop(open_store):
+    return open_store()
+
+
+@pytest.fixture
+def jobs(shop):
+    return shop.jobs
+
+
+@pytest.fixture
+def travel():
+    with time_machine.travel(dt.datetime.now(dt.UTC), tick=True) as traveller:
+        yield traveller.shift
+
+
+def drain(jobs):
+    """Run all due jobs, and return the result of each attempt."""
+    return list(iter(jobs.work_one, None))
+
+
+def add(shop: Shop, state: object) -> Order:
+    order = Order(state=str(state))
+    shop.session.add(order)
+    return order
+
+
+def committed(shop: Shop) -> list[str]:
+    with shop.engine.connect() as connection:
+        return list(connection.scalars(sa.select(Order.state).order_by(Order.id)))
+
+
+def command(shop: Shop, *arguments: str, exit_code: int = 0) -> str:
+    result = shop.app.test_cli_runner().invoke(jobs_cli, arguments)
+    assert result.exit_code == exit_code, result.output
+    return result.output

@@ -1,0 +1,314 @@
+"""Atomic jobs: what is committed, what is refused, and how a worker that lost its lease is fenced."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import sqlalchemy as sa
+from flask import Flask
+
+from flask_jobs import CheckpointError, ConfigurationError, Job, Jobs, JobTimeout, current_job
+from flask_jobs.envelope import Room
+from flask_jobs.execution.outcome import Interrupted
+from flask_jobs.ids import new_id
+from tests.integration.records.conftest import SERVERS, SQL, add, command, committed, drain, on
+from tests.support.apps import KINDS, Note, Order, note
+
+
+def take_snapshot(shop):
+    """Begin a transaction that cannot update a row which another one changes later, where the server offers that."""
+    dialect = shop.engine.dialect
+    if dialect.name == "postgresql":
+        shop.session.execute(sa.text("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"))
+    elif getattr(dialect, "is_mariadb", False):
+        shop.session.execute(sa.text("SET SESSION innodb_snapshot_isolation = ON"))
+    shop.session.scalars(sa.select(Order)).all()
+
+
+@on(*SQL, "fake", "sync")
+@pytest.mark.parametrize("kind", KINDS)
+def test_writes_and_dispatches_are_committed_when_the_job_returns(open_store, kind):
+    shop = open_store(kind)
+
+    @shop.jobs.task("credit", atomic=True, keep_result=60)
+    def credit():
+        status = shop.jobs.dispatch(Note("receipt")).status
+        with shop.session.begin_nested():
+            add(shop, status.value)
+        return add(shop, "entry")
+
+    sent = shop.jobs.dispatch(credit())
+    drain(shop.jobs)
+
+    assert (committed(shop), shop.noted) == (["deferred", "entry"], ["receipt"])
+    assert shop.jobs.find_job(sent).value.state == "entry"
+
+
+@on(*SQL)
+@pytest.mark.parametrize("ending", ["error", "release", "fail", "delete"])
+def test_any_other_ending_rolls_back_to_the_last_checkpoint(shop, jobs, ending):
+    class CommitsAfterwards:
+        def handle(self, job, call_next):
+            try:
+                call_next()
+            finally:
+                shop.session.commit()
+
+    @jobs.register("credit")
+    class Credit(Job):
+        atomic = True
+        max_attempts = 1
+
+        def middleware(self):
+            return [CommitsAfterwards()]
+
+        def handle(self):
+            current_job.step("first", add, shop, "kept")
+            jobs.dispatch(Note("never"))
+            add(shop, "lost")
+            shop.session.flush()
+            if ending == "error":
+                raise ValueError
+            current_job.fail("no") if ending == "fail" else getattr(current_job, ending)()
+
+    jobs.dispatch(Credit())
+    drain(jobs)
+
+    assert (committed(shop), shop.noted) == (["kept"], [])
+
+
+def write_elsewhere(shop):
+    other = shop.app.extensions["sqlalchemy"].engines["other"]
+    shop.session.execute(sa.text("CREATE TABLE other (id INTEGER)"), bind_arguments={"bind": other})
+
+
+MISTAKES = {
+    "must not commit": lambda shop: shop.session.commit(),
+    "Use flush()": lambda shop: shop.session.connection().commit(),
+    "second engine": write_elsewhere,
+    "cannot join": lambda shop: shop.jobs.dispatch(Note("x"), connection="elsewhere"),
+    "replaced its session": lambda shop: shop.session.remove(),
+}
+
+
+@on(*SQL, "fake")
+@pytest.mark.parametrize("message", MISTAKES)
+def test_a_mistake_rolls_back_and_fails_the_job_permanently(open_store, tmp_path, message):
+    url = f"sqlite:///{tmp_path}/other.db"
+    connections = {"elsewhere": {"driver": "database", "url": url}}
+    shop = open_store(SQLALCHEMY_BINDS={"other": url}, JOBS_CONNECTIONS=connections)
+
+    @shop.jobs.task("mistaken", atomic=True)
+    def mistaken():
+        add(shop, "lost")
+        shop.session.flush()
+        with suppress(BaseException):
+            MISTAKES[message](shop)
+
+    shop.jobs.dispatch(mistaken())
+    result = shop.jobs.work_one()
+    shop.app.extensions["sqlalchemy"].engines["other"].dispose()
+
+    result.assert_failed_with(CheckpointError, message)
+    assert committed(shop) == []
+
+
+@on("redis")
+def test_a_store_outside_the_apps_database_is_refused_everywhere(shop, jobs):
+    def credit():
+        note("ran")
+
+    jobs.dispatch(jobs.task("credit")(credit)())
+    atomic = jobs.task("credit", atomic=True)(credit)
+
+    jobs.work_one().assert_failed_with(ConfigurationError, "app's engine")
+    assert "app's engine" in " ".join(command(shop, "check", exit_code=1).split())
+    for call in (jobs.dispatch, jobs.run):
+        with pytest.raises(ConfigurationError, match="app's engine"):
+            call(atomic())
+    with jobs.fake(), pytest.raises(ConfigurationError, match="app's engine"):
+        jobs.dispatch(atomic())
+    assert shop.noted == []
+
+
+@on(*SQL)
+@pytest.mark.parametrize("nested", [False, True])
+def test_an_autocommit_engine_is_refused_at_dispatch(open_store, nested):
+    options = {"isolation_level": "AUTOCOMMIT"}
+    jobs = open_store(SQLALCHEMY_ENGINE_OPTIONS={"execution_options": options} if nested else options).jobs
+
+    with pytest.raises(ConfigurationError, match="autocommit"):
+        jobs.dispatch(jobs.task("credit", atomic=True)(lambda: None)())
+
+
+@on(*SQL)
+def test_autocommit_in_connect_args_is_refused_before_the_job_runs(open_store, store):
+    arguments = {"isolation_level": None} if store == "sqlite" else {"autocommit": True}
+    shop = open_store(SQLALCHEMY_ENGINE_OPTIONS={"connect_args": arguments})
+    shop.jobs.dispatch(shop.jobs.task("credit", atomic=True)(lambda: note("ran"))())
+
+    shop.jobs.work_one().assert_failed_with(ConfigurationError, "autocommit")
+    assert shop.noted == []
+
+
+@pytest.mark.parametrize("session", [None, sa.orm.sessionmaker()])
+def test_an_app_without_a_shared_session_has_steps_but_no_atomic_jobs(session):
+    app = Flask("bare")
+    app.config["JOBS_DEFAULT"] = "sync"
+    jobs = Jobs(app, session=session)
+
+    with app.app_context():
+        jobs.run(jobs.task("steps")(lambda: current_job.step("a", int))(), resume=True).assert_done()
+        with pytest.raises(ConfigurationError, match="no session"):
+            jobs.dispatch(jobs.task("credit", atomic=True)(lambda: None)())
+
+
+@on(*SQL)
+@pytest.mark.parametrize("fault", ["timeout", "disconnect"])
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_the_record_decides_a_commit_with_an_unknown_outcome(shop, jobs, monkeypatch, fault, is_committed):
+    def faulty_commit(connection):
+        monkeypatch.undo()
+        if is_committed:
+            connection.commit()
+        if fault == "timeout":
+            raise JobTimeout
+        connection.dbapi_connection.close()
+        connection.commit()
+
+    @jobs.register("credit")
+    class Credit(Job):
+        atomic = True
+        max_attempts = 1
+
+        def handle(self):
+            add(shop, "entry")
+            jobs.dispatch(Note("receipt"))
+            monkeypatch.setattr(shop.engine.dialect, "do_commit", faulty_commit)
+
+        def failed(self, error):
+            note("failed")
+
+    jobs.chain([Credit(), Note("next")], catch=Note("catch"))
+    drain(jobs)
+
+    expected = (["entry"], ["next", "receipt"]) if is_committed else ([], ["catch", "failed"])
+    assert (committed(shop), sorted(shop.noted)) == expected
+
+
+@on(*SQL)
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_worker_that_wakes_after_another_claim_is_rolled_back(shop, jobs, travel, has_snapshot):
+    @jobs.task("credit", atomic=True)
+    def credit():
+        if current_job.attempt == 1:
+            if has_snapshot:
+                take_snapshot(shop)
+            travel(1_000)
+            jobs.work_one().assert_done()
+        add(shop, current_job.attempt)
+        jobs.dispatch(Note(str(current_job.attempt)))
+
+    jobs.dispatch(credit())
+    late, _ = drain(jobs)
+
+    assert isinstance(late.outcome, Interrupted)
+    assert committed(shop) == shop.noted == ["2"]
+
+
+@on(*SQL)
+def test_a_worker_that_wakes_before_another_claim_commits_its_step_for_both(shop, jobs, travel):
+    driver, token = jobs.driver(), new_id()
+
+    def lose_the_lease():
+        travel(1_000)
+        assert driver.pop(["default"], token, Room()).reservations
+        add(shop, "once")
+
+    @jobs.task("credit", atomic=True)
+    def credit():
+        current_job.step("entry", lose_the_lease)
+        if current_job.attempt == 1:
+            raise ValueError
+
+    jobs.dispatch(credit())
+    jobs.work_one()
+    driver.recover(token)
+    other = jobs.work_one()
+
+    other.assert_done()
+    assert (other.steps, committed(shop)) == ([], ["once"])
+
+
+@on(*SERVERS)
+def test_leases_are_renewed_while_a_worker_is_between_update_and_commit(shop, jobs):
+    driver, lost = jobs.driver(), []
+
+    @jobs.task("credit", atomic=True)
+    def credit():
+        leases = [current_job.run.reservation, *driver.pop(["default"], new_id(), Room()).reservations]
+        jobs.dispatch(Note("receipt"))
+        sa.event.listen(shop.session.connection(), "commit", lambda _: lost.append(driver.renew(leases)))
+
+    jobs.dispatch_many([credit(), Note("other")])
+    jobs.work_one().assert_done()
+
+    assert lost == [[]]
+
+
+def run_long_step(shop, travel):
+    """Run an atomic step whose record falls due while its snapshot is open and its lease is renewed."""
+    jobs, driver = shop.jobs, shop.jobs.driver()
+
+    def long_step():
+        for _ in range(2):
+            travel(4 * 86_400)
+            assert driver.renew([current_job.run.reservation]) == []
+        driver.delete_old_records()
+        add(shop, "entry")
+        jobs.dispatch(Note("receipt"), connection="database")
+
+    @jobs.task("long", atomic=True, max_attempts=1, keep_result=60)
+    def long():
+        take_snapshot(shop)
+        current_job.step("long", long_step)
+
+    sent = jobs.dispatch(long())
+    assert jobs.find_job(sent).state == "waiting"
+    for result in drain(jobs):
+        result.assert_done()
+    assert shop.noted == ["receipt"]
+
+
+LONG_LEASE = {"retry_after": 5 * 86_400}
+
+
+@on(*SQL)
+def test_a_long_step_commits_with_a_snapshot_and_a_pool_of_one(open_store, travel):
+    pool = {"pool_size": 1, "max_overflow": 0, "pool_timeout": 1}
+    shop = open_store(SQLALCHEMY_ENGINE_OPTIONS=pool, JOBS_CONNECTIONS={"database": LONG_LEASE})
+
+    run_long_step(shop, travel)
+
+    assert committed(shop) == ["entry"]
+
+
+@on("postgresql")
+def test_a_long_step_commits_with_a_tenants_search_path(open_store, travel):
+    shop = open_store(JOBS_CONNECTIONS={"database": LONG_LEASE})
+    with shop.engine.begin() as connection:
+        connection.exec_driver_sql("CREATE SCHEMA acme; CREATE TABLE acme.orders (id SERIAL, state TEXT)")
+
+    @sa.event.listens_for(shop.session, "after_begin")
+    def use_tenant(session, transaction, connection):
+        connection.exec_driver_sql("SET LOCAL search_path = acme")
+
+    try:
+        run_long_step(shop, travel)
+    finally:
+        with shop.engine.begin() as connection:
+            states = connection.exec_driver_sql("SELECT state FROM acme.orders").scalars().all()
+            connection.exec_driver_sql("DROP SCHEMA acme CASCADE")
+
+    assert (states, committed(shop)) == (["entry"], [])

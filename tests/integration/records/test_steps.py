@@ -1,0 +1,335 @@
+"""Steps, cursors and yielding."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime as dt
+import logging
+import time
+import uuid
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from flask_jobs import (
+    CheckpointError,
+    ConnectionLost,
+    InvalidArgument,
+    JobTimeout,
+    MalformedEnvelope,
+    UnserializableJob,
+    clock,
+    current_job,
+)
+from flask_jobs.envelope import Counters
+from flask_jobs.execution import pipeline
+from flask_jobs.ids import new_id
+from flask_jobs.records import claim
+from tests.integration.records.conftest import EVERYWHERE, QUEUED, STORES, add, committed, drain, on
+from tests.support.apps import Note
+
+
+@pytest.fixture
+def use_half_the_timeout(monkeypatch):
+    """Moves the attempt's clock past half of a 60-second time limit."""
+    real, calls = clock.monotonic, []
+    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(monotonic=lambda: real() + 31 * len(calls)))
+    return lambda: calls.append(None)
+
+
+@on(*EVERYWHERE)
+def test_a_job_with_one_attempt_yields_100_times_and_succeeds(jobs, store, use_half_the_timeout, caplog):
+    @jobs.task("long", max_attempts=1, max_releases=0, max_interruptions=0, timeout=60, keep_result=600)
+    def long():
+        cursor = current_job.cursor("pages", start=0)
+        while cursor.value < 100:
+            current_job.progress(cursor.value + 1, 100)
+            use_half_the_timeout()
+            cursor.commit(cursor.value + 1)
+        return cursor.value
+
+    sent = jobs.dispatch(long())
+    for page in range(0 if store == "sync" else 100):
+        assert jobs.work_one().settlement.counters == Counters()
+        info = jobs.find_job(sent)
+        assert (info.state, info.progress.done, info.error) == ("waiting", page + 1, None)
+    drain(jobs)
+
+    assert jobs.find_job(sent).value == 100
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+def test_progress_reported_after_the_last_checkpoint_survives_a_yield(jobs, use_half_the_timeout):
+    @jobs.task("two-steps")
+    def two_steps():
+        current_job.step("one", use_half_the_timeout)
+        current_job.progress(1, 2)
+        current_job.step("two", int)
+
+    sent = jobs.dispatch(two_steps())
+
+    assert jobs.work_one().steps == ["one"]
+    assert jobs.find_job(sent).progress.done == 1
+    assert jobs.work_one().steps == ["two"]
+
+
+@on(*QUEUED)
+def test_a_cursor_that_does_not_move_reaches_the_time_limit(jobs):
+    @jobs.task("stuck", timeout=0.15, max_attempts=1)
+    def stuck():
+        cursor = current_job.cursor("pages", start=0)
+        while True:
+            cursor.commit(0)
+            time.sleep(0.02)
+
+    jobs.dispatch(stuck())
+
+    jobs.work_one().assert_failed_with(JobTimeout)
+
+
+@on(*QUEUED)
+def test_an_error_on_page_5_resumes_at_page_5(shop, jobs):
+    started = []
+
+    @jobs.task("pages", backoff=0)
+    def pages():
+        cursor = current_job.cursor("pages", start=1)
+        while (page := cursor.value) <= 6:
+            started.append(page)
+            add(shop, page)
+            if page == 5 and current_job.attempt < 3:
+                raise ValueError
+            cursor.commit(page + 1)
+
+    jobs.dispatch(pages())
+    drain(jobs)
+
+    assert started == [1, 2, 3, 4, 5, 5, 5, 6]
+    assert committed(shop) == list("123456")
+
+
+@on(*QUEUED)
+def test_cursors_and_steps_keep_their_values_through_a_retry(jobs):
+    values, seen, calls = [0, None, dt.date(2030, 1, 2), (dt.date(2030, 1, 2), 7)], [], []
+
+    @jobs.task("typed", max_attempts=1)
+    def typed():
+        current_job.step("none", calls.append, "ran")
+        cursors = [current_job.cursor(str(place), start="start") for place in range(4)]
+        seen.append((current_job.step("key", uuid.uuid4), [cursor.value for cursor in cursors]))
+        for cursor, value in zip(cursors, values, strict=True):
+            cursor.commit(value)
+        raise ValueError
+
+    sent = jobs.dispatch(typed())
+    drain(jobs)
+    jobs.driver().retry(sent.id, new_id())
+    drain(jobs)
+
+    assert seen[1] == (seen[0][0], values)
+    assert calls == ["ran"]
+
+
+@on(*EVERYWHERE)
+def test_the_writes_of_a_failed_step_are_not_committed_by_the_next(shop, jobs):
+    def broken():
+        add(shop, "flushed")
+        shop.session.flush()
+        add(shop, "pending")
+        jobs.dispatch(Note("never"))
+        raise ValueError
+
+    @jobs.task("recovering")
+    def recovering():
+        with suppress(ValueError):
+            current_job.step("broken", broken)
+        current_job.step("fallback", add, shop, "fallback")
+
+    jobs.dispatch(recovering())
+    drain(jobs)
+
+    assert (committed(shop), shop.noted) == (["fallback"], [])
+
+
+@on(*EVERYWHERE)
+def test_a_reused_id_starts_from_the_top(jobs, travel):
+    echo = jobs.task("echo", keep_result=10**6)(lambda text: current_job.step("text", str, text))
+    job_id = new_id()
+    for text in ("first", "second"):
+        jobs.dispatch(echo(text), id=job_id)
+        drain(jobs)
+        assert jobs.find_job(job_id).value == text
+        travel(86_400)
+
+
+def register_releasing(jobs):
+    @jobs.task("releasing", keep_result=60)
+    def releasing():
+        amount = current_job.step("amount", int, 111)
+        return current_job.release() if current_job.attempt == 1 else amount
+
+    return releasing
+
+
+@on(*QUEUED)
+def test_a_modified_or_copied_record_fails_the_job(jobs):
+    driver, releasing, texts = jobs.driver(), register_releasing(jobs), []
+    for forge in (
+        lambda text: text.replace(":111", ":999"),
+        lambda text: text.replace('"finished":false', '"finished":true'),
+        lambda text: texts[0],
+        lambda text: "[]",
+    ):
+        sent = jobs.dispatch(releasing())
+        jobs.work_one()
+        record = driver.find_record(sent.id)
+        texts.append(record.text)
+        driver.write_record(record, forge(record.text), 60)
+
+        jobs.work_one().assert_failed_with(MalformedEnvelope, "damaged or was modified")
+        assert jobs.find_job(sent).state == "failed"
+
+
+def test_a_record_signed_with_a_newer_key_is_left_to_a_worker_that_has_it(shop, jobs, open_shop, travel):
+    rotated = open_shop(url=shop.url, TESTING=True, SECRET_KEY="new", SECRET_KEY_FALLBACKS=[shop.app.secret_key])
+    register_releasing(rotated.jobs)
+    jobs.dispatch(register_releasing(jobs)())
+    with rotated.context():
+        rotated.jobs.work_one(connection="database")
+
+    jobs.work_one().assert_released(5)
+    travel(6)
+    with rotated.context():
+        assert rotated.jobs.work_one(connection="database").value == 111
+
+
+MISTAKES = {
+    "used twice": lambda shop: (current_job.step("a", int), current_job.cursor("a", start=0)),
+    "one at a time": lambda shop: current_job.step("a", current_job.step, "b", int),
+    "savepoint": lambda shop: current_job.step("a", shop.session.begin_nested),
+    "64 KiB": lambda shop: [current_job.step(name, str, "x" * 40_000) for name in "ab"],
+    "uncommitted": lambda shop: (add(shop, "early"), current_job.step("a", int)),
+    "would repeat": lambda shop: (add(shop, "early"), shop.session.flush(), current_job.cursor("a", start=0)),
+    "awaitable": lambda shop: current_job.step("a", lambda: asyncio.sleep(0)),
+    "non-empty string": lambda shop: current_job.step(1, int),
+}
+
+
+@pytest.mark.parametrize("message", MISTAKES)
+def test_a_mistake_fails_the_job_permanently_even_if_it_is_caught(shop, jobs, message):
+    @jobs.task("mistaken")
+    def mistaken():
+        with suppress(BaseException):
+            MISTAKES[message](shop)
+
+    jobs.run(mistaken()).assert_failed_with(CheckpointError, message)
+    assert committed(shop) == []
+
+
+def test_a_step_whose_value_cannot_be_stored_commits_nothing(shop, jobs):
+    bad = jobs.task("bad")(lambda: current_job.step("a", lambda: (add(shop, "lost"), object())))
+
+    jobs.run(bad()).assert_failed_with(UnserializableJob, "the step 'a'")
+    assert committed(shop) == []
+
+
+def test_async_steps_resume_and_cannot_overlap(jobs):
+    @jobs.task("sequential", keep_result=60)
+    async def sequential():
+        return [await current_job.step(name, asyncio.sleep, 0, name) for name in "ab"]
+
+    @jobs.task("concurrent")
+    async def concurrent():
+        await asyncio.gather(*(current_job.step(name, asyncio.sleep, 0) for name in "ab"))
+
+    result = jobs.run(sequential(), resume=True)
+
+    assert result.value == result.steps == ["a", "b"]
+    jobs.run(concurrent()).assert_failed_with(CheckpointError, "one at a time")
+
+
+@pytest.mark.parametrize(
+    ("atomic", "options", "rows", "attempts"),
+    [
+        (False, {}, "h01", 1),
+        (False, {"resume": True}, "h01", 5),
+        (False, {"crash_at": "pages"}, "h001", 2),
+        (False, {"crash_at": "header"}, "hh01", 2),
+        (True, {"crash_at": "pages"}, "h01", 2),
+    ],
+)
+def test_run_simulates_yields_and_crashes(shop, jobs, atomic, options, rows, attempts):
+    starts = []
+
+    def write_pages():
+        cursor = current_job.cursor("pages", start=0)
+        while cursor.value < 2:
+            add(shop, cursor.value)
+            cursor.commit(cursor.value + 1)
+
+    @jobs.task("export", atomic=atomic, max_attempts=1, keep_result=60)
+    def export():
+        starts.append(None)
+        header = current_job.step("header", add, shop, "h")
+        current_job.step("body", write_pages)
+        return header.state
+
+    assert jobs.run(export(), **options).value == "h"
+    assert (committed(shop), len(starts)) == (list(rows), attempts)
+
+
+def test_a_crash_point_that_is_never_reached_is_reported(jobs):
+    with pytest.raises(InvalidArgument, match="no checkpoint named 'typo'"):
+        jobs.run(Note("x"), crash_at="typo")
+
+
+@on(*QUEUED)
+def test_a_job_that_yielded_keeps_its_key_and_partition_and_outlives_its_cancelled_batch(
+    shop, jobs, use_half_the_timeout
+):
+    @jobs.task("member", unique=True, unique_id=str, partition_key=lambda name: "one")
+    def member(name):
+        current_job.step(f"{name}1", use_half_the_timeout)
+        current_job.step(f"{name}2", int)
+
+    batch = jobs.batch([member("a"), member("b")])
+    jobs.work_one().assert_released(0)
+    batch.cancel()
+
+    assert not jobs.dispatch(member("a"))
+    assert [result.steps for result in drain(jobs)] == [["a2"], []]
+
+
+@on(*STORES)
+def test_a_write_whose_reply_is_lost_is_repeated(jobs, monkeypatch):
+    write, errors = jobs.driver().write_record, [ConnectionLost("cut")]
+
+    def lossy(*arguments):
+        written = write(*arguments)
+        if errors:
+            raise errors.pop()
+        return written
+
+    monkeypatch.setattr(jobs.driver(), "write_record", lossy)
+    jobs.dispatch(jobs.task("one", keep_result=60)(lambda: current_job.step("a", int, 1))())
+
+    assert jobs.work_one().value == 1
+
+
+def test_a_job_does_not_fail_while_its_record_is_unavailable(jobs, monkeypatch):
+    def unavailable(*_, **__):
+        raise ConnectionLost("down")
+
+    @jobs.task("unlucky", keep_result=60, max_attempts=1)
+    def unlucky():
+        monkeypatch.setattr(jobs.driver(), "claim_record", unavailable)
+        raise ValueError
+
+    monkeypatch.setattr(claim, "RETRY_FOR", 0)
+    jobs.dispatch(unlucky())
+    jobs.work_one().assert_released(0)
+    assert jobs.work_one().settlement.counters == Counters(attempts=1, errors=1, interruptions=1)
+    monkeypatch.undo()
+
+    jobs.work_one().assert_failed()
