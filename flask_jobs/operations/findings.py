@@ -6,11 +6,40 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 
+# Jobs are lost, fail or do not run. A cause ranks above its symptoms.
+_URGENT = {
+    "store": "The store needs attention",
+    "unserved-queue": "A queue has no workers",
+    "failing-attempts": "Many attempts are failing",
+    "stopped-partition": "A partition is stopped",
+    "new-failure": "New failure since the last deploy",
+    "rising-failure": "Failures are spiking",
+    "dying-workers": "Workers keep crashing",
+    "silent-host": "A host is not reporting",
+    "schedule": "A schedule is not running",
+}
+
+_LESS_URGENT = {
+    "late-queue": "A queue has high latency",
+    "missed-runs": "A schedule missed runs",
+    "clock": "Clocks are out of sync",
+    "long-job": "A job is unusually slow",
+    "paused-queue": "A queue is still paused",
+    "old-code": "Workers are running old code",
+}
+
+_TITLES = _URGENT | _LESS_URGENT
+
+KINDS = tuple(_TITLES)
+"""The kinds of findings about a running system, highest impact first."""
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A problem in one or two sentences, with what to do about it. `str()` gives both together.
 
-    `kind` is the stable name of the rule that found it. `subject` is a job's name, a queue or an option.
+    `kind` is the stable name of the rule that found it. `subject` is a job's name or id, a queue or an option. `title`
+    is a short headline, by default that of the kind. `affected` is the number of jobs or attempts, if known.
     """
 
     kind: str
@@ -18,6 +47,11 @@ class Finding:
     advice: str = ""
     subject: str | None = None
     connection: str | None = None
+    title: str = ""
+    affected: int = 0
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "title", self.title or _TITLES.get(self.kind, "Configuration problem"))
 
     def __str__(self) -> str:
         """The problem and the advice."""
@@ -29,25 +63,8 @@ class Finding:
         return self.kind not in _LESS_URGENT
 
 
-_LESS_URGENT = ("late-queue", "long-job", "paused-queue", "old-code")
-
-KINDS = (
-    "unserved-queue",
-    "new-failure",
-    "rising-failure",
-    "silent-host",
-    "dying-workers",
-    "schedule",
-    "store",
-    "clock",
-    *_LESS_URGENT,
-)
-"""The kinds of findings about a running system, the worst first."""
-
-
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Return the findings about a running system in the order in which they need attention.
-
-    Those of one kind stay in their order: the check that makes them begins with the oldest or largest.
-    """
-    return sorted(findings, key=lambda finding: KINDS.index(finding.kind))
+    """Rank findings about a running system: the store first, then by urgency, number of affected jobs, and kind."""
+    return sorted(
+        findings, key=lambda one: (one.kind != "store", not one.is_urgent, -one.affected, KINDS.index(one.kind))
+    )
