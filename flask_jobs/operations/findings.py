@@ -17,12 +17,12 @@ _URGENT = {
     "dying-workers": "Workers keep crashing",
     "silent-host": "A host is not reporting",
     "schedule": "A schedule is not running",
+    "clock": "Clocks are out of sync",
 }
 
 _LESS_URGENT = {
     "late-queue": "A queue has high latency",
     "missed-runs": "A schedule missed runs",
-    "clock": "Clocks are out of sync",
     "long-job": "A job is unusually slow",
     "paused-queue": "A queue is still paused",
     "old-code": "Workers are running old code",
