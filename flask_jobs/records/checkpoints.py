@@ -290,6 +290,7 @@ class Checkpoints:
             data,
             name=self._name,
             pushed_at=self._run.reservation.pushed_at,
+            is_sensitive=data.is_sensitive or bool(self._run.job is not None and self._run.job.sensitive),
             revision=data.revision + 1,
             attempt=self._run.reservation.attempt,
             progress=self._run.progress or data.progress,

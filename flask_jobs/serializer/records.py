@@ -27,7 +27,10 @@ _dumps = json.JSONEncoder(separators=(",", ":")).encode
 
 @dataclass(frozen=True)
 class RecordData:
-    """The content of a record, with its values still encoded. `revision` counts the writes."""
+    """The content of a record, with its values still encoded. `revision` counts the writes.
+
+    `is_sensitive`: the job has `sensitive` fields, so operators must not see the values.
+    """
 
     name: str | None = None
     pushed_at: float | None = None
@@ -37,6 +40,7 @@ class RecordData:
     cursors: Mapping[str, JSON] = field(default_factory=dict)
     progress: Progress | None = None
     finished: bool = False
+    is_sensitive: bool = False
     has_value: bool = False
     value: JSON = None
 
