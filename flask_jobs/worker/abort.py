@@ -13,7 +13,14 @@ from ..control import JobInterrupted, JobTimeout
 from ..execution.timeouts import JobTimer
 from ..scoreboard.writer import NullWriter
 from .statements import HeldConnections, StatementCanceller
-from .subprocesses import Process, find_pids_on_stack, find_process_trees, is_child_of_this_thread, kill_processes
+from .subprocesses import (
+    Process,
+    find_children_of_thread,
+    find_pids_on_stack,
+    find_process_trees,
+    is_child_of_this_thread,
+    kill_processes,
+)
 
 # Seconds after which an interrupted thread that has not advanced counts as blocked in native code.
 _BLOCKED_AFTER = 0.25
@@ -29,7 +36,7 @@ class AbortingTimer:
         self._timer = timer
         self._statements = statements
         self._connections = HeldConnections(scoreboard.backends_changed)
-        self._thread = 0
+        self._thread = self._native_id = 0
         self._began = 0.0
         self._subprocesses: list[Process] = []
         timer.on_interrupt = self._on_interrupt
@@ -46,13 +53,14 @@ class AbortingTimer:
 
     def watch_this_thread(self) -> None:
         """Note that the calling thread runs the jobs."""
-        self._thread = threading.get_ident()
+        self._thread, self._native_id = threading.get_ident(), threading.get_native_id()
         self._statements.track_this_thread(self._connections)
 
     def _on_interrupt(self) -> None:
         # Now, because `subprocess.run` kills only its direct child on an error, which orphans the rest of the tree.
         self._subprocesses = []
-        self._collect_subprocesses(set(find_pids_on_stack(self._position()[0])).__contains__)
+        pids = {*find_children_of_thread(self._native_id), *find_pids_on_stack(self._position()[0])}
+        self._collect_subprocesses(pids.__contains__)
         if threading.get_ident() != self._thread:
             check = threading.Timer(_BLOCKED_AFTER, self._abort_if_blocked, [self._position()])
             check.daemon = True

@@ -63,6 +63,13 @@ def is_child_of_this_thread(pid: int) -> bool:
     return True
 
 
+def find_children_of_thread(native_id: int) -> list[int]:
+    """Return the pids of the processes that a thread started. Empty on kernels without `CONFIG_PROC_CHILDREN`."""
+    with suppress(OSError):
+        return [int(pid) for pid in Path(f"/proc/self/task/{native_id}/children").read_bytes().split()]
+    return []
+
+
 def find_pids_on_stack(frame: FrameType | None) -> Iterator[int]:
     """Yield the pids of the subprocesses in the local variables of a stack, such as that of `subprocess.run`."""
     while frame is not None:

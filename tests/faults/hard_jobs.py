@@ -380,6 +380,9 @@ class RunsProgram(Job):
 
     def handle(self) -> None:
         command = ["sh", "-c", f"sleep 100 & echo $! > {self.label}.pid; wait"]
+        if self.wait == "os.system":
+            os.system(command[-1])
+            return
         if self.wait in ("blocks", "polls"):
             subprocess.run(command, timeout=100 if self.wait == "polls" else None)
             return

@@ -85,8 +85,10 @@ def test_stopping_a_thread_in_a_statement_does_not_interrupt_the_other_threads(s
     assert len(site.ledger("begin", label="long")) == 1
 
 
-@pytest.mark.parametrize("wait", ["blocks", "polls", "detaches"])
+@pytest.mark.parametrize("wait", ["blocks", "polls", "detaches", "os.system"])
 def test_stopping_a_job_kills_its_subprocesses_and_spares_those_of_other_jobs(site, wait):
+    if wait == "os.system" and not os.path.exists("/proc/thread-self/children"):
+        pytest.skip("this kernel does not list the children of a thread")
     job_id, _ = site.dispatch(RunsProgram("stopped", wait), RunsProgram("other", wait))
     site.supervise("--preload", "--threads", "2")
     stopped, other = program_pid(site, "stopped"), program_pid(site, "other")
