@@ -10,6 +10,7 @@ import sqlalchemy as sa
 from flask import Flask
 
 from flask_jobs import ConfigurationError, Jobs
+from flask_jobs.cli import jobs_cli
 from flask_jobs.config import COMMON, KEYS
 from flask_jobs.driver import Driver
 
@@ -77,6 +78,43 @@ def test_an_unescaped_database_password_is_refused_without_being_shown(password:
 )
 def test_an_unambiguous_at_sign_is_accepted(url: str) -> None:
     assert isinstance(create_driver(**settings_for(url)), Driver)
+
+
+@pytest.mark.parametrize("scheme", ["redis", "redis+cluster", "redis+sentinel", "amqp", "postgresql"])
+def test_a_password_without_its_at_sign_is_not_shown(scheme: str) -> None:
+    assert_refused_without_password(settings_for(f"{scheme}://shop:hunter127.0.0.1:1/0"))
+
+
+@pytest.fixture
+def sqs_settings(monkeypatch, tmp_path):
+    """Return a function that builds the settings for an SQS endpoint."""
+    pytest.importorskip("boto3")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "test")
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    sqs = {"driver": "sqs", "store": "database", "region": "eu-west-1"}
+    store = {"url": f"sqlite:///{tmp_path / 'jobs.sqlite'}"}
+    return lambda url: {"JOBS_DEFAULT": "sqs", "JOBS_CONNECTIONS": {"sqs": {**sqs, "endpoint": url}, "database": store}}
+
+
+@pytest.mark.parametrize(
+    "start", ["", "shop:hunter@", "sqs://shop:hunter@", "http://a:4711/sesame@", "http://a:hunter"]
+)
+def test_an_invalid_sqs_endpoint_is_refused_without_its_password(sqs_settings, start: str) -> None:
+    assert_refused_without_password(sqs_settings(f"{start}127.0.0.1:1"), "'endpoint'")
+
+
+def test_an_unreachable_sqs_endpoint_is_reported_without_its_password(sqs_settings) -> None:
+    app = Flask(__name__)
+    app.config.update(sqs_settings("http://shop:hunter@127.0.0.1:1"), SECRET_KEY="test")
+    jobs = Jobs(app)
+
+    output = app.test_cli_runner().invoke(jobs_cli, ["check"]).output
+    with app.app_context():
+        jobs.driver().close()
+
+    assert "http://127.0.0.1:1" in output
+    assert "hunter" not in output
 
 
 def test_a_url_under_the_wrong_key_is_shown_without_its_password() -> None:

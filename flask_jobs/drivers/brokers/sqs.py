@@ -8,12 +8,14 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, cast
+from urllib.parse import urlsplit
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ... import clock, log
 from ...background import start_with_signals_blocked
 from ...config import ConnectionSettings
+from ...config.urls import has_unescaped_password
 from ...driver import Driver
 from ...errors import ConfigurationError
 from .. import Surroundings
@@ -39,7 +41,7 @@ _SHORTEST_POLL = 1
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
     """Create the driver of a connection with ``"driver": "sqs"``."""
-    region, endpoint = (_text(settings, key) for key in ("region", "endpoint"))
+    region, endpoint = _text(settings, "region"), _read_endpoint(settings)
     names = queue_names(settings, prefix="flask_jobs-")
     return create_through(settings, surroundings, Sqs(names, region=region, endpoint=endpoint))
 
@@ -49,6 +51,20 @@ def _text(settings: ConnectionSettings, key: str) -> str | None:
     if value is None or isinstance(value, str):
         return value
     raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}][{key!r}] must be text, not {type(value).__name__}.")
+
+
+def _read_endpoint(settings: ConnectionSettings) -> str | None:
+    """Return the endpoint without user and password, which boto3 does not send but quotes in its errors."""
+    if (url := _text(settings, "endpoint")) is None:
+        return None
+    with suppress(ValueError):  # an invalid host or port
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and not has_unescaped_password(url):
+            return parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
+    raise ConfigurationError(
+        f"JOBS_CONNECTIONS[{settings.name!r}]['endpoint'] must be a URL like 'http://127.0.0.1:9324'. "
+        "Credentials belong in boto3's configuration, not in the URL."
+    )
 
 
 class Sqs(Transport):

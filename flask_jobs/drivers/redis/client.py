@@ -105,8 +105,10 @@ class Server:
         try:
             return cls(find_topology(url, key))
         except (ValueError, TypeError) as error:
+            # urllib quotes an invalid port, which is the password if the "@" is missing.
+            reason = "the port is invalid, or no '@' follows the password" if str(error).startswith("Port") else error
             raise ConfigurationError(
-                f"Invalid Redis URL: {error}. Write the URL like 'redis://127.0.0.1:6379/0', "
+                f"Invalid Redis URL: {reason}. Write the URL like 'redis://127.0.0.1:6379/0', "
                 "'redis+cluster://host:6379' or 'redis+sentinel://host:26379/primary-name/0'."
             ) from None
 
