@@ -7,7 +7,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -23,7 +23,7 @@ BARE = "bare loop"
 ALONE = frozenset({"dispatch and drain"})
 THROUGHPUT = ALONE | {"two processes"}
 PROCESSES = frozenset({"idle", "death", "ten processes"})
-ALL = THROUGHPUT | PROCESSES | {"sleeping"}
+COMPARED = THROUGHPUT | {"idle", "sleeping"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Contender:
     stores: frozenset[str]
     option: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
-    measures: frozenset[str] = ALL
+    measures: frozenset[str] = COMPARED
 
     @property
     def python(self) -> str:
@@ -83,7 +83,7 @@ def reason(printed: str) -> str:
 
 def version(library: str, python: str) -> str:
     """The version of the library in this Python environment."""
-    code = f"import importlib.metadata, {library}; print(importlib.metadata.version({library!r}))"
+    code = f"import importlib.metadata; print(importlib.metadata.version({library!r}))"
     try:
         done = subprocess.run([python, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60)
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -91,6 +91,17 @@ def version(library: str, python: str) -> str:
     if done.returncode:
         raise SideError(reason(done.stderr))
     return done.stdout.strip()
+
+
+def find_installed(contenders: Sequence[Contender]) -> tuple[list[Contender], dict[str, str]]:
+    """Return the contenders whose libraries are installed, and the versions of those. Print which are missing."""
+    versions = {}
+    for library, python in {each.peer: each.python for each in contenders if each.peer != "bare"}.items():
+        try:
+            versions[library] = version(library, python)
+        except SideError as error:
+            print(f"Left out: {library} ({error}). Run with --install to install it.")
+    return [each for each in contenders if each.peer == "bare" or each.peer in versions], versions
 
 
 def install(limit: float = 600) -> None:
@@ -127,7 +138,7 @@ def _on(*stores: str) -> frozenset[str]:
 EVERYWHERE = _on("Redis", "PostgreSQL", "SQLite", "MariaDB")
 
 CONTENDERS = (
-    Contender(OURS, "flask_jobs", EVERYWHERE | {"RabbitMQ"}),
+    Contender(OURS, "flask_jobs", EVERYWHERE | {"RabbitMQ"}, measures=COMPARED | PROCESSES),
     Contender("… JOBS_SIGN off", "flask_jobs", EVERYWHERE, options={"FLASK_JOBS_SIGN": "false"}, measures=ALONE),
     Contender(
         "… prefetch 1",
@@ -151,9 +162,9 @@ CONTENDERS = (
         options={"FLASK_JOBS_CONNECTIONS__rabbit__queue_type": "classic"},
         measures=ALONE,
     ),
-    Contender("RQ", "rq", _on("Redis"), measures=ALL - {"sleeping"}),  # 32 processes would mostly measure forks
+    Contender("RQ", "rq", _on("Redis"), measures=COMPARED - {"sleeping"}),  # 32 processes would mostly measure forks
     Contender("RQ, SimpleWorker", "rq", _on("Redis"), option="rq.SimpleWorker"),
-    Contender("Celery", "celery", _on("Redis", "RabbitMQ"), measures=ALL - {"sleeping"}),
+    Contender("Celery", "celery", _on("Redis", "RabbitMQ"), measures=COMPARED - {"sleeping"}),
     Contender("Celery, solo", "celery", _on("Redis"), option="solo", measures=ALONE),
     Contender("Celery, threads", "celery", _on("Redis"), option="threads", measures=_on("sleeping")),
     Contender("Celery, confirmed", "celery", _on("RabbitMQ"), option="confirmed", measures=ALONE),

@@ -9,21 +9,15 @@ from dataclasses import dataclass, field
 from .contenders import BARE, OURS, Contender
 from .workloads import AGAIN, START, TEN, Figures
 
-COLUMNS = {
-    "dispatch/s": True,
-    "dispatch_many/s": True,
-    "drain/s, 1 process": True,
-    "drain/s, 2 processes": True,
-    "10 ms jobs/s, 32 at once": True,
-    START: False,
-    "pick-up p50, ms": False,
-    "pick-up p99, ms": False,
-    "idle, % of a core": False,
-    "idle, MB": False,
-    TEN: False,
-    AGAIN: False,
-}
-"""The columns, and whether a larger value is better."""
+COMPARED_COLUMNS = (
+    ("dispatch/s", "dispatch_many/s", "drain/s, 1 process"),
+    ("drain/s, 2 processes", "10 ms jobs/s, 32 at once"),
+    ("pick-up p50, ms", "pick-up p99, ms", "idle, % of a core"),
+)
+"""The columns of each table that compares libraries."""
+
+OWN_COLUMNS = (START, "idle, MB", TEN, AGAIN)
+"""Shown for flask_jobs only, because the peers load no app here. The shop workload compares them."""
 
 SLOW = 5.0
 """A job that runs again after more seconds than this is killed in one run only."""
@@ -57,23 +51,20 @@ class Sheet:
     """The results of all contenders on one store."""
 
     store: str
-    version: str
     rows: list[Row]
 
 
-def table(sheet: Sheet) -> str:
-    """The table of one store, with the comparison in its last rows."""
-    lines = [[f"{sheet.store} {sheet.version}", *COLUMNS]]
-    lines += [[row.contender.name, *(_cell(row.figures.get(name, [])) for name in COLUMNS)] for row in sheet.rows]
-    lines += [[f"**{who}**", *cells] for who, cells in _comparisons(sheet.rows)]
-    return rows_of(lines)
-
-
-def at_a_glance(sheets: Sequence[Sheet]) -> str:
-    """The comparison of flask_jobs with the others on each store."""
-    lines = [["flask_jobs at a glance", *COLUMNS]]
-    lines += [[f"{sheet.store}, {who}", *cells] for sheet in sheets for who, cells in _comparisons(sheet.rows)]
-    return rows_of(lines)
+def tables(sheet: Sheet) -> list[str]:
+    """The tables of one store, with the comparison in their last rows."""
+    ours = [row for row in sheet.rows if row.contender.peer == "flask_jobs"]
+    found = []
+    for columns in (*COMPARED_COLUMNS, OWN_COLUMNS):
+        rows = [row for row in (ours if columns is OWN_COLUMNS else sheet.rows) if row.figures.keys() & set(columns)]
+        lines = [[row.contender.name, *(format_cell(row.figures.get(name, [])) for name in columns)] for row in rows]
+        lines += [[f"**{who}**", *cells] for who, cells in _comparisons(rows, columns)]
+        if lines:
+            found.append(rows_of([[sheet.store, *columns], *lines]))
+    return found
 
 
 def rows_of(lines: Sequence[Sequence[str]]) -> str:
@@ -84,7 +75,7 @@ def rows_of(lines: Sequence[Sequence[str]]) -> str:
     return "\n".join(_line(line, widths) for line in ruled)
 
 
-def _comparisons(rows: Sequence[Row]) -> list[tuple[str, list[str]]]:
+def _comparisons(rows: Sequence[Row], columns: Sequence[str]) -> list[tuple[str, list[str]]]:
     """The comparisons of flask_jobs with the best library in each column, and with the bare loop."""
     others = [
         ("times the best peer", _is_peer),
@@ -92,7 +83,7 @@ def _comparisons(rows: Sequence[Row]) -> list[tuple[str, list[str]]]:
         ("times the bare loop", _is_bare),
     ]
     return [
-        (who, [_beside(rows, name, is_other) for name in COLUMNS])
+        (who, [_beside(rows, name, is_other) for name in columns])
         for who, is_other in others
         if any(is_other(row) for row in rows)
     ]
@@ -111,14 +102,15 @@ def _numbers(values: Sequence[float | str]) -> list[float]:
     return [value for value in values if not isinstance(value, str)]
 
 
-def _cell(found: Sequence[float | str]) -> str:
+def format_cell(found: Sequence[float | str]) -> str:
     """The median, and half of the range in percent of the median; without a number the text that stands for it."""
     values = _numbers(found)
     if not values:
         return str(found[0]) if found else "–"
     median = statistics.median(values)
     spread = 50 * (max(values) - min(values)) / median if median else 0
-    return _shown(median) + (f" ±{spread:.0f}%" if len(values) > 1 else "")
+    failures = "".join(f"; once {value}" for value in found if isinstance(value, str))
+    return _shown(median) + (f" ±{spread:.0f}%" if len(values) > 1 else "") + failures
 
 
 def _shown(value: float) -> str:
@@ -143,6 +135,7 @@ def _beside(rows: Sequence[Row], name: str, is_other: Callable[[Row], bool]) -> 
     theirs = [(value, row.contender.name) for row in rows if is_other(row) and (value := row.median(name))]
     if not ours or not theirs:
         return "–"
-    value, who = (max if COLUMNS[name] else min)(theirs)
-    times = ours / value if COLUMNS[name] else value / ours
+    is_rate = "/s" in name
+    value, who = (max if is_rate else min)(theirs)
+    times = ours / value if is_rate else value / ours
     return f"{times:.2f}" + ("" if who == BARE else f" ({who})")

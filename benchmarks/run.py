@@ -1,4 +1,4 @@
-"""Measure flask_jobs, other libraries and a bare loop on each available store, and print a comparison.
+"""Measure empty jobs with flask_jobs, other libraries and a bare loop on each available store.
 
 `python -m benchmarks.run` measures the installed libraries; `make bench` installs the others first. The libraries are
 listed in `benchmarks.contenders`, the measurements in `benchmarks.workloads`. Three runs take about 40 minutes on two
@@ -8,9 +8,6 @@ cores; the time of each contender is printed during the run.
 from __future__ import annotations
 
 import argparse
-import os
-import platform
-import shlex
 import signal
 import subprocess
 import sys
@@ -18,10 +15,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-import psutil
-
-from .contenders import CONTENDERS, OURS, ROOT, Contender, SideError, install, reason, version
-from .report import Row, Sheet, at_a_glance, table
+from .contenders import CONTENDERS, OURS, ROOT, Contender, SideError, find_installed, install, reason, version
+from .report import Row, Sheet, tables
+from .results import EMPTY_JOBS, describe_run, publish
 from .stores import STORES, Store
 from .workloads import MEASURES, Amounts, staged
 
@@ -31,12 +27,9 @@ TINY = Amounts(jobs=50, sleeping=20, wakes=3, idle=0.2, killed=3.0)
 SHARED = ("redis", "psycopg")
 """Client libraries whose versions may differ between the two Python environments."""
 
-MEANING = """\
-Each figure is the median of the runs, with half the range behind it. The first table and the last rows of the others
-compare: above 1 flask_jobs is better than the best peer, or than the bare loop."""
-
-OTHERS = """\
-All other settings are the defaults of each library, and only warnings are logged.
+METHOD = """\
+These jobs do nothing, so the tables show the cost of the queue alone. Peers use their default settings and load no
+Flask app. Only warnings are logged. In the last rows of a table, a value above 1 means that flask_jobs is better.
 
 - **32 jobs at once:** a process of RQ runs one job at a time, so RQ has 32 of them. Celery is given threads. Huey has
   one process with 32 threads; flask_jobs and Dramatiq have two with 16 threads each; Procrastinate, PgQueuer, Taskiq
@@ -44,9 +37,7 @@ All other settings are the defaults of each library, and only warnings are logge
 - **Threads:** Dramatiq always has its 8 threads, because with one it mostly waits.
 - **Several jobs at a time:** PgQueuer takes 10 jobs and starts them together; with one at a time it is slow. flask_jobs
   takes short jobs together, too, but runs them one after the other.
-- **Killed jobs:** one of two processes is killed with SIGKILL while it runs a job. "Lost": Huey, Celery and Taskiq have
-  removed the job from the store before. "Failed": RQ and SAQ give it no other attempt. "Stuck": with Procrastinate the
-  app itself has to retry it. A command that ends is started again at once.
+- **Killed jobs:** one of two processes is killed with SIGKILL while it runs a job, and the other one takes over.
 - **Start:** from the start of the worker's command to the end of its first job.
 - **Flushes:** Huey flushes SQLite at each commit; flask_jobs and the bare loop do not.
 - **Dispatch:** the calls of PgQueuer, Taskiq and SAQ are awaited one after the other, on one event loop (uvloop). A
@@ -65,19 +56,22 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that context managers close databases and processes
     if arguments.install:
         install()
-    began = time.monotonic()
-    contenders, head = _present([each for each in CONTENDERS if each.name in arguments.only])
-    parts = _printed(head)
-    sheets: list[Sheet] = []
+    contenders, versions = find_installed([each for each in CONTENDERS if each.name in arguments.only])
+    shared = {name: version(name, sys.executable) for name in SHARED}
+    publish(EMPTY_JOBS, [METHOD], arguments.write)
     for store in STORES:
-        if store.name in arguments.store and any(store.name in each.stores for each in contenders):
-            parts += _printed(_measure(store, contenders, arguments, sheets))
+        chosen = [each for each in contenders if store.name in each.stores]
+        if store.name not in arguments.store or not chosen:
+            continue
+        if (server := store.version()) is None:
+            print(f"Left out: {store.name} (the server is unavailable).")
+            continue
+        used = {each.peer: versions[each.peer] for each in chosen if each.peer in versions}
+        provenance = describe_run("run", arguments.runs, used | shared | {store.name: server})
+        publish(f"{EMPTY_JOBS} on {store.name}", [*_measure(store, chosen, arguments), provenance], arguments.write)
     if OURS in arguments.only:
-        parts += _printed([_executor(arguments)])
-    glance = _printed([at_a_glance(sheets)] if len(contenders) > 1 else [])
-    parts += _printed([f"It took {(time.monotonic() - began) / 60:.0f} minutes; load at the end: {_load()}."])
-    if arguments.write:
-        Path(arguments.write).write_text("# How it compares\n\n" + "\n\n".join(glance + parts) + "\n")
+        provenance = describe_run("run", 1, {OURS: versions[OURS]})
+        publish(f"{EMPTY_JOBS} without a store", [_executor(arguments), provenance], arguments.write)
 
 
 def _arguments() -> argparse.Namespace:
@@ -90,7 +84,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_const", dest="amounts", const=QUICK, help="fewer jobs")
     parser.add_argument("--tiny", action="store_const", dest="amounts", const=TINY, help="the figures mean nothing")
     parser.add_argument("--install", action="store_true", help="bring .venv-bench up to date before")
-    parser.add_argument("--write", metavar="FILE", help="where to write what is printed")
+    parser.add_argument("--write", type=Path, metavar="FILE", help="replace the measured sections in this file")
     arguments = parser.parse_args()
     arguments.only = arguments.only or [each.name for each in CONTENDERS]
     arguments.store = arguments.store or [store.name for store in STORES]
@@ -98,48 +92,14 @@ def _arguments() -> argparse.Namespace:
     return arguments
 
 
-def _present(contenders: Sequence[Contender]) -> tuple[list[Contender], list[str]]:
-    """The contenders whose libraries are installed, and the introduction of the report."""
-    known: dict[str, str] = {}
-    left_out: dict[str, str] = {}
-    for contender in contenders:
-        if contender.peer == "bare" or contender.peer in known.keys() | left_out.keys():
-            continue
-        try:
-            known[contender.peer] = version(contender.peer, contender.python)
-        except SideError as error:
-            left_out[contender.peer] = str(error)
-    known |= {name: version(name, sys.executable) for name in SHARED}
-    machine = f"{platform.platform()}, {os.cpu_count()} cores, {psutil.virtual_memory().total / 1e9:.0f} GB"
-    call = shlex.join(["python", "-m", "benchmarks.run", *sys.argv[1:]])
-    head = [
-        f"`{call}` at {time.strftime('%Y-%m-%d %H:%M')}.",
-        f"Machine: {machine}; Python {platform.python_version()}; load at the begin: {_load()}.",
-        f"Versions: {', '.join(f'{name} {value}' for name, value in known.items())}.",
-        MEANING,
-    ]
-    if len(contenders) > 1:
-        head.append(OTHERS)
-    head += [f"Left out: {name} ({reason})." for name, reason in left_out.items()]
-    if left_out:
-        head.append("Run with --install to install them to .venv-bench.")
-    return [each for each in contenders if each.peer not in left_out], head
-
-
-def _measure(
-    store: Store, contenders: Sequence[Contender], arguments: argparse.Namespace, sheets: list[Sheet]
-) -> list[str]:
-    """Measure one store, add its results to `sheets`, and return its table and the failures."""
-    found = store.version()
-    if found is None:
-        return [f"{store.name}: no server answers."]
-    sheet = Sheet(store.name, found, [Row(contender) for contender in contenders if store.name in contender.stores])
-    sheets.append(sheet)
+def _measure(store: Store, contenders: Sequence[Contender], arguments: argparse.Namespace) -> list[str]:
+    """Measure one store, and return its tables and the failures."""
+    sheet = Sheet(store.name, [Row(contender) for contender in contenders])
     failures = []
     for run in range(1, arguments.runs + 1):
         for row in sheet.rows:
             failures += _measure_once(store, row, arguments, run)
-    return [table(sheet), *failures]
+    return [*tables(sheet), *failures]
 
 
 def _executor(arguments: argparse.Namespace) -> str:
@@ -171,17 +131,6 @@ def _measure_once(store: Store, row: Row, arguments: argparse.Namespace, run: in
     line = f"run {run}, {store.name}, {row.contender.name}: {sum(took.values()):.0f} s ({parts})"
     print(line, *failures, file=sys.stderr, flush=True)
     return failures
-
-
-def _printed(parts: list[str]) -> list[str]:
-    """Print the parts at once, because a run takes long, and return them."""
-    for part in parts:
-        print(f"\n{part}", flush=True)
-    return parts
-
-
-def _load() -> str:
-    return f"{os.getloadavg()[0]:.1f}"
 
 
 if __name__ == "__main__":

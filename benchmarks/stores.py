@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,6 +24,8 @@ REDIS = os.environ.get("FLASK_JOBS_BENCH_REDIS", "redis://127.0.0.1:6379/0")
 RABBITMQ = os.environ.get("FLASK_JOBS_BENCH_RABBITMQ", "amqp://guest:guest@127.0.0.1:5672")
 
 NAME = f"flask_jobs_bench_{os.getpid()}"
+
+_numbers = itertools.count()
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,16 +58,17 @@ def _in_file(folder: Path) -> Iterator[Place]:
 
 @contextmanager
 def _in_database(server: str, drop: str, take_stock: Sequence[str] = ()) -> Iterator[Place]:
+    name = f"{NAME}_{next(_numbers)}"
     engine = open_engine(server)
     with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
-        connection.exec_driver_sql(f"CREATE DATABASE {NAME}")
+        connection.exec_driver_sql(f"CREATE DATABASE {name}")
         try:
-            url = engine.url.set(database=NAME)
+            url = engine.url.set(database=name)
             text = url.render_as_string(hide_password=False)
             plain = url.set(drivername=url.get_backend_name()).render_as_string(hide_password=False)
             yield Place(plain, {"FLASK_JOBS_CONNECTIONS__database__url": text}, lambda: _execute(text, take_stock))
         finally:
-            connection.exec_driver_sql(drop)
+            connection.exec_driver_sql(drop.format(name))
     engine.dispose()
 
 
@@ -118,9 +122,10 @@ def _claimed() -> tuple[redis.Redis, str]:
     for number in range(15, 0, -1):
         url = urlsplit(REDIS)._replace(path=f"/{number}").geturl()
         client = redis.Redis.from_url(url)
-        if not client.dbsize() and client.set(NAME, "claimed") and client.dbsize() == 1:
-            return client, url
-        client.delete(NAME)
+        if not client.dbsize():
+            if client.set(NAME, "claimed") and client.dbsize() == 1:
+                return client, url
+            client.delete(NAME)
         client.close()
     raise LookupError("No database from 1 to 15 of the Redis server is empty.")
 
@@ -159,9 +164,9 @@ STORES = (
     Store(
         "PostgreSQL",
         lambda: _database_version(POSTGRESQL),
-        lambda _: _in_database(POSTGRESQL, f"DROP DATABASE {NAME} WITH (FORCE)", ["VACUUM ANALYZE"]),
+        lambda _: _in_database(POSTGRESQL, "DROP DATABASE {} WITH (FORCE)", ["VACUUM ANALYZE"]),
     ),
     Store("SQLite", lambda: sqlite3.sqlite_version, _in_file),
-    Store("MariaDB", lambda: _database_version(MARIADB), lambda _: _in_database(MARIADB, f"DROP DATABASE {NAME}")),
+    Store("MariaDB", lambda: _database_version(MARIADB), lambda _: _in_database(MARIADB, "DROP DATABASE {}")),
     Store("RabbitMQ", _rabbitmq_version, _in_rabbitmq),
 )

@@ -7,12 +7,12 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import psutil
 
-from .contenders import ROOT, Contender, SideError, reason
+from .contenders import ROOT, SideError, reason
 from .record import Run, count, now, runs
 
 START_LIMIT = 20.0
@@ -24,9 +24,8 @@ STILL = 0.03
 class Workers:
     """A command and all processes that it has started. Leaving the block kills them."""
 
-    def __init__(self, contender: Contender, environment: Mapping[str, str], processes: int, threads: int) -> None:
-        self._arguments = [contender.python, "-m", "benchmarks.side", contender.peer, "work"]
-        self._arguments += [str(processes), str(threads)]
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+        self._arguments = command
         self._environment = environment
         self._recorded = Path(environment["BENCH_RECORD"])
         self._folder = Path(environment["BENCH_FOLDER"])
@@ -97,7 +96,7 @@ class Workers:
                 return None
             if self._command.poll() is not None:
                 self._start()
-            time.sleep(0.001)
+            time.sleep(0.01)
         return (self.recorded()[-1].began - killed) / 1e9
 
     def wait_until_still(self, limit: float = STILL_LIMIT) -> None:
@@ -137,7 +136,7 @@ class Workers:
                 raise SideError(f"its worker has ended: {self._reason()}")
             if time.monotonic() > deadline:
                 return False
-            time.sleep(0.004)
+            time.sleep(0.02)
         return True
 
     def _processes(self) -> list[psutil.Process]:

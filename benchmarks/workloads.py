@@ -20,19 +20,6 @@ DISPATCH_LIMIT = 3.0
 DRAIN_LIMIT = 4.0
 READY_LIMIT = 60.0
 
-FATES = {
-    "celery": "lost",
-    "huey": "lost",
-    "procrastinate": "stuck",
-    "rq": "failed",
-    "saq": "failed",
-    "taskiq": "lost",
-}
-"""What becomes of the job of a killed process, where the library does not run it again by default."""
-
-FATE_LIMIT = 5.0
-"""How long is waited for such a job at most, in seconds, in case a setting or a release has changed that."""
-
 START, TEN, AGAIN = "start to first job, s", "10 idle processes, MB", "killed job runs again, s"
 
 Figures = dict[str, float | str]
@@ -71,7 +58,8 @@ class Stage:
 
     def workers(self, processes: int, threads: int = 1) -> Workers:
         """The workers of the contender, not yet started."""
-        return Workers(self.contender, self.environment, processes, threads)
+        command = [self.contender.python, "-m", "benchmarks.side", self.contender.peer, "work"]
+        return Workers([*command, str(processes), str(threads)], self.environment)
 
 
 @contextmanager
@@ -163,14 +151,12 @@ def idle(stage: Stage, amounts: Amounts) -> Figures:
 
 def death(stage: Stage, amounts: Amounts) -> Figures:
     """Kill one of two processes while it runs a job, and measure how soon that job runs again."""
-    fate = FATES.get(stage.contender.peer)
-    limit = min(amounts.killed, FATE_LIMIT) if fate else amounts.killed
     stage.fill(0, LINGERS)
     with stage.workers(2) as workers:
         workers.wait_for_first()
         workers.wait_until_still()  # until the other process is ready, too
-        seconds = workers.kill_running(limit)
-    return {AGAIN: fate or f"> {limit:.0f}" if seconds is None else seconds}
+        seconds = workers.kill_running(amounts.killed)
+    return {AGAIN: f"> {amounts.killed:.0f}" if seconds is None else seconds}
 
 
 def ten_processes(stage: Stage, _amounts: Amounts) -> Figures:

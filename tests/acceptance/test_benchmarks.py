@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.shop.sections import SECTIONS
+
 ROOT = Path(__file__).parents[2]
 NUMBERS = r"\|( *[\d.,]+ \|)"
 TINY = ("--tiny", "--runs", "1", "--store", "SQLite", "--only", "flask_jobs")
@@ -26,8 +28,37 @@ def test_a_tiny_run_prints_a_table_with_the_bare_loop_beside_and_names_who_is_le
     assert re.search(r"^\| \*\*times the bare loop\*\* *\|( *[\d.]+ \|){3}", printed, re.MULTILINE)
     assert re.search(r"^\| Huey  |^Left out: huey \(", printed, re.MULTILINE)
     assert re.search(rf"^\| signed *{NUMBERS}{{2}}", printed, re.MULTILINE), printed
-    glance = written.read_text().split("\n\n")[1]
-    assert re.search(r"^\| SQLite, times the bare loop *\|( *[\d.]+ \|){3}", glance, re.MULTILINE)
+    assert "1 run of `python -m benchmarks.run" in written.read_text().partition("## Empty jobs on SQLite")[2]
+
+
+@pytest.mark.slow
+def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Path) -> None:
+    written = tmp_path / "RESULTS.md"
+    written.write_text("## Shop workload\n\noutdated\n\n## Empty jobs\n\n7 runs\n")
+
+    _printed("-m", "benchmarks.shop", *TINY, "--only", "no queue", "--write", str(written))
+
+    _, shop, killed, empty = written.read_text().split("\n## ")
+    for name in ("flask_jobs", "no queue"):
+        assert re.search(rf"^\| {name} *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
+    assert "outdated" not in shop
+    assert "1 run of" in shop
+    assert re.search(rf"^\| flask_jobs *{NUMBERS}$", killed, re.MULTILINE), killed
+    assert empty == "Empty jobs\n\n7 runs\n"
+
+
+def test_a_target_is_judged_by_the_ratio_to_the_fastest_peer_within_each_run() -> None:
+    rows = {
+        "no queue": {"jobs/s": [900, 900, 900], "requests/s": [900, 900, 900]},
+        "flask_jobs": {"jobs/s": [130, 260, 390], "requests/s": [90, 90, 90]},
+        "Huey": {"jobs/s": [100, 200, 300], "requests/s": [50, 50, 50]},
+        "Celery": {"jobs/s": [50, 50, 50], "requests/s": [100, 100, 100]},
+    }
+
+    assert list(SECTIONS["throughput"].targets({"Redis": rows})) == [
+        ["Redis: jobs/s relative to Huey", "≥ 1.20", "1.30 ±0%", "yes"],
+        ["Redis: requests/s relative to Celery", "≥ 0.95", "0.90 ±0%", "no"],
+    ]
 
 
 @pytest.mark.slow
