@@ -52,8 +52,9 @@ types: $(READY)
 docs: $(READY)
 	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build/html
 
-bench: $(READY)  ## Beside its peers and a bare loop on each store, RUNS times; some 40 minutes, on a machine that does nothing else
-	$(BIN)/python -m benchmarks.run --install --runs $(RUNS) --write benchmarks/RESULTS.md
+bench: $(READY)  ## Compare with peers on the shop workload and on empty jobs, RUNS times; about 50 minutes on an idle machine
+	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md
+	$(BIN)/python -m benchmarks.run --runs $(RUNS) --write benchmarks/RESULTS.md
 
 bench-quick: $(READY)  ## Beside the bare loop only
 	$(BIN)/python -m benchmarks.run --quick --runs 1 --only flask_jobs --only "bare loop"

@@ -68,6 +68,25 @@ def test_a_job_works_with_its_rows_outside_of_a_transaction_and_can_save_them(sh
     assert shop.rows("SELECT state FROM orders ORDER BY id") == [("packed",), ("old",), ("paid",)]
 
 
+def test_jobs_share_one_row_query_to_which_the_app_can_add_criteria(shop: Shop) -> None:
+    for state in ("new", "hidden", "paid"):
+        shop.jobs.dispatch(Pack(shop.add_order(state), []))
+    statements = []
+
+    def hide(execution: sa.orm.ORMExecuteState) -> None:
+        statements.append(execution.statement)
+        execution.statement = execution.statement.options(sa.orm.with_loader_criteria(Order, Order.state != "hidden"))
+
+    sa.event.listen(sa.orm.Session, "do_orm_execute", hide)
+    try:
+        shop.work()
+    finally:
+        sa.event.remove(sa.orm.Session, "do_orm_execute", hide)
+
+    assert shop.noted == ["new, no transaction", "paid, no transaction"]
+    assert len(set(statements)) == 1
+
+
 def test_a_hook_works_with_its_rows_outside_of_a_transaction(shop: Shop) -> None:
     job = Pack(shop.add_order("lost"), [])
     job.max_attempts = 1
