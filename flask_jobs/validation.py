@@ -9,6 +9,7 @@ import re
 import uuid
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
+from functools import lru_cache
 from typing import Any, TypeGuard
 
 from .envelope import After, At, When
@@ -37,6 +38,20 @@ def queue_name(name: object) -> str:
     raise InvalidArgument(
         f"{name!r} is no queue name: use 1 to 80 letters, digits, dots, dashes or underscores (A-Z a-z 0-9 . - _)."
     )
+
+
+def checked_queues(names: Iterable[str]) -> tuple[str, ...]:
+    """Apply `queue_name` to each name. The result is cached, because a worker passes the same names to every pop."""
+    queues = tuple(names)
+    try:
+        return _checked_queues(queues)
+    except TypeError:  # an unhashable name
+        return tuple(map(queue_name, queues))
+
+
+@lru_cache(maxsize=16)
+def _checked_queues(names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(map(queue_name, names))
 
 
 def is_queue_name(name: object) -> TypeGuard[str]:

@@ -39,7 +39,7 @@ from ...errors import InvalidArgument
 from ...history import extended
 from ...pushes import Push
 from ...stored import FailedJob, PlaceInLine, State, StoredBatch, StoredChain, StoredJob
-from ...validation import queue_name
+from ...validation import checked_queues
 from ..transitions import End, storable
 from .scripts import SEPARATOR, Argument
 
@@ -358,11 +358,9 @@ def _own_fields(envelope: Envelope) -> str:
 
 def pop_arguments(queues: Sequence[str], token: str, room: Room) -> list[Argument]:
     """Build the arguments of a pop."""
-    for queue in queues:
-        queue_name(queue)
     limit = min(room.limit, PORTION)
     means = json.dumps(dict(room.means)) if limit > 1 else "{}"
-    return [token, limit, repr(room.box), means, len(queues), *queues]
+    return [token, limit, repr(room.box), means, len(queues), *checked_queues(queues)]
 
 
 def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument], list[Settlement]]:

@@ -191,17 +191,8 @@ end
 local function pop()
   local token, limit, box, means = next_argument(), next_number(), next_number(), next_argument()
   local selection = new_selection(limit, box, limit > 1 and cjson.decode(means) or {})
-  local queues, due = {}, math.huge
-  for _ = 1, next_number() do
-    local queue = next_argument()
-    local pause = paused_until(queue)
-    if pause then
-      due = math.min(due, pause)
-    else
-      queues[#queues + 1] = queue
-    end
-  end
-  local reclaimed, taken = reclaim(queues), {[0] = 0}
+  local queues, due = next_queues()
+  local reclaimed, taken = reclaim(without_empty(queues, 'reserved')), {[0] = 0}
   for i, queue in ipairs(queues) do
     while not selection.full and take_jobs(selection, queue) do end
     taken[i] = selection.count
