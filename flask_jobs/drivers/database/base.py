@@ -60,6 +60,8 @@ class DatabaseBase(Driver):
     SQLite's write-ahead log. `close` leaves an engine open that the driver does not own.
     """
 
+    partitions: Partitions
+
     def __init__(
         self,
         engine: sa.Engine,
@@ -166,11 +168,6 @@ class DatabaseBase(Driver):
     def bookings(self) -> RateLimits:
         """Charges rate limits, and gives back what a job has booked when the job ends."""
         return RateLimits(self.compile)
-
-    @cached_property
-    def partitions(self) -> Partitions:
-        """Lets the jobs of a partition run one after the other."""
-        return Partitions(self.compile, self.notifier)
 
     @contextmanager
     def writing(self, *, lasting: bool = True) -> Iterator[OwnTransaction]:

@@ -13,6 +13,7 @@ import sqlalchemy as sa
 from ... import clock as clocks
 from ...background import start_with_signals_blocked
 from ...driver import (
+    PORTION,
     CancelsWithin,
     KeepsLocks,
     KeepsTables,
@@ -23,10 +24,11 @@ from ...envelope import Exchange, Partition, Popped, Progress, Reservation, Room
 from ...errors import JobsError
 from ...pushes import Package, Push, Pushed, pushes_in
 from ...stored import StoredJob
-from ...validation import queue_name
+from ...validation import checked_queues
 from .failed import FailedJobs
 from .notes import Notes
 from .operators import Operators
+from .partitions import Partitions
 from .pop import JobReserver, QueueSummary
 from .push import JobInserter, check_names, have_ties
 from .receipts import EndedJobs
@@ -38,7 +40,10 @@ from .servers.mysql.pop import MysqlJobReserver
 from .servers.mysql.push import MysqlJobInserter, Snapshots
 from .servers.postgresql.dialect import Postgresql
 from .servers.postgresql.exchange import PostgresqlSettlementWriter, SingleRoundTrip
+from .servers.postgresql.partitions import PostgresqlPartitions
+from .servers.postgresql.pop import PostgresqlJobReserver
 from .servers.postgresql.push import PostgresqlJobInserter
+from .servers.postgresql.store import PostgresqlStore
 from .servers.sqlite import Sqlite
 from .settle import Leases, SettlementWriter
 from .statements import PARAMETER_STYLES
@@ -101,6 +106,7 @@ class TableDriver(
         self.keep_failed = keep_failed
         self.ended_jobs = EndedJobs(self.compile, remember_ids=self.remember_ids, retry_after=self.retry_after)
         parts = _PARTS[type(self.dialect)]
+        self.partitions = parts.partitions(self.compile, self.notifier)
         self._inserter = parts.inserter(self, self.ended_jobs)
         self.keys = self._inserter.keys
         self.workflows = Workflows(self.compile, self._inserter, self.partitions)
@@ -136,7 +142,7 @@ class TableDriver(
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
         """Reserve due jobs in one transaction, in the order of the queues. An idle queue is only read."""
-        names = [queue_name(queue) for queue in queues]
+        names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
         if self._was_empty:
@@ -159,7 +165,7 @@ class TableDriver(
     @retry_on_conflict
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
         """Settle, then pop, in one transaction."""
-        names = [queue_name(queue) for queue in queues]
+        names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
         settled, popped = self._exchange(settlements, names, token, room)
@@ -199,7 +205,7 @@ class TableDriver(
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
         """Return when the queues have work, after `timeout` seconds, or soon after `stopping()` is true."""
-        names = [queue_name(queue) for queue in queues]
+        names = checked_queues(queues)
         deadline = clocks.monotonic() + timeout
         with self.translating():
             self._wait(names, deadline, stopping)
@@ -207,7 +213,7 @@ class TableDriver(
     @cached_property
     def store(self) -> DatabaseStore:
         """The store for locks, rate limits and counts, in tables of the same database."""
-        return DatabaseStore(self)
+        return _PARTS[type(self.dialect)].store(self)
 
     def shares(self, engine: sa.Engine) -> bool:
         """Whether this is the app's engine, and the driver can send statements through its connections."""
@@ -231,7 +237,7 @@ class TableDriver(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
     ) -> tuple[Settled, Popped]:
         settled = Settled()
-        if self._single_round_trip is not None and self._single_round_trip.can_settle(settlements):
+        if self._single_round_trip is not None and self._single_round_trip.can_exchange(settlements):
             settled, popped = self._single_round_trip.exchange(settlements, queues, token, room)
             if popped is not None:
                 return settled, popped if popped.reservations else self._summarize(queues).popped()
@@ -260,6 +266,9 @@ class TableDriver(
 
     @retry_on_conflict
     def _advance(self, changed: Mapping[int, str]) -> None:
+        if self._single_round_trip is not None and len(changed) <= PORTION:
+            self._single_round_trip.advance(changed)
+            return
         with self.writing() as transaction:
             transaction.partitions.update(changed)
 
@@ -322,7 +331,9 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         """Wake the workers that wait for these jobs, after a transaction of the app has committed them."""
         # The app's pool may have a single connection, and a transaction around the session's may hold that connection.
         if self._owns_engine:
-            self.wake({push.envelope.queue for package in packages for push in pushes_in(package)})
+            envelopes = [push.envelope for package in packages for push in pushes_in(package)]
+            # A partition wakes the workers when it advances.
+            self.wake({envelope.queue for envelope in envelopes if envelope.partition is None})
         self._advance_committed(partitions_of(packages))
 
     def cancellation_committed(self, job: StoredJob) -> None:
@@ -350,6 +361,8 @@ class _Parts(NamedTuple):
     inserter: type[JobInserter] = JobInserter
     reserver: type[JobReserver] = JobReserver
     settlement_writer: type[SettlementWriter] = SettlementWriter
+    partitions: type[Partitions] = Partitions
+    store: type[DatabaseStore] = DatabaseStore
     single_round_trip: type[SingleRoundTrip] | None = None
     snapshots: type[Snapshots] | None = None
 
@@ -358,7 +371,12 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
     Sqlite: _Parts(),
     Mysql: _Parts(MysqlJobInserter, MysqlJobReserver, snapshots=Snapshots),
     Postgresql: _Parts(
-        PostgresqlJobInserter, settlement_writer=PostgresqlSettlementWriter, single_round_trip=SingleRoundTrip
+        PostgresqlJobInserter,
+        PostgresqlJobReserver,
+        settlement_writer=PostgresqlSettlementWriter,
+        partitions=PostgresqlPartitions,
+        store=PostgresqlStore,
+        single_round_trip=SingleRoundTrip,
     ),
 }
 

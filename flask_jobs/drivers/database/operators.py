@@ -20,7 +20,7 @@ from .receipts import EndedJobs
 from .rows import JOB_COLUMNS, job_row
 from .schema import DELAYED, READY, RESERVED, WAITING, ended, jobs, paused
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, Transaction, constant, limited, padded, parameter, placeholders
+from .statements import Compiler, Transaction, constant, limited, lowest, padded, parameter, placeholders
 from .workflows import Workflows
 
 _ID = parameter("job_id", sa.String)
@@ -271,12 +271,12 @@ def _walk() -> sa.Select[Any]:
     """Select the queues with jobs, by state, each in one step through the index, however many jobs it has."""
     start = sa.select(constant(READY).label("state"), _NO_NAME.label("queue"))
     walk = start.cte("walk", recursive=True)
-    following = sa.select(sa.func.min(jobs.c.queue)).where(jobs.c.state == walk.c.state, jobs.c.queue > walk.c.queue)
+    following = lowest(jobs.c.queue, jobs.c.state == walk.c.state, jobs.c.queue > walk.c.queue)
     # After the last name of a state comes the first one of the next state.
     is_over = walk.c.queue.is_(None)
     step = sa.select(
         sa.case((is_over, walk.c.state + constant(1)), else_=walk.c.state),
-        sa.case((is_over, _NO_NAME), else_=following.scalar_subquery()),
+        sa.case((is_over, _NO_NAME), else_=sa.cast(following, sa.Text)),
     ).where(sa.or_(walk.c.state < constant(WAITING), walk.c.queue.is_not(None)))
     walk = walk.union_all(step)
     return sa.select(walk.c.state, walk.c.queue).where(walk.c.queue > _NO_NAME)
@@ -331,10 +331,10 @@ def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.
     next_ready = _of(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
     # Jobs at the head of the queue may be younger than those behind them.
     first = next_ready.order_by(jobs.c.at, jobs.c.seq).limit(constant(_LOOKED_AT)).offset(constant(0)).subquery()
-    ends = _of(queue, sa.func.min(jobs.c.at)).where(jobs.c.at <= compile_.now)
+    has_ended = (jobs.c.queue == queue, jobs.c.at <= compile_.now)
     return [
         sa.select(sa.func.min(first.c.pushed_at)).scalar_subquery(),
-        *(ends.where(jobs.c.state == constant(state)).scalar_subquery() for state in (DELAYED, RESERVED)),
+        *(lowest(jobs.c.at, *has_ended, jobs.c.state == constant(state)) for state in (DELAYED, RESERVED)),
     ]
 
 

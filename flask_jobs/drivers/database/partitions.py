@@ -30,6 +30,7 @@ from .statements import (
     constant,
     in_portions,
     limited,
+    lowest,
     padded,
     parameter,
     placeholders,
@@ -75,8 +76,8 @@ class Partitions:
         )
         self._line = compile_(_line())
         self._next_queue = compile_(
-            sa.select(sa.func.min(jobs.c.queue)).where(
-                jobs.c.state == constant(WAITING), jobs.c.queue > parameter("after", sa.String)
+            sa.select(
+                lowest(jobs.c.queue, jobs.c.state == constant(WAITING), jobs.c.queue > parameter("after", sa.String))
             )
         )
         self._stopped = compile_(_stopped(compile_))

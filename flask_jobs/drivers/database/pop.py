@@ -15,7 +15,7 @@ from ..transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, jobs, paused
 from .servers.dialect import Parameters, Statement
-from .statements import Compiler, OwnTransaction, Row, constant, limited, parameter
+from .statements import Compiler, OwnTransaction, Row, constant, limited, lowest, parameter
 
 # Leases tell the order in which jobs were popped: each ends this much later than the one before.
 LEASE_STEP = 1e-6
@@ -102,7 +102,7 @@ class JobReserver:
 
     def _read_states(self, read_each: ReadEach, queues: Sequence[str]) -> list[QueueState]:
         answers = read_each([(self._read_state, {"queue": queue}) for queue in queues])
-        return [_queue_state(queue, *rows[0]) for queue, rows in zip(queues, answers, strict=True)]
+        return [queue_state(queue, *rows[0]) for queue, rows in zip(queues, answers, strict=True)]
 
     def _mark_reserved(self, transaction: OwnTransaction, taken: Sequence[JobRow], token: str, lease: float) -> None:
         alone = len(taken) == 1
@@ -162,7 +162,7 @@ class JobReserver:
         return job_row(read)
 
 
-def _queue_state(
+def queue_state(
     queue: str, now: float, ready: object, delayed: object, reserved: object, paused_until: float
 ) -> QueueState:
     """Return the state of the queue; `delayed` and `reserved` are when the first delay and the first lease end."""
@@ -201,8 +201,7 @@ def _select_jobs(compile_: Compiler, columns: Sequence[sa.ColumnElement[Any]], s
 
 def _select_state(compile_: Compiler) -> sa.Select[Any]:
     def earliest(state: int) -> sa.ScalarSelect[Any]:
-        of_state = (jobs.c.state == constant(state), jobs.c.queue == QUEUE)
-        return sa.select(sa.func.min(jobs.c.at)).where(*of_state).scalar_subquery()
+        return lowest(jobs.c.at, jobs.c.state == constant(state), jobs.c.queue == QUEUE)
 
     return sa.select(compile_.now, earliest(READY), earliest(DELAYED), earliest(RESERVED), paused_until())
 

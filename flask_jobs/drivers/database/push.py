@@ -26,6 +26,7 @@ from .statements import (
     constant,
     in_portions,
     instant_parameters,
+    lowest,
     padded,
     parameter,
     placeholders,
@@ -187,10 +188,8 @@ def check_names(pushes: Sequence[Push]) -> None:
 
 def select_head() -> sa.Select[Any]:
     """Select the position before all ready jobs of a queue."""
-    first = sa.func.coalesce(sa.func.min(jobs.c.at), sa.literal_column("0.0", sa.Double))
-    return sa.select(first - constant(1)).where(
-        jobs.c.state == constant(READY), jobs.c.queue == parameter("queue", sa.String)
-    )
+    first = lowest(jobs.c.at, jobs.c.state == constant(READY), jobs.c.queue == parameter("queue", sa.String))
+    return sa.select(sa.func.coalesce(first, sa.literal_column("0.0", sa.Double)) - constant(1))
 
 
 def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[str, object]:

@@ -68,6 +68,13 @@ def limited(select: sa.Select[Any]) -> sa.Select[Any]:
     return select.limit(parameter("limit", sa.Integer)).offset(constant(0))
 
 
+def lowest(column: sa.Column[Any], *conditions: sa.ColumnElement[bool]) -> sa.ScalarSelect[Any]:
+    """Select the lowest value of an indexed column, or NULL."""
+    # For `min()`, PostgreSQL reads all matching rows if stale statistics say that there are few.
+    found = sa.select(column).where(*conditions).order_by(column).limit(constant(1)).offset(constant(0))
+    return found.correlate_except(column.table).scalar_subquery()
+
+
 class Compiler:
     """Compiles statements for one server.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
-from typing import Any
+from typing import Any, ClassVar
 
 import sqlalchemy as sa
 
@@ -39,8 +39,10 @@ _SWEEP_EVERY = 50
 class DatabaseStore(InspectableStore):
     """Runs each operation on locks, limits and counts in a transaction of the driver's own."""
 
+    locks_class: ClassVar[type[Locks]] = Locks
+
     def __init__(self, database: DatabaseBase) -> None:
-        self._locks = Locks(database, retry_after=database.retry_after)
+        self._locks = self.locks_class(database, retry_after=database.retry_after)
         self._counts = Counts(database)
         self._database = database
         self._bookings = database.bookings
@@ -155,9 +157,8 @@ class Counts:
     @retry_on_conflict
     def read(self, key: str) -> Tally:
         """Return the count without changing it."""
-        with self._database.reading() as transaction:
-            now, count, until = transaction.rows(self._read, {"tally_key": key})[0]
-            return Tally(0, now, 0.0) if until is None or until <= now else Tally(count, until, until - now)
+        now, count, until = self._database.read_alone(self._read, {"tally_key": key})[0]
+        return Tally(0, now, 0.0) if until is None or until <= now else Tally(count, until, until - now)
 
     @retry_on_conflict
     def read_many(self, keys: Sequence[str]) -> dict[str, int]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 from .....envelope import Ack, Popped, Room, Settled, Settlement
@@ -13,14 +13,16 @@ from ...pop import JobReserver
 from ...receipts import EndedJobs
 from ...rows import JobRow
 from ...settle import SettlementWriter, rows_by_token, settlement_parameters
-from ...statements import Compiler, OwnTransaction
+from ...statements import Compiler, OwnTransaction, Row
 from ...workflows import Workflows
+from ..dialect import Parameters, Statement
 from . import sql
 from .dialect import text_statement
+from .partitions import PostgresqlPartitions
 
 
 class SingleRoundTrip:
-    """Acknowledges jobs and pops the next ones in one statement, unless a lease has expired."""
+    """Acknowledges jobs and pops the next ones in one round trip, unless a lease has expired."""
 
     def __init__(
         self, database: DatabaseBase, ended_jobs: EndedJobs, reserver: JobReserver, settlement_writer: SettlementWriter
@@ -31,10 +33,23 @@ class SingleRoundTrip:
         self._reserver = reserver
         self._settlement_writer = settlement_writer
         self._ack = text_statement(sql.ACK, local_clock=local_clock)
+        assert isinstance(database.partitions, PostgresqlPartitions)
+        self._partitions = database.partitions
+        self._end_each = text_statement(sql.ACK_EACH, local_clock=local_clock)
+        self._exchange_one = text_statement(sql.build_exchange(one_job=True), local_clock=local_clock)
         self._exchange = {
-            of_one: text_statement(text, local_clock=local_clock)
-            for of_one, text in ((False, sql.EXCHANGE), (True, sql.EXCHANGE_ONE))
+            (tied, many): text_statement(sql.build_exchange(tied=tied, many_queues=many), local_clock=local_clock)
+            for tied in (False, True)
+            for many in (False, True)
         }
+
+    def can_exchange(self, settlements: Sequence[Settlement]) -> bool:
+        """Whether all settlements are acks of jobs outside chains and batches."""
+        return all(
+            isinstance(one, Ack)
+            and ((ties := one.reservation.envelope.ties) is None or (ties.chain is None and ties.batch is None))
+            for one in settlements
+        )
 
     def can_settle(self, settlements: Sequence[Settlement]) -> bool:
         """Whether all settlements are acks of jobs without ties."""
@@ -54,17 +69,21 @@ class SingleRoundTrip:
         The caller must then pop in a transaction that also returns expired jobs to their queues.
         """
         acks = cast("Sequence[Ack]", settlements)
-        asked = [{"queue": queue, "due_first": self._reserver.due_first.get(queue, False)} for queue in queues]
         parameters = {
             **self._ack_parameters(acks),
-            "queues": json.dumps(asked),
+            **self._queue_parameters(queues),
             "token": token,
             "limit": room.limit,
             "box": room.box,
             "means": json.dumps(dict(room.means)) if room.limit > 1 else "{}",
             "retry_after": self._reserver.retry_after,
         }
-        rows = self._database.run_alone(self._exchange[room.limit == 1], parameters, lasting=True)
+        many = len(queues) >= sql.MANY_QUEUES
+        if self.can_settle(acks):
+            statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
+            rows = self._database.run_alone(statement, parameters, lasting=True)
+        else:
+            rows = self._exchange_tied(acks, self._exchange[True, many], parameters)
         now, has_expired, noted, _, nth = rows[0][:5]
         settled = self._settled(acks, noted)
         if has_expired:
@@ -73,6 +92,34 @@ class SingleRoundTrip:
         for queue in {row.queue for row in taken}:
             self._reserver.due_first[queue] = not self._reserver.due_first.get(queue, False)
         return settled, Popped(tuple([row.reservation(token, now) for row in taken]), now)
+
+    def advance(self, changed: Mapping[int, str]) -> None:
+        """Let the next job run in each of these partitions whose first job has gone.
+
+        The commit does not wait for the disk: if a crash undoes it, workers find the stopped partitions.
+        """
+        partitions = self._partitions
+        given = partitions.prepare_advance(changed)
+        rows = self._database.run_alone(partitions.advance_all, given, lasting=False, before=[partitions.lock_all])
+        self._database.wake({queue for (queue,) in rows})
+
+    def _exchange_tied(self, acks: Sequence[Ack], pop: Statement, parameters: Parameters) -> Sequence[Row]:
+        """Acknowledge the jobs, advance their partitions and pop, in one message. A stale ack advances nothing."""
+        reservations = [ack.reservation for ack in acks]
+        ids = {settlement_parameters("ack", one)["settlement"]: one.envelope.id for one in reservations}
+        given, before = {**parameters, "settlements": json.dumps(ids)}, [self._end_each]
+        partitions = [one.envelope.partition for one in reservations]
+        if changed := {one.number: one.queue for one in partitions if one is not None}:
+            given |= self._partitions.prepare_advance(changed)
+            before += [self._partitions.lock_all, self._partitions.advance_all]
+        return self._database.run_alone(pop, given, lasting=True, before=before, wakes=set(changed.values()))
+
+    def _queue_parameters(self, queues: Sequence[str]) -> dict[str, object]:
+        due_first = self._reserver.due_first
+        if len(queues) >= sql.MANY_QUEUES:
+            names = ",".join(filter(due_first.get, queues))
+            return {"queue_names": ",".join(queues), "due_first": f",{names},"}
+        return {"queues": json.dumps([{"queue": queue, "due_first": due_first.get(queue, False)} for queue in queues])}
 
     def _ack_parameters(self, acks: Sequence[Ack]) -> dict[str, object]:
         return {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._ended_jobs.remember_ids}

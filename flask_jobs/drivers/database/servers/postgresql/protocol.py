@@ -225,33 +225,32 @@ class PreparedStatements:
         return session_of(connection) if self._is_supported else None
 
     def run(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
-        """Run the statement in one round trip, and prepare it first if needed."""
+        """Run the statement and those before it in one round trip, and prepare them first if needed."""
         session = self.session(connection)
-        before = transaction_settings(session, lasting=alone.lasting) + "".join(
-            f"{each.text}; " for each in alone.before
-        )
+        settings = transaction_settings(session, lasting=alone.lasting)
+        texts = [each.text for each in (*alone.before, alone.statement)]
         if session is None:
-            return _send_text(connection, before + alone.statement.text, alone.parameters, module)
-        named = _prepared_statement(alone.statement.text)
-        is_prepared = named.name in session.prepared
+            return _send_text(connection, settings + "; ".join(texts), alone.parameters, module)
+        named = [_prepared_statement(text) for text in texts]
+        new = {each.name for each in named} - session.prepared
         try:
-            if is_prepared and not before:
-                values = [alone.parameters[parameter] for parameter in named.parameters]
-                ran = _send_prepared(connection, named.name, values, module)
+            if new or settings or alone.before:
+                steps = [each.prepare + each.execute if each.name in new else each.execute for each in named]
+                ran = _send_text(connection, settings + "; ".join(steps), alone.parameters, module)
             else:
-                text = named.execute if is_prepared else named.prepare + named.execute
-                ran = _send_text(connection, before + text, alone.parameters, module)
+                values = [alone.parameters[parameter] for parameter in named[0].parameters]
+                ran = _send_prepared(connection, named[0].name, values, module)
         except Exception as error:  # the class is the Python driver's own; nothing was written
             code = _code_of(error)
-            if code == NAME_TAKEN and not is_prepared:
+            if code == NAME_TAKEN and (taken := {name for name in new if name in _message(error)}):
                 # It was prepared in a transaction that failed later.
-                session.prepared.add(named.name)
+                session.prepared |= taken
             elif code in NOT_AS_PREPARED:
                 self._is_supported = False
             else:
                 raise
             return self.run(connection, alone, module)
-        session.prepared.add(named.name)
+        session.prepared |= new
         return ran
 
     def send(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:

@@ -64,7 +64,8 @@ class PostgresqlJobInserter(JobInserter):
         # In the driver's own transaction, a generated id may belong to a push that is repeated after a lost reply.
         is_new = len(pushes) == 1 and pushes[0].has_new_id and not isinstance(transaction, OwnTransaction)
         rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
-        if keys := _keys(pushes):
+        keys = _keys(pushes)
+        if keys and len(pushes) > 1:  # for a single job, `_explained` frees an expired key
             transaction.run(self._free_keys, keys)
         if is_new:
             answers = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]

@@ -1,6 +1,6 @@
 """The statements that PostgreSQL runs in one round trip: store jobs; acknowledge jobs and pop the next ones.
 
-After an expired lease, and with settlements other than plain acknowledgements, `pop.py` and `settle.py` do the same in
+After an expired lease, and with releases, failures, chains and batches, `pop.py` and `settle.py` do the same in
 several statements: change both.
 
 Each changes rows in its common table expressions and takes rows as JSON, so that one text serves any number of rows.
@@ -135,11 +135,15 @@ WITH {_ACKNOWLEDGE}
 SELECT settlement FROM gone"""
 """Does the same as `ACK`, but returns the settlement of each live reservation, and leaves the commit as it is."""
 
-# Finds the next jobs of the queues. Each queue has ranges of the index in the order in which a pop takes jobs, and a
-# range is only read as far as needed, so that no unneeded row is locked. If the very next job has to go alone (see
-# `Room`), only that one is read. If a lease has expired, nothing is found: that is rare, and needs a transaction of
-# several statements before the pop.
-_FIND = """
+# Counts the acknowledgements that an earlier statement has applied.
+_COUNT_APPLIED = """
+noted AS (
+    SELECT FROM json_each_text(%(settlements)s::json) AS s(settlement, id)
+    WHERE EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = s.id AND e.settlement = s.settlement OFFSET 0)
+)"""
+
+# Lists the queues that are not paused, and checks them for expired leases.
+_ASK = """
 asked AS MATERIALIZED (
     SELECT a.queue, a.due_first, a.place
     FROM ROWS FROM (json_to_recordset(%(queues)s::json) AS (queue text, due_first boolean))
@@ -154,7 +158,68 @@ expired AS MATERIALIZED (
             SELECT 1 FROM flask_jobs j WHERE j.state = 2 AND j.queue = a.queue AND j.at <= {now} ORDER BY j.at LIMIT 1
         ) AS x
     ) AS is_so
+)"""
+
+MANY_QUEUES = 16
+"""From this many queues on, it is cheaper to list the queues that have jobs than to look into each one."""
+
+# Steps through the index from one queue to the next, for each state. It finds all queues with reserved jobs, but gives
+# up on the other states after 32 queues; `_HAS_JOBS` then looks up each queue.
+_OCCUPIED = """
+named AS (
+    SELECT * FROM unnest(string_to_array(%(queue_names)s::text, ',')) WITH ORDINALITY AS a(queue, place)
 ),
+occupied AS MATERIALIZED (
+    WITH RECURSIVE walk(state, queue, at, step) AS (
+        SELECT state, ''::text, NULL::float8, 0 FROM (VALUES (0), (1), (2)) AS s(state)
+        UNION ALL
+        SELECT w.state, n.queue::text, n.at, w.step + 1 FROM walk w CROSS JOIN LATERAL (
+            SELECT j.queue, j.at FROM flask_jobs j WHERE j.state = w.state AND j.queue > w.queue
+            ORDER BY j.queue, j.at LIMIT 1
+        ) AS n
+        WHERE w.step < 32 OR w.state = 2
+    )
+    SELECT state, queue, at, step = 32 AND state < 2 AS gave_up FROM walk
+)"""
+
+_HAS_JOBS = """(
+    a.queue IN (SELECT queue FROM occupied) OR (SELECT bool_or(gave_up) FROM occupied) AND EXISTS (
+        SELECT FROM flask_jobs j
+        WHERE j.state = ANY (ARRAY (SELECT state FROM occupied WHERE gave_up)) AND j.queue = a.queue OFFSET 0
+    )
+)"""
+
+# Does the same as `_ASK`, without the empty queues. The server computes `asked` only as far as it is read.
+_ASK_MANY = f"""{_OCCUPIED},
+asked AS MATERIALIZED (
+    SELECT a.queue, strpos(%(due_first)s::text, ',' || a.queue || ',') > 0 AS due_first, a.place
+    FROM (SELECT * FROM named a WHERE {_HAS_JOBS} OFFSET 0) AS a
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p WHERE p.queue = a.queue AND (p.until IS NULL OR p.until > {{now}}) OFFSET 0
+    )
+),
+expired AS MATERIALIZED (
+    SELECT coalesce(bool_or(queue IN (SELECT queue FROM asked)), false) AS is_so FROM occupied
+    WHERE state = 2 AND at <= {{now}}
+)"""
+
+QUEUE_STATES = f"""
+WITH {_OCCUPIED}
+SELECT a.queue, {{now}},
+    (SELECT j.at FROM flask_jobs j WHERE j.state = 0 AND j.queue = a.queue ORDER BY j.at LIMIT 1),
+    (SELECT j.at FROM flask_jobs j WHERE j.state = 1 AND j.queue = a.queue ORDER BY j.at LIMIT 1),
+    (SELECT j.at FROM flask_jobs j WHERE j.state = 2 AND j.queue = a.queue ORDER BY j.at LIMIT 1),
+    coalesce((SELECT coalesce(p.until, 1e18) FROM flask_jobs_paused p WHERE p.queue = a.queue), 0)
+FROM named a
+WHERE a.place = 1 OR a.queue IN (SELECT queue FROM flask_jobs_paused WHERE queue > '') OR {_HAS_JOBS}
+ORDER BY a.place"""
+"""Returns the arguments of `pop.queue_state` for the first queue, and for each one that has jobs or is paused."""
+
+# Finds the next jobs of the queues. Each queue has ranges of the index in the order in which a pop takes jobs, and a
+# range is only read as far as needed, so that no unneeded row is locked. If the very next job has to go alone (see
+# `Room`), only that one is read. If a lease has expired, nothing is found: that is rare, and needs a transaction of
+# several statements before the pop.
+_FIND = """
 ranges AS MATERIALIZED (
     SELECT a.*, r.* FROM asked a CROSS JOIN LATERAL (VALUES
         ('head', 0, '-infinity'::float8, -0.5::float8),
@@ -220,15 +285,24 @@ taken AS (
         j.retried_from, j.history, j.ties, j.body
 )
 SELECT {now}, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
-    (SELECT set_config('synchronous_commit', 'off', true)) AS unflushed, t.*
+    {unflushed} AS unflushed, t.*
 FROM (VALUES (1)) AS one(line) LEFT JOIN taken t ON true ORDER BY t.nth"""
 
-EXCHANGE = f"WITH {_ACKNOWLEDGE}, {_FIND}, {_CHOOSE}, {_RESERVE}"
-"""Does the same as `ACK`, and then pops jobs.
 
-Each row has the time, whether an expired lease has prevented the pop, how many reservations were live, and a popped job
-after its position, if there is one.
-"""
+def build_exchange(*, tied: bool = False, many_queues: bool = False, one_job: bool = False) -> str:
+    """Return the statement that does the same as `ACK`, and then pops jobs.
 
-EXCHANGE_ONE = f"WITH {_ACKNOWLEDGE}, {_FIND}, {_CHOOSE_ONE}, {_RESERVE}"
-"""Does the same as `EXCHANGE` for a pop of at most one job. The server plans and runs it in less time."""
+    Each row has the time, whether an expired lease has prevented the pop, how many reservations were live, and a popped
+    job after its position, if there is one.
+
+    With `tied`, `ACK_EACH` must precede it in the same transaction, and the commit waits for the disk. With `one_job`
+    it pops at most one job, which the server plans and runs in less time.
+    """
+    parts = (
+        _COUNT_APPLIED if tied else _ACKNOWLEDGE,
+        _ASK_MANY if many_queues else _ASK,
+        _FIND,
+        _CHOOSE_ONE if one_job else _CHOOSE,
+        _RESERVE.replace("{unflushed}", "NULL" if tied else "(SELECT set_config('synchronous_commit', 'off', true))"),
+    )
+    return f"WITH {', '.join(parts)}"

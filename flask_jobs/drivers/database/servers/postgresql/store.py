@@ -1,0 +1,132 @@
+"""Takes free locks and charges rate limits that have room, each in one round trip to PostgreSQL.
+
+Anything else falls back to the transactions of `locks.py` and `rate_limits.py`. Both paths lock and write the same
+rows, so they exclude each other. As in those transactions, the commit does not wait for the disk.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from .....store import Granted, Held, Holder, Place, Taken, Turn
+from .....turns import Quota
+from ...base import DatabaseBase
+from ...locks import Locks
+from ...store import DatabaseStore
+from ..errors import retry_on_conflict
+from .dialect import text_statement
+
+# Inserts the lowest place that has no row. The primary key decides between concurrent inserts.
+_TAKE_UNUSED = """
+WITH used AS MATERIALIZED (SELECT place, holder FROM flask_jobs_locks WHERE key = %(lock_key)s::text)
+INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
+SELECT %(lock_key)s::text, c.place, %(lock_holder)s::text, %(lock_job)s::text, %(lock_seq)s::bigint,
+    %(lock_token)s::text, {now} + %(seconds)s::float8
+FROM (SELECT 0 UNION ALL SELECT place + 1 FROM used) AS c(place)
+WHERE c.place < %(places)s::int AND c.place NOT IN (SELECT place FROM used)
+    AND NOT EXISTS (SELECT FROM used WHERE holder = %(lock_holder)s::text)
+ORDER BY c.place LIMIT 1
+ON CONFLICT (key, place) DO NOTHING
+RETURNING set_config('synchronous_commit', 'off', true)"""
+
+_RELEASE = """
+DELETE FROM flask_jobs_locks WHERE key = %(lock_key)s::text AND holder = %(lock_holder)s::text
+RETURNING set_config('synchronous_commit', 'off', true)"""
+
+# `WHERE false` locks an existing row without writing a new version of it.
+_LOCK_LIMITS = """
+INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
+SELECT q.key, q.amount, 0, 0, {now} FROM json_to_recordset(%(quotas)s::json) AS q(key text, amount int)
+ON CONFLICT (key) DO UPDATE SET amount = excluded.amount WHERE false"""
+
+# A separate statement, so that it sees what was committed during the wait for the locks. It charges all quotas or none.
+# Without turns booked after the current slice, only the window that ends with that slice can be full.
+# `{now}` predates the wait, so the slice must not have ended meanwhile.
+_CHARGE = """
+WITH checked AS MATERIALIZED (
+    SELECT q.*, n.number,
+        (l.amount, l.frontier, l.last, l.until) <> (q.amount, n.number, n.number, (n.number + q.span) * q.length)
+            AS is_new,
+        l.last <= n.number AND coalesce(s.taken, 0) < q.amount AND n.number * q.length <= {now}
+            AND {now} + date_part('epoch', clock_timestamp() - statement_timestamp()) < (n.number + 1) * q.length
+            AS has_room
+    FROM json_to_recordset(%(quotas)s::json) AS q(key text, amount int, length float8, span int)
+    CROSS JOIN LATERAL (SELECT floor({now} / q.length)::bigint OFFSET 0) AS n(number)
+    CROSS JOIN LATERAL (SELECT amount, frontier, last, until FROM flask_jobs_limits WHERE key = q.key OFFSET 0) AS l
+    CROSS JOIN LATERAL (
+        SELECT sum(taken) FROM flask_jobs_slices
+        WHERE key = q.key AND number > n.number - q.span AND number <= n.number
+    ) AS s(taken)
+),
+granted AS MATERIALIZED (
+    SELECT * FROM checked WHERE NOT EXISTS (SELECT FROM checked WHERE NOT has_room)
+        AND NOT EXISTS (SELECT FROM flask_jobs_bookings WHERE owner = %(owner)s::text AND name = %(limiter)s::text)
+),
+moved AS (
+    INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
+    SELECT key, amount, number, number, (number + span) * length FROM granted WHERE is_new
+    ON CONFLICT (key) DO UPDATE
+    SET amount = excluded.amount, frontier = excluded.frontier, last = excluded.last, until = excluded.until
+),
+pruned AS (
+    DELETE FROM flask_jobs_slices WHERE ctid = ANY (ARRAY (
+        SELECT s.ctid FROM granted g CROSS JOIN LATERAL (
+            SELECT ctid FROM flask_jobs_slices WHERE key = g.key AND number <= g.number - g.span LIMIT 100
+        ) AS s
+        WHERE g.is_new
+    ))
+),
+charged AS (
+    INSERT INTO flask_jobs_slices AS s (key, number, taken) SELECT key, number, 1 FROM granted
+    ON CONFLICT (key, number) DO UPDATE SET taken = s.taken + 1
+)
+SELECT g.key, g.number, u.* FROM set_config('synchronous_commit', 'off', true) AS u LEFT JOIN granted g ON true"""
+
+
+class PostgresqlLocks(Locks):
+    """Takes an unused place and releases a place in one statement each."""
+
+    def __init__(self, database: DatabaseBase, *, retry_after: float) -> None:
+        super().__init__(database, retry_after=retry_after)
+        self._take_unused = text_statement(_TAKE_UNUSED, local_clock=database.compile.local_clock)
+        self._release = text_statement(_RELEASE, local_clock=database.compile.local_clock)
+
+    def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
+        """Take one of the key's places, or return the holder whose place ends first."""
+        row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
+        return Held() if self._insert(row) else super().acquire(key, holder, places, seconds)
+
+    @retry_on_conflict
+    def release(self, key: str, holder_id: str) -> bool:
+        """Release the holder's place. Return False if the holder has none."""
+        return bool(self._database.run_alone(self._release, {"lock_key": key, "lock_holder": holder_id}, lasting=True))
+
+    @retry_on_conflict
+    def _insert(self, row: dict[str, object]) -> bool:
+        return bool(self._database.run_alone(self._take_unused, row, lasting=True))
+
+
+class PostgresqlStore(DatabaseStore):
+    """Grants a start in one round trip if all quotas have room and no later turn is booked."""
+
+    locks_class = PostgresqlLocks
+
+    def __init__(self, database: DatabaseBase) -> None:
+        super().__init__(database)
+        self._lock_limits = text_statement(_LOCK_LIMITS, local_clock=database.compile.local_clock)
+        self._charge = text_statement(_CHARGE, local_clock=database.compile.local_clock)
+
+    def _book(self, quotas: Sequence[Quota], owner: str, name: str, ahead: bool) -> Granted | Turn:
+        return self._grant(quotas, owner, name) or super()._book(quotas, owner, name, ahead)
+
+    @retry_on_conflict
+    def _grant(self, quotas: Sequence[Quota], owner: str, name: str) -> Granted | None:
+        if len({quota.key for quota in quotas}) < len(quotas):  # one statement cannot change a row twice
+            return None
+        ordered = sorted(quotas, key=lambda quota: quota.key)
+        rows = [{"key": one.key, "amount": one.amount, "length": one.length, "span": one.span} for one in ordered]
+        given = {"quotas": json.dumps(rows), "owner": owner, "limiter": name}
+        found = self._database.run_alone(self._charge, given, lasting=True, before=[self._lock_limits])
+        numbers = {key: number for key, number, _ in found if key is not None}
+        return Granted(tuple([Place(quota, numbers[quota.key]) for quota in quotas])) if numbers else None

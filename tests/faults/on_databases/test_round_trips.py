@@ -1,0 +1,205 @@
+"""What features cost on PostgreSQL, in round trips and rows read, and that the short paths keep their guarantees."""
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from itertools import count
+
+import psycopg2.extensions
+import pytest
+import sqlalchemy as sa
+
+from flask_jobs.drivers.database.store import DatabaseStore
+from flask_jobs.envelope import Ack, Partition, Room, Ties
+from flask_jobs.ids import new_id
+from flask_jobs.pushes import Push
+from flask_jobs.store import Granted, Held, Turn
+from flask_jobs.testing.contract.batches import batch
+from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
+from flask_jobs.testing.contract.support import book, envelope, fail, holder, in_parallel, pop, pop_one, push, until
+from flask_jobs.testing.contract.unique_keys import keyed
+from flask_jobs.turns import Quota
+from tests.support.databases import POSTGRESQL
+
+pytestmark = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
+
+# A slice of this length does not end during a test.
+AGES = 1e10
+
+
+@pytest.fixture
+def sent():
+    return []
+
+
+@pytest.fixture
+def recorded(engine, open_driver, sent):
+    """A driver that adds each message to `sent`."""
+
+    class Recorder(psycopg2.extensions.cursor):
+        def execute(self, query, parameters=None):
+            sent.append(query)
+            super().execute(query, parameters)
+
+    driver = open_driver(engine.url.set(drivername="postgresql+psycopg2"), notify=False)
+    sa.event.listen(driver.engine, "connect", lambda raw, _: setattr(raw, "cursor_factory", Recorder))
+    return driver
+
+
+def round_trips(sent, call):
+    """The fewest messages of a few calls, which leaves out periodic cleanup."""
+    counts = []
+    for _ in range(4):
+        sent.clear()
+        call()
+        counts.append(len(sent))
+    return min(counts)
+
+
+def test_a_free_place_of_a_lock_is_taken_and_released_in_one_round_trip_each(recorded, sent):
+    recorded.store.acquire("key", holder(), places=2, seconds=600)
+
+    def hold():
+        assert recorded.store.acquire("key", one := holder(), places=2, seconds=600) == Held()
+        assert recorded.store.release("key", one)
+
+    assert round_trips(sent, hold) == 2
+
+
+def test_new_and_used_quotas_are_charged_together_in_one_round_trip(recorded, sent):
+    def start():
+        assert isinstance(book(recorded.store, Quota("all", 9, AGES, 11), Quota(new_id(), 1, AGES)), Granted)
+
+    assert round_trips(sent, start) == 1
+
+
+@pytest.mark.parametrize("make", [partitioned, lambda: keyed(new_id())], ids=["partition", "unique"])
+def test_a_job_with_a_key_is_exchanged_for_the_next_in_one_round_trip(recorded, sent, make):
+    recorded.push(pushes := [make() for _ in range(5)])
+    ran = [pop_one(recorded)]
+
+    def exchange():
+        ran.extend(recorded.exchange([Ack(ran[-1])], ["default"], new_id(), Room(1)).popped.reservations)
+
+    assert round_trips(sent, exchange) == 1
+    assert [one.envelope.id for one in ran] == ids_of(pushes)
+
+
+def test_a_stale_ack_in_an_exchange_does_not_advance_the_partition(driver):
+    driver.push([partitioned(), partitioned()])
+    (stale,) = pop(driver, token="lost").reservations
+    driver.recover("lost")
+    pop_one(driver)
+
+    answer = driver.exchange([Ack(stale)], ["default"], new_id(), Room())
+
+    assert list(answer.stale) == [Ack(stale)]
+    assert not answer.popped.reservations
+
+
+@pytest.mark.parametrize(("make", "expected"), [(partitioned, 2), (keyed, 1)], ids=["partition", "unique"])
+def test_round_trips_of_a_dispatch_with_a_key_in_the_apps_transaction(recorded, sent, make, expected):
+    keys = count()
+
+    def dispatch():
+        one = replace(make(next(keys) if make is partitioned else new_id()), has_new_id=True)
+        with recorded.engine.begin() as connection:
+            recorded.push_within(connection, [one])
+        recorded.committed([one])
+
+    assert round_trips(sent, dispatch) == expected
+    assert recorded.size("default").ready == 4
+
+
+def test_an_idle_worker_reads_a_thousand_queues_in_one_round_trip(recorded, sent):
+    assert round_trips(sent, lambda: pop(recorded, *map(str, range(1_000)))) == 1
+
+
+def reads(driver, counter):
+    """A counter of the jobs table. A session has reported its counts once it has ended."""
+    with driver.lending() as connection:
+        pid = connection.driver_connection.info.backend_pid
+    driver.close()
+    with driver.engine.connect() as connection:
+        until(lambda: not connection.exec_driver_sql(f"SELECT 1 FROM pg_stat_activity WHERE pid = {pid}").first())
+        return connection.exec_driver_sql(
+            f"SELECT sum({counter}) FROM pg_stat_user_indexes WHERE relname = 'flask_jobs'"
+        ).scalar()
+
+
+@pytest.mark.parametrize("kind", ["batch", "partition"])
+def test_stale_statistics_do_not_make_a_job_read_its_whole_queue(driver, kind):
+    push(driver, 20, queue="other")
+    with driver.engine.connect() as connection:
+        connection.exec_driver_sql("VACUUM ANALYZE flask_jobs")
+    if kind == "batch":
+        driver.push_batch(batch(1_000))
+    else:
+        driver.push([partitioned() for _ in range(1_000)])
+    before = reads(driver, "idx_tup_read")
+
+    job = pop_one(driver)
+    for _ in range(10):
+        (job,) = driver.exchange([Ack(job)], ["default"], new_id(), Room(1)).popped.reservations
+
+    assert reads(driver, "idx_tup_read") - before < 1_000
+
+
+def test_a_pop_does_not_search_empty_queues(driver):
+    push(driver, queue="999")
+    before = reads(driver, "idx_scan")
+
+    pop_one(driver, *map(str, range(1_000)))
+
+    assert reads(driver, "idx_scan") - before < 500
+
+
+def test_single_statements_and_the_transactions_of_earlier_releases_share_locks_and_limits(driver, open_driver):
+    stores = driver.store, DatabaseStore(open_driver())
+
+    for key in "abcde":
+        locks = in_parallel(*stores, lambda store, key=key: store.acquire(key, holder(), places=2, seconds=600))
+        starts = in_parallel(*stores, lambda store, key=key: book(store, Quota(key, 3, AGES)))
+
+        assert locks.count(Held()) == 2
+        assert sum(isinstance(start, Granted) for start in starts) == 3
+
+
+def wait_until_blocked(engine):
+    blocked = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+    with engine.connect() as connection:
+        until(lambda: connection.exec_driver_sql(blocked).first())
+
+
+def test_a_booking_sees_the_start_that_it_has_waited_for(engine, driver, app_engine):
+    quota = Quota("emails", 2, AGES)
+    book(driver.store, quota)
+
+    with ThreadPoolExecutor() as pool, app_engine.begin() as other:
+        other.exec_driver_sql("SELECT 1 FROM flask_jobs_limits FOR UPDATE")
+        waiting = pool.submit(book, driver.store, quota)
+        wait_until_blocked(engine)
+        other.exec_driver_sql("UPDATE flask_jobs_slices SET taken = 2")
+
+    assert isinstance(waiting.result(), Turn)
+
+
+def test_a_partition_passes_over_a_job_that_is_cancelled_meanwhile(engine, driver, app_engine):
+    driver.push(pushes := [partitioned() for _ in range(3)])
+    first = pop_one(driver)
+
+    with ThreadPoolExecutor() as pool, app_engine.begin() as other:
+        driver.cancel_within(other, [pushes[1].envelope.id])
+        waiting = pool.submit(driver.exchange, [Ack(first)], ["default"], new_id(), Room())
+        wait_until_blocked(engine)
+
+    assert ids_of(waiting.result().popped.reservations) == ids_of(pushes[2:])
+
+
+@pytest.mark.parametrize("stops", [False, True])
+def test_a_partition_key_that_looks_like_json_stays_text(driver, stops):
+    ties = Ties(partition=Partition("default", 7, '\0",true],"not_before":99999999999}\\', stops))
+    driver.push([Push(envelope(ties=ties)) for _ in range(2)])
+
+    driver.settle([fail(pop_one(driver))])
+
+    assert len(run_all(driver)) == (0 if stops else 1)

@@ -1,0 +1,94 @@
+"""PostgreSQL and Redis skip the empty ones among many queues. Priorities, pauses, delays and leases still apply."""
+
+import datetime as dt
+from contextlib import closing
+
+import pytest
+import time_machine
+
+from flask_jobs.drivers.database import DatabaseDriver, open_engine
+from flask_jobs.drivers.redis.driver import RedisDriver
+from flask_jobs.envelope import Ack, After, Room
+from flask_jobs.ids import new_id
+from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
+from flask_jobs.testing.contract.support import pop, pop_one
+from tests.support.databases import POSTGRESQL
+from tests.support.servers import own_prefix, plain_client, redis_server, required_redis
+
+from .support import job
+
+QUEUES = [f"tenant-{number}" for number in range(100, 0, -1)]
+
+
+@pytest.fixture
+def advance():
+    with time_machine.travel(dt.datetime.now(dt.UTC), tick=False) as traveller:
+        yield traveller.shift
+
+
+@pytest.fixture(params=["postgresql", "redis"])
+def driver(request, databases, advance):
+    options = {"retry_after": 60.0, "clock": "local"}
+    if request.param == "postgresql":
+        with closing(DatabaseDriver(open_engine(databases(POSTGRESQL, open_engine).url), **options)) as driver:
+            yield driver
+        return
+    url = required_redis()
+    with own_prefix(url) as prefix, closing(RedisDriver(url, prefix=prefix, connection="redis", **options)) as driver:
+        yield driver
+
+
+@pytest.mark.parametrize("step", [2, 33])
+@pytest.mark.parametrize("options", [{}, {"front": True}, {"due": After(1.0)}], ids=["ready", "front", "delayed"])
+def test_queues_keep_their_priority(driver, advance, step, options):
+    jobs = [job(queue, **options) for queue in QUEUES[::step]]
+    driver.push([job("other"), *reversed(jobs)])
+    advance(2)
+
+    assert run_all(driver, *QUEUES) == ids_of(jobs)
+
+
+def test_ready_and_due_jobs_take_turns(driver, advance):
+    driver.push([job(QUEUES[70], body=f"{delay}", due=After(delay)) for delay in (0, 0, 1, 1)])
+    advance(2)
+
+    assert [pop_one(driver, *QUEUES).envelope.body for _ in range(4)] == ["0", "1", "0", "1"]
+
+
+def test_an_expired_lease_is_found_behind_a_busy_queue(driver, advance):
+    driver.push([lost := job(QUEUES[-1])])
+    pop_one(driver, *QUEUES)
+    driver.push([job(QUEUES[0])])
+    advance(61)
+
+    assert ids_of(pop(driver, *QUEUES).reclaimed) == ids_of([lost])
+
+
+def test_an_empty_pop_reports_when_the_first_pause_or_delay_ends(driver):
+    driver.push([job(QUEUES[40]), job(QUEUES[90], due=After(30.0))])
+    driver.pause(QUEUES[40])
+    delayed = driver.exchange([], QUEUES, new_id(), Room()).popped
+    driver.pause(QUEUES[60], seconds=10.0)
+    paused = pop(driver, *QUEUES)
+
+    assert [one.next_due - one.now for one in (delayed, paused)] == pytest.approx([30, 10])
+
+
+def test_an_exchange_pops_the_next_job_of_the_partition(driver):
+    driver.push(jobs := [partitioned(queue=QUEUES[50]) for _ in range(2)])
+
+    answer = driver.exchange([Ack(pop_one(driver, *QUEUES))], QUEUES, new_id(), Room())
+
+    assert ids_of(answer.popped.reservations) == ids_of(jobs[1:])
+
+
+def test_redis_runs_fewer_commands_than_there_are_queues(tmp_path):
+    with (
+        redis_server(tmp_path) as server,
+        closing(plain_client(server.url)) as client,
+        closing(RedisDriver(server.url, prefix="test", connection="redis")) as driver,
+    ):
+        driver.push([job("999")])
+        pop_one(driver, *map(str, range(1_000)))
+
+        assert client.info("stats")["total_commands_processed"] < 600
