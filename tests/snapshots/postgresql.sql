@@ -100,6 +100,58 @@ WHERE NOT EXISTS (
 ON CONFLICT DO NOTHING
 RETURNING j.id;
 
+-- push_within: stores one job with a newly generated id.
+-- [PostgresqlJobInserter._store_new]
+--   :id              id of the job
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+    unique_key, key_until )
+VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
+    :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+    extract(epoch FROM statement_timestamp())::float8,
+    :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+    :retried_from::text, :body::text, :ties::text, :unique_key::text,
+    :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
+ON CONFLICT (id) DO NOTHING;
+
+-- push_within: stores one job with a newly generated id.
+-- [PostgresqlJobInserter._store_new]
+--   :id              id of the job
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+    unique_key, key_until )
+VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
+    :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+    extract(epoch FROM statement_timestamp())::float8,
+    :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+    :retried_from::text, :body::text, :ties::text, :unique_key::text,
+    :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
+ON CONFLICT DO NOTHING;
+
 -- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
 -- [PostgresqlJobInserter._store]
 --   :rows    JSON: the jobs, each with the arguments that are not 0, '' or NULL
@@ -115,11 +167,12 @@ WITH given AS MATERIALIZED (
     INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
         unique_key, key_until )
     SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
-        coalesce(g.due_amount, 0) + coalesce(g.due_relative, 0) * extract(epoch FROM statement_timestamp())::float8,
-        '', extract(epoch FROM statement_timestamp())::float8,
-        g.retry_amount + coalesce(g.retry_relative, 0) * extract(epoch FROM statement_timestamp())::float8,
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
         g.retried_from, g.body, g.ties, g.unique_key,
-        g.key_amount + coalesce(g.key_relative, 0) * extract(epoch FROM statement_timestamp())::float8
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
     FROM given g
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_ended e
@@ -152,11 +205,12 @@ WITH given AS MATERIALIZED (
     INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
         unique_key, key_until )
     SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
-        coalesce(g.due_amount, 0) + coalesce(g.due_relative, 0) * extract(epoch FROM statement_timestamp())::float8,
-        '', extract(epoch FROM statement_timestamp())::float8,
-        g.retry_amount + coalesce(g.retry_relative, 0) * extract(epoch FROM statement_timestamp())::float8,
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
         g.retried_from, g.body, g.ties, g.unique_key,
-        g.key_amount + coalesce(g.key_relative, 0) * extract(epoch FROM statement_timestamp())::float8
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
     FROM given g
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_ended e
@@ -231,10 +285,15 @@ WHERE flask_jobs.id = :id::VARCHAR;
 -- push to the front, recover: gives the position before all ready jobs of a queue.
 -- [JobInserter._head]
 --   :queue  name of the queue
-SELECT coalesce(min(flask_jobs.at), 0.0) - 1 AS anon_1
-FROM flask_jobs
-WHERE flask_jobs.state = 0
-    AND flask_jobs.queue = :queue::VARCHAR;
+SELECT coalesce((
+    SELECT flask_jobs.at
+    FROM flask_jobs
+    WHERE flask_jobs.state = 0
+        AND flask_jobs.queue = :queue::VARCHAR
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
+), 0.0) - 1 AS anon_1;
 
 -- holder: finds the job that holds a unique key.
 -- [UniqueKeys._holder]
@@ -274,29 +333,259 @@ WHERE NOT EXISTS (
         AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
 );
 
+-- claim_record: creates an empty record unless the job has one.
+-- [_RecordStatements.insert]
+--   :record_id  id of the record's job
+--   :first      id that the dispatch returned
+--   :owner_id   id of the chain or batch, or NULL
+--   :new_stamp  the record's next stamp
+--   :seconds    seconds from now
+INSERT INTO flask_jobs_records (job_id, first_id, owner, stamp, until, text)
+SELECT :record_id::VARCHAR AS anon_1, :first::VARCHAR AS anon_2, :owner_id::VARCHAR AS anon_3,
+    :new_stamp::VARCHAR AS anon_4,
+    CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) + :seconds AS anon_5, ''
+WHERE true
+ON CONFLICT (job_id) DO NOTHING;
+
+-- claim_record: locks the record and fences its earlier holder.
+-- [_RecordStatements.restamp]
+--   :new_stamp  the record's next stamp
+--   :record_id  id of the record's job
+UPDATE flask_jobs_records
+SET stamp=:new_stamp::VARCHAR
+WHERE flask_jobs_records.job_id = :record_id::VARCHAR;
+
+-- claim_record: checks the reservation without locking the job.
+-- [_RecordStatements.is_live]
+--   :row_seq  number of the row
+--   :holder   token of the pop that reserved the job
+SELECT flask_jobs.seq
+FROM flask_jobs
+WHERE flask_jobs.seq = :row_seq::BIGINT
+    AND flask_jobs.token = :holder::VARCHAR
+    AND flask_jobs.state = 2;
+
+-- write_record: replaces the text if the stamp is unchanged.
+-- [_RecordStatements.write]
+--   :new_stamp  the record's next stamp
+--   :seconds    seconds from now
+--   :new_text   the signed content of the record
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+UPDATE flask_jobs_records
+SET stamp=:new_stamp::VARCHAR,
+    until=(CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) + :seconds), text=:new_text::VARCHAR
+WHERE flask_jobs_records.job_id = :record_id::VARCHAR
+    AND flask_jobs_records.stamp = :old_stamp::VARCHAR;
+
+-- claim_record, find_record: reads a record by the job's current id.
+-- [_RecordStatements.by_id]
+--   :record_id  id of the record's job
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.job_id = :record_id::VARCHAR;
+
+-- find_record: reads a record by the job's first id.
+-- [_RecordStatements.by_first_id]
+--   :record_id  id of the record's job
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.first_id = :record_id::VARCHAR;
+
+-- records: reads a page of the records of a chain or batch.
+-- [_RecordStatements.page]
+--   :owner_id  id of the chain or batch, or NULL
+--   :after     last first id of the previous page, '' for the first page
+--   :limit     how many rows at most
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.owner = :owner_id::VARCHAR
+    AND flask_jobs_records.first_id > :after::VARCHAR
+ORDER BY flask_jobs_records.first_id
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- retry, move_record: finds which of these jobs have a record.
+-- [_RecordStatements.existing]
+--   :record_id0  id of the record's job
+--   :record_id1  id of the record's job
+SELECT flask_jobs_records.job_id
+FROM flask_jobs_records
+WHERE flask_jobs_records.job_id IN (:record_id0::VARCHAR, :record_id1::VARCHAR);
+
+-- retry, move_record: gives a record to the new job.
+-- [_RecordStatements.move]
+--   :new_id     id of the job that takes its place
+--   :new_stamp  the record's next stamp
+--   :record_id  id of the record's job
+UPDATE flask_jobs_records
+SET job_id=:new_id::VARCHAR, stamp=:new_stamp::VARCHAR
+WHERE flask_jobs_records.job_id = :record_id::VARCHAR;
+
+-- delete_old_records: finds due records, and whether each is still needed.
+-- [_RecordStatements.due]
+--   :limit  how many rows at most
+SELECT flask_jobs_records.job_id, flask_jobs_records.stamp, (EXISTS (
+    SELECT 1
+    FROM flask_jobs
+    WHERE flask_jobs.id = flask_jobs_records.job_id
+    LIMIT 1
+    OFFSET 0
+))
+    OR (EXISTS (
+        SELECT 1
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = flask_jobs_records.job_id
+        LIMIT 1
+        OFFSET 0
+    ))
+    OR (EXISTS (
+        SELECT 1
+        FROM flask_jobs_chains
+        WHERE flask_jobs_chains.id = flask_jobs_records.owner
+        LIMIT 1
+        OFFSET 0
+    ))
+    OR (EXISTS (
+        SELECT 1
+        FROM flask_jobs_batches
+        WHERE flask_jobs_batches.id = flask_jobs_records.owner
+            AND flask_jobs_batches.pending + flask_jobs_batches.failed + flask_jobs_batches.callbacks > 0
+        LIMIT 1
+        OFFSET 0
+    )) AS anon_1
+FROM flask_jobs_records
+WHERE flask_jobs_records.until <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+    AND NOT (EXISTS (
+        SELECT 1
+        FROM flask_jobs
+        WHERE flask_jobs.id = flask_jobs_records.job_id
+            AND flask_jobs.state + 0 = 2
+        LIMIT 1
+        OFFSET 0
+    ))
+ORDER BY flask_jobs_records.until
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- delete_old_records: postpones a record that is still needed.
+-- [_RecordStatements.postpone]
+--   :seconds    seconds from now
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+UPDATE flask_jobs_records
+SET until=(CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) + :seconds)
+WHERE flask_jobs_records.job_id = :record_id::VARCHAR
+    AND flask_jobs_records.stamp = :old_stamp::VARCHAR;
+
+-- delete_old_records: deletes a record if its stamp is unchanged.
+-- [_RecordStatements.delete]
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+DELETE FROM flask_jobs_records
+WHERE flask_jobs_records.job_id = :record_id::VARCHAR
+    AND flask_jobs_records.stamp = :old_stamp::VARCHAR;
+
 -- pop, wait: reads the time, what is next in a queue, and the end of its pause.
 -- [JobReserver._read_state]
 --   :queue  name of the queue
 SELECT CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_1, (
-    SELECT min(flask_jobs.at) AS min_1
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.state = 0
         AND flask_jobs.queue = :queue::VARCHAR
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_2, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.state = 1
         AND flask_jobs.queue = :queue::VARCHAR
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_3, (
-    SELECT min(flask_jobs.at) AS min_3
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.state = 2
         AND flask_jobs.queue = :queue::VARCHAR
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_4, coalesce((
     SELECT coalesce(flask_jobs_paused.until, 1e18) AS coalesce_2
     FROM flask_jobs_paused
     WHERE flask_jobs_paused.queue = :queue::VARCHAR
 ), 0.0) AS coalesce_1;
+
+-- pop, wait: reads the same for many queues, skipping the empty ones.
+-- [PostgresqlJobReserver._read_many]
+--   :queue_names  the queues in order of priority, separated by commas
+WITH named AS (
+    SELECT *
+    FROM unnest(string_to_array(:queue_names::text, ',')) WITH ORDINALITY AS a(queue, place)
+), occupied AS MATERIALIZED (
+    WITH RECURSIVE walk(state, queue, at, step) AS (
+        SELECT state, ''::text, NULL::float8, 0
+        FROM (VALUES (0), (1), (2)) AS s(state)
+        UNION ALL
+        SELECT w.state, n.queue::text, n.at, w.step + 1
+        FROM walk w
+        CROSS JOIN LATERAL (
+            SELECT j.queue, j.at
+            FROM flask_jobs j
+            WHERE j.state = w.state
+                AND j.queue > w.queue
+            ORDER BY j.queue, j.at
+            LIMIT 1
+        ) AS n
+        WHERE w.step < 32
+            OR w.state = 2
+    )
+    SELECT state, queue, at, step = 32
+        AND state < 2 AS gave_up
+    FROM walk
+)
+SELECT a.queue, extract(epoch FROM statement_timestamp())::float8, (
+    SELECT j.at
+    FROM flask_jobs j
+    WHERE j.state = 0
+        AND j.queue = a.queue
+    ORDER BY j.at
+    LIMIT 1
+), (
+    SELECT j.at
+    FROM flask_jobs j
+    WHERE j.state = 1
+        AND j.queue = a.queue
+    ORDER BY j.at
+    LIMIT 1
+), (
+    SELECT j.at
+    FROM flask_jobs j
+    WHERE j.state = 2
+        AND j.queue = a.queue
+    ORDER BY j.at
+    LIMIT 1
+), coalesce((
+    SELECT coalesce(p.until, 1e18)
+    FROM flask_jobs_paused p
+    WHERE p.queue = a.queue
+), 0)
+FROM named a
+WHERE a.place = 1
+    OR a.queue IN (SELECT queue FROM flask_jobs_paused WHERE queue > '')
+    OR ( a.queue IN (SELECT queue FROM occupied) OR (SELECT bool_or(gave_up) FROM occupied) AND EXISTS (
+        SELECT FROM flask_jobs j
+        WHERE j.state = ANY (ARRAY (SELECT state FROM occupied WHERE gave_up))
+            AND j.queue = a.queue
+        OFFSET 0
+    ) )
+ORDER BY a.place;
 
 -- pop: reads the next jobs without delay.
 -- [JobReserver._ready]
@@ -393,7 +682,7 @@ UPDATE flask_jobs
 SET state=2, at=:lease, token=:holder::VARCHAR, alone=:is_alone, attempts=(flask_jobs.attempts + 1)
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
--- exchange: acknowledges jobs without ties, then pops, unless a lease is over.
+-- exchange: acknowledges jobs, or counts those with ties, then pops.
 -- [SingleRoundTrip._exchange]
 --   :acks          JSON: for each pop by its token, the numbers of the rows that are done
 --   :remember_ids  seconds for which an id is remembered from its push
@@ -525,11 +814,439 @@ FROM (VALUES (1)) AS one(line)
 LEFT JOIN taken t ON true
 ORDER BY t.nth;
 
--- exchange: acknowledges jobs without ties, then pops, unless a lease is over.
+-- exchange: acknowledges jobs, or counts those with ties, then pops.
 -- [SingleRoundTrip._exchange]
 --   :acks          JSON: for each pop by its token, the numbers of the rows that are done
 --   :remember_ids  seconds for which an id is remembered from its push
---   :queues        JSON: names of the queues, and whether jobs whose delay is over come first
+--   :queue_names   the queues in order of priority, separated by commas
+--   :due_first     the queues in which a due job goes before a ready one, between commas
+--   :limit         how many rows at most
+--   :means         JSON: expected seconds for each name of a job
+--   :box           seconds of work that the pop may take
+--   :retry_after   seconds of a lease
+--   :token         token of this pop
+WITH done AS MATERIALIZED (
+    SELECT number::bigint AS row_seq, holder
+    FROM json_each(:acks::json) AS h(holder, numbers)
+    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+    ORDER BY row_seq
+), gone AS (
+    DELETE FROM flask_jobs j
+    USING done d
+    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
+        AND j.seq = d.row_seq
+        AND j.token = d.holder
+        AND (j.state = 2) IS TRUE
+    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+), named AS (
+    SELECT *
+    FROM unnest(string_to_array(:queue_names::text, ',')) WITH ORDINALITY AS a(queue, place)
+), occupied AS MATERIALIZED (
+    WITH RECURSIVE walk(state, queue, at, step) AS (
+        SELECT state, ''::text, NULL::float8, 0
+        FROM (VALUES (0), (1), (2)) AS s(state)
+        UNION ALL
+        SELECT w.state, n.queue::text, n.at, w.step + 1
+        FROM walk w
+        CROSS JOIN LATERAL (
+            SELECT j.queue, j.at
+            FROM flask_jobs j
+            WHERE j.state = w.state
+                AND j.queue > w.queue
+            ORDER BY j.queue, j.at
+            LIMIT 1
+        ) AS n
+        WHERE w.step < 32
+            OR w.state = 2
+    )
+    SELECT state, queue, at, step = 32
+        AND state < 2 AS gave_up
+    FROM walk
+), asked AS MATERIALIZED (
+    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place
+    FROM (
+        SELECT *
+        FROM named a
+        WHERE ( a.queue IN (SELECT queue FROM occupied) OR (SELECT bool_or(gave_up) FROM occupied) AND EXISTS (
+            SELECT FROM flask_jobs j
+            WHERE j.state = ANY (ARRAY (SELECT state FROM occupied WHERE gave_up))
+                AND j.queue = a.queue
+            OFFSET 0
+        ) )
+        OFFSET 0
+    ) AS a
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+        OFFSET 0
+    )
+), expired AS MATERIALIZED (
+    SELECT coalesce(bool_or(queue IN (SELECT queue FROM asked)), false) AS is_so
+    FROM occupied
+    WHERE state = 2
+        AND at <= extract(epoch FROM statement_timestamp())::float8
+), ranges AS MATERIALIZED (
+    SELECT a.*, r.*
+    FROM asked a
+    CROSS JOIN LATERAL (
+        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
+            ('due', 1, '-infinity',
+            CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
+            ('ready', 0, 0, 'infinity'),
+            ('due', 1, '-infinity',
+            CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
+    ) AS r(kind, state, earliest, latest)
+), next AS MATERIALIZED (
+    SELECT j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND j.at >= r.earliest
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT 1
+    ) AS j
+    LIMIT 1
+), found AS MATERIALIZED (
+    SELECT r.place, r.due_first, r.kind, j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND j.at >= r.earliest
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT :limit
+        FOR UPDATE SKIP LOCKED
+    ) AS j
+    WHERE NOT (SELECT e.is_so FROM expired e)
+    LIMIT CASE WHEN :limit > 1
+        AND (
+            SELECT n.is_first_attempt
+                AND :means::json -> n.name IS NOT NULL
+            FROM next n
+        ) THEN 2 * :limit ELSE 1 END
+), placed AS (
+    SELECT f.*, row_number() OVER (PARTITION BY f.place, f.kind ORDER BY f.at, f.seq) AS turn,
+        coalesce(m.mean, 'Infinity') AS seconds
+    FROM found f
+    LEFT JOIN (
+        SELECT key, value::float8 AS mean
+        FROM json_each_text(:means::json)
+    ) AS m ON m.key = f.name
+        AND f.attempts = 0
+        AND f.interruptions = 0
+), filling AS (
+    SELECT p.spot, p.kind, p.at, p.seconds, row_number() OVER w AS nth, sum(p.seconds) OVER w AS used
+    FROM placed p
+    WINDOW w AS ( ORDER BY p.place, p.kind <> 'head', p.turn,
+        (p.kind = 'due') <> p.due_first ROWS UNBOUNDED PRECEDING )
+), chosen AS (
+    SELECT spot, kind, at, nth, count(*) OVER () AS together
+    FROM filling
+    WHERE nth = 1
+        OR (nth <= :limit AND seconds <= :box AND used - seconds < :box)
+), taken AS (
+    UPDATE flask_jobs j
+    SET state = 2, at = extract(epoch FROM statement_timestamp())::float8 + :retry_after + (c.nth - 1) * 1e-6,
+        token = :token, alone = c.together = 1, attempts = j.attempts + 1
+    FROM chosen c
+    WHERE j.ctid = c.spot
+    RETURNING c.nth, j.seq, (c.kind = 'due')::int AS state, c.at, false AS alone, NULL AS progress, j.id, j.name,
+        j.queue, j.attempts - 1 AS attempts, j.errors, j.releases, j.interruptions, j.pushed_at, j.retry_until,
+        j.retried_from, j.history, j.ties, j.body
+)
+SELECT extract(epoch FROM statement_timestamp())::float8, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
+    (SELECT set_config('synchronous_commit', 'off', true)) AS unflushed, t.*
+FROM (VALUES (1)) AS one(line)
+LEFT JOIN taken t ON true
+ORDER BY t.nth;
+
+-- exchange: acknowledges jobs, or counts those with ties, then pops.
+-- [SingleRoundTrip._exchange]
+--   :settlements  JSON: the job id for each settlement
+--   :queues       JSON: names of the queues, and whether jobs whose delay is over come first
+--   :limit        how many rows at most
+--   :means        JSON: expected seconds for each name of a job
+--   :box          seconds of work that the pop may take
+--   :retry_after  seconds of a lease
+--   :token        token of this pop
+WITH noted AS (
+    SELECT FROM json_each_text(:settlements::json) AS s(settlement, id)
+    WHERE EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = s.id
+            AND e.settlement = s.settlement
+        OFFSET 0
+    )
+), asked AS MATERIALIZED (
+    SELECT a.queue, a.due_first, a.place
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS (queue text, due_first boolean)) WITH ORDINALITY AS a(queue,
+        due_first, place)
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+    )
+), expired AS MATERIALIZED (
+    SELECT EXISTS (
+        SELECT FROM asked a
+        CROSS JOIN LATERAL (
+            SELECT 1
+            FROM flask_jobs j
+            WHERE j.state = 2
+                AND j.queue = a.queue
+                AND j.at <= extract(epoch FROM statement_timestamp())::float8
+            ORDER BY j.at
+            LIMIT 1
+        ) AS x
+    ) AS is_so
+), ranges AS MATERIALIZED (
+    SELECT a.*, r.*
+    FROM asked a
+    CROSS JOIN LATERAL (
+        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
+            ('due', 1, '-infinity',
+            CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
+            ('ready', 0, 0, 'infinity'),
+            ('due', 1, '-infinity',
+            CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
+    ) AS r(kind, state, earliest, latest)
+), next AS MATERIALIZED (
+    SELECT j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND j.at >= r.earliest
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT 1
+    ) AS j
+    LIMIT 1
+), found AS MATERIALIZED (
+    SELECT r.place, r.due_first, r.kind, j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND j.at >= r.earliest
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT :limit
+        FOR UPDATE SKIP LOCKED
+    ) AS j
+    WHERE NOT (SELECT e.is_so FROM expired e)
+    LIMIT CASE WHEN :limit > 1
+        AND (
+            SELECT n.is_first_attempt
+                AND :means::json -> n.name IS NOT NULL
+            FROM next n
+        ) THEN 2 * :limit ELSE 1 END
+), placed AS (
+    SELECT f.*, row_number() OVER (PARTITION BY f.place, f.kind ORDER BY f.at, f.seq) AS turn,
+        coalesce(m.mean, 'Infinity') AS seconds
+    FROM found f
+    LEFT JOIN (
+        SELECT key, value::float8 AS mean
+        FROM json_each_text(:means::json)
+    ) AS m ON m.key = f.name
+        AND f.attempts = 0
+        AND f.interruptions = 0
+), filling AS (
+    SELECT p.spot, p.kind, p.at, p.seconds, row_number() OVER w AS nth, sum(p.seconds) OVER w AS used
+    FROM placed p
+    WINDOW w AS ( ORDER BY p.place, p.kind <> 'head', p.turn,
+        (p.kind = 'due') <> p.due_first ROWS UNBOUNDED PRECEDING )
+), chosen AS (
+    SELECT spot, kind, at, nth, count(*) OVER () AS together
+    FROM filling
+    WHERE nth = 1
+        OR (nth <= :limit AND seconds <= :box AND used - seconds < :box)
+), taken AS (
+    UPDATE flask_jobs j
+    SET state = 2, at = extract(epoch FROM statement_timestamp())::float8 + :retry_after + (c.nth - 1) * 1e-6,
+        token = :token, alone = c.together = 1, attempts = j.attempts + 1
+    FROM chosen c
+    WHERE j.ctid = c.spot
+    RETURNING c.nth, j.seq, (c.kind = 'due')::int AS state, c.at, false AS alone, NULL AS progress, j.id, j.name,
+        j.queue, j.attempts - 1 AS attempts, j.errors, j.releases, j.interruptions, j.pushed_at, j.retry_until,
+        j.retried_from, j.history, j.ties, j.body
+)
+SELECT extract(epoch FROM statement_timestamp())::float8, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
+    NULL AS unflushed, t.*
+FROM (VALUES (1)) AS one(line)
+LEFT JOIN taken t ON true
+ORDER BY t.nth;
+
+-- exchange: acknowledges jobs, or counts those with ties, then pops.
+-- [SingleRoundTrip._exchange]
+--   :settlements  JSON: the job id for each settlement
+--   :queue_names  the queues in order of priority, separated by commas
+--   :due_first    the queues in which a due job goes before a ready one, between commas
+--   :limit        how many rows at most
+--   :means        JSON: expected seconds for each name of a job
+--   :box          seconds of work that the pop may take
+--   :retry_after  seconds of a lease
+--   :token        token of this pop
+WITH noted AS (
+    SELECT FROM json_each_text(:settlements::json) AS s(settlement, id)
+    WHERE EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = s.id
+            AND e.settlement = s.settlement
+        OFFSET 0
+    )
+), named AS (
+    SELECT *
+    FROM unnest(string_to_array(:queue_names::text, ',')) WITH ORDINALITY AS a(queue, place)
+), occupied AS MATERIALIZED (
+    WITH RECURSIVE walk(state, queue, at, step) AS (
+        SELECT state, ''::text, NULL::float8, 0
+        FROM (VALUES (0), (1), (2)) AS s(state)
+        UNION ALL
+        SELECT w.state, n.queue::text, n.at, w.step + 1
+        FROM walk w
+        CROSS JOIN LATERAL (
+            SELECT j.queue, j.at
+            FROM flask_jobs j
+            WHERE j.state = w.state
+                AND j.queue > w.queue
+            ORDER BY j.queue, j.at
+            LIMIT 1
+        ) AS n
+        WHERE w.step < 32
+            OR w.state = 2
+    )
+    SELECT state, queue, at, step = 32
+        AND state < 2 AS gave_up
+    FROM walk
+), asked AS MATERIALIZED (
+    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place
+    FROM (
+        SELECT *
+        FROM named a
+        WHERE ( a.queue IN (SELECT queue FROM occupied) OR (SELECT bool_or(gave_up) FROM occupied) AND EXISTS (
+            SELECT FROM flask_jobs j
+            WHERE j.state = ANY (ARRAY (SELECT state FROM occupied WHERE gave_up))
+                AND j.queue = a.queue
+            OFFSET 0
+        ) )
+        OFFSET 0
+    ) AS a
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+        OFFSET 0
+    )
+), expired AS MATERIALIZED (
+    SELECT coalesce(bool_or(queue IN (SELECT queue FROM asked)), false) AS is_so
+    FROM occupied
+    WHERE state = 2
+        AND at <= extract(epoch FROM statement_timestamp())::float8
+), ranges AS MATERIALIZED (
+    SELECT a.*, r.*
+    FROM asked a
+    CROSS JOIN LATERAL (
+        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
+            ('due', 1, '-infinity',
+            CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
+            ('ready', 0, 0, 'infinity'),
+            ('due', 1, '-infinity',
+            CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
+    ) AS r(kind, state, earliest, latest)
+), next AS MATERIALIZED (
+    SELECT j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND j.at >= r.earliest
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT 1
+    ) AS j
+    LIMIT 1
+), found AS MATERIALIZED (
+    SELECT r.place, r.due_first, r.kind, j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND j.at >= r.earliest
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT :limit
+        FOR UPDATE SKIP LOCKED
+    ) AS j
+    WHERE NOT (SELECT e.is_so FROM expired e)
+    LIMIT CASE WHEN :limit > 1
+        AND (
+            SELECT n.is_first_attempt
+                AND :means::json -> n.name IS NOT NULL
+            FROM next n
+        ) THEN 2 * :limit ELSE 1 END
+), placed AS (
+    SELECT f.*, row_number() OVER (PARTITION BY f.place, f.kind ORDER BY f.at, f.seq) AS turn,
+        coalesce(m.mean, 'Infinity') AS seconds
+    FROM found f
+    LEFT JOIN (
+        SELECT key, value::float8 AS mean
+        FROM json_each_text(:means::json)
+    ) AS m ON m.key = f.name
+        AND f.attempts = 0
+        AND f.interruptions = 0
+), filling AS (
+    SELECT p.spot, p.kind, p.at, p.seconds, row_number() OVER w AS nth, sum(p.seconds) OVER w AS used
+    FROM placed p
+    WINDOW w AS ( ORDER BY p.place, p.kind <> 'head', p.turn,
+        (p.kind = 'due') <> p.due_first ROWS UNBOUNDED PRECEDING )
+), chosen AS (
+    SELECT spot, kind, at, nth, count(*) OVER () AS together
+    FROM filling
+    WHERE nth = 1
+        OR (nth <= :limit AND seconds <= :box AND used - seconds < :box)
+), taken AS (
+    UPDATE flask_jobs j
+    SET state = 2, at = extract(epoch FROM statement_timestamp())::float8 + :retry_after + (c.nth - 1) * 1e-6,
+        token = :token, alone = c.together = 1, attempts = j.attempts + 1
+    FROM chosen c
+    WHERE j.ctid = c.spot
+    RETURNING c.nth, j.seq, (c.kind = 'due')::int AS state, c.at, false AS alone, NULL AS progress, j.id, j.name,
+        j.queue, j.attempts - 1 AS attempts, j.errors, j.releases, j.interruptions, j.pushed_at, j.retry_until,
+        j.retried_from, j.history, j.ties, j.body
+)
+SELECT extract(epoch FROM statement_timestamp())::float8, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
+    NULL AS unflushed, t.*
+FROM (VALUES (1)) AS one(line)
+LEFT JOIN taken t ON true
+ORDER BY t.nth;
+
+-- exchange: acknowledges jobs without ties, then pops one job.
+-- [SingleRoundTrip._exchange_one]
+--   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :remember_ids  seconds for which an id is remembered from its push
+--   :queues        JSON: names of the queues
 --   :limit         how many rows at most
 --   :means         JSON: expected seconds for each name of a job
 --   :retry_after   seconds of a lease
@@ -636,6 +1353,32 @@ FROM (VALUES (1)) AS one(line)
 LEFT JOIN taken t ON true
 ORDER BY t.nth;
 
+-- exchange, settle: acknowledges jobs with ties, and returns the live ones.
+-- [SingleRoundTrip._end_each]
+--   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :remember_ids  seconds for which an id is remembered from its push
+WITH done AS MATERIALIZED (
+    SELECT number::bigint AS row_seq, holder
+    FROM json_each(:acks::json) AS h(holder, numbers)
+    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+    ORDER BY row_seq
+), gone AS (
+    DELETE FROM flask_jobs j
+    USING done d
+    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
+        AND j.seq = d.row_seq
+        AND j.token = d.holder
+        AND (j.state = 2) IS TRUE
+    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+)
+SELECT settlement
+FROM gone;
+
 -- settle: acknowledges jobs without ties, and says how many of them were reserved.
 -- [SingleRoundTrip._ack]
 --   :acks          JSON: for each pop by its token, the numbers of the rows that are done
@@ -709,32 +1452,6 @@ DELETE FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0::BIGINT, :seq1::BIGINT)
     AND flask_jobs.token = :holder::VARCHAR
     AND flask_jobs.state + 0 = 2;
-
--- settle: acknowledges jobs with ties, and gives those that were applied.
--- [PostgresqlSettlementWriter._end_each]
---   :acks          JSON: for each pop by its token, the numbers of the rows that are done
---   :remember_ids  seconds for which an id is remembered from its push
-WITH done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(:acks::json) AS h(holder, numbers)
-    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
-    ORDER BY row_seq
-), gone AS (
-    DELETE FROM flask_jobs j
-    USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
-        AND j.seq = d.row_seq
-        AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
-), noted AS (
-    INSERT INTO flask_jobs_ended (id, settlement, at, until)
-    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
-    FROM gone
-    RETURNING seq
-)
-SELECT settlement
-FROM gone;
 
 -- settle: notes that a job was released.
 -- [SettlementWriter._note_release]
@@ -997,14 +1714,64 @@ WHERE flask_jobs_planned.owner = :owner::VARCHAR
 DELETE FROM flask_jobs_planned
 WHERE flask_jobs_planned.owner = :owner::VARCHAR;
 
--- push, settle and all that ends a job of a partition: locks the partition, or adds it.
--- [Partitions._lock]
---   :partition  number of the partition
---   :queue      name of the queue
-INSERT INTO flask_jobs_partitions (number, queue)
-VALUES (:partition, :queue::VARCHAR)
+-- push, settle and all that ends a job of a partition: locks or adds partitions.
+-- [PostgresqlPartitions.lock_all]
+--   :partitions  JSON: the queue of each partition by its number, in order
+INSERT INTO flask_jobs_partitions AS p (number, queue)
+SELECT key::float8, value
+FROM json_each_text(:partitions::json)
 ON CONFLICT (number) DO UPDATE
-SET queue = excluded.queue;
+SET queue = excluded.queue
+WHERE p.queue <> excluded.queue;
+
+-- The same: queues the next job of each vacant partition, or removes it.
+-- [PostgresqlPartitions.advance_all]
+--   :partitions     JSON: the queue of each partition by its number, in order
+--   :stops_pattern  a regular expression for the ties of a job that stops its partition
+--   :due_pattern    a regular expression that extracts the due time from ties
+WITH vacant AS MATERIALIZED (
+    SELECT p.ctid AS spot, n.*
+    FROM json_object_keys(:partitions::json) AS c(number)
+    CROSS JOIN LATERAL (
+        SELECT ctid, *
+        FROM flask_jobs_partitions
+        WHERE number = c.number::float8
+        OFFSET 0
+    ) AS p
+    LEFT JOIN LATERAL (
+        SELECT j.seq, j.id, j.ties
+        FROM flask_jobs j
+        WHERE j.state = 3
+            AND j.queue = p.queue
+            AND j.at >= p.number
+            AND j.at <= p.number
+        ORDER BY j.at, j.seq
+        LIMIT 1
+        FOR UPDATE
+    ) AS n ON true
+    WHERE NOT EXISTS (SELECT FROM flask_jobs j WHERE j.id = p.first OFFSET 0)
+        AND NOT EXISTS (
+            SELECT FROM flask_jobs_failed f
+            WHERE p.stops
+                AND f.id = p.first
+            OFFSET 0
+        )
+), emptied AS (
+    DELETE FROM flask_jobs_partitions
+    WHERE ctid = ANY (ARRAY (SELECT spot FROM vacant WHERE seq IS NULL))
+), led AS (
+    UPDATE flask_jobs_partitions p
+    SET (first, stops) = (
+        SELECT v.id, (v.ties ~ :stops_pattern::text) IS TRUE
+        FROM vacant v
+        WHERE v.spot = p.ctid
+    )
+    WHERE p.ctid = ANY (ARRAY (SELECT spot FROM vacant WHERE seq IS NOT NULL))
+) UPDATE flask_jobs
+SET state = 1,
+    at = greatest(extract(epoch FROM statement_timestamp())::float8, substring(ties, :due_pattern::text)::float8)
+WHERE seq = ANY (ARRAY (SELECT seq FROM vacant))
+RETURNING queue;
 
 -- The same: finds the partitions whose first job has gone, and the next job of each.
 -- [Partitions._vacant]
@@ -1054,32 +1821,6 @@ WHERE flask_jobs_partitions.number IN (:number0, :number1)
         OFFSET 0
     )));
 
--- The same: notes which job is the first.
--- [Partitions._set_first]
---   :first_now  id of the first job of the partition
---   :stops_now  whether a failure of that job stops the partition
---   :partition  number of the partition
-UPDATE flask_jobs_partitions
-SET first=:first_now::VARCHAR, stops=:stops_now
-WHERE flask_jobs_partitions.number = :partition;
-
--- The same: puts the first job into its queue.
--- [Partitions._run]
---   :not_before  the due time of a retried job that waited in its partition; otherwise 0
---   :row_seq     number of the row
-UPDATE flask_jobs
-SET state=1,
-    at=CASE WHEN (:not_before > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)) THEN :not_before
-    ELSE CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) END
-WHERE flask_jobs.seq = :row_seq::BIGINT
-    AND flask_jobs.state = 3;
-
--- The same: removes a partition without jobs.
--- [Partitions._remove]
---   :partition  number of the partition
-DELETE FROM flask_jobs_partitions
-WHERE flask_jobs_partitions.number = :partition;
-
 -- retry, retry_many: lets the retried job take the place of the failed one.
 -- [Partitions._replace_first]
 --   :first_now  id of the first job of the partition
@@ -1124,10 +1865,15 @@ WHERE flask_jobs.id = :job_id::VARCHAR
 -- pop, every 5 seconds: gives the next queue in which a job waits for its partition.
 -- [Partitions._next_queue]
 --   :after  the last id or name of the page before, '' for the first page
-SELECT min(flask_jobs.queue) AS min_1
-FROM flask_jobs
-WHERE flask_jobs.state = 3
-    AND flask_jobs.queue > :after::VARCHAR;
+SELECT (
+    SELECT flask_jobs.queue
+    FROM flask_jobs
+    WHERE flask_jobs.state = 3
+        AND flask_jobs.queue > :after::VARCHAR
+    ORDER BY flask_jobs.queue
+    LIMIT 1
+    OFFSET 0
+) AS anon_1;
 
 -- pop, every 5 seconds, if there have been partitions: reads whether each has a first job.
 -- [Partitions._next_rows]
@@ -1639,17 +2385,23 @@ SELECT :queue::VARCHAR AS anon_1, CAST(EXTRACT(epoch FROM statement_timestamp())
         OFFSET 0
     ) AS anon_14
 ) AS anon_13, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue::VARCHAR
         AND flask_jobs.at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
         AND flask_jobs.state = 1
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_15, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue::VARCHAR
         AND flask_jobs.at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
         AND flask_jobs.state = 2
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_16;
 
 -- levels_of: does the same for several queues.
@@ -1738,17 +2490,23 @@ SELECT given.queue, CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRE
         OFFSET 0
     ) AS anon_13
 ) AS anon_12, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = given.queue
         AND flask_jobs.at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
         AND flask_jobs.state = 1
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_14, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = given.queue
         AND flask_jobs.at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
         AND flask_jobs.state = 2
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_15
 FROM given;
 
@@ -2262,12 +3020,15 @@ WITH RECURSIVE walk(state, queue) AS (
     SELECT 0 AS state, '' AS queue
     UNION ALL
     SELECT CASE WHEN (walk.queue IS NULL) THEN walk.state + 1 ELSE walk.state END AS anon_1,
-        CASE WHEN (walk.queue IS NULL) THEN '' ELSE (
-        SELECT min(flask_jobs.queue) AS min_1
+        CASE WHEN (walk.queue IS NULL) THEN '' ELSE CAST((
+        SELECT flask_jobs.queue
         FROM flask_jobs
         WHERE flask_jobs.state = walk.state
             AND flask_jobs.queue > walk.queue
-    ) END AS anon_2
+        ORDER BY flask_jobs.queue
+        LIMIT 1
+        OFFSET 0
+    ) AS TEXT) END AS anon_2
     FROM walk
     WHERE walk.state < 3
         OR walk.queue IS NOT NULL
@@ -3026,6 +3787,114 @@ WHERE flask_jobs_slices.key = :quota_key::VARCHAR
 DELETE FROM flask_jobs_limits
 WHERE flask_jobs_limits.key = :quota_key::VARCHAR;
 
+-- book: locks the quotas, or adds them.
+-- [PostgresqlStore._lock_limits]
+--   :quotas  JSON: key, amount, slice length and span of each quota, ordered by key
+INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
+SELECT q.key, q.amount, 0, 0, extract(epoch FROM statement_timestamp())::float8
+FROM json_to_recordset(:quotas::json) AS q(key text, amount int)
+ON CONFLICT (key) DO UPDATE
+SET amount = excluded.amount
+WHERE false;
+
+-- book: charges all quotas if they have room and no later turn is booked.
+-- [PostgresqlStore._charge]
+--   :quotas   JSON: key, amount, slice length and span of each quota, ordered by key
+--   :owner    id of the job that has booked
+--   :limiter  name of the limiter
+WITH checked AS MATERIALIZED (
+    SELECT q.*, n.number,
+        (l.amount, l.frontier, l.last, l.until) <> (q.amount, n.number, n.number,
+        (n.number + q.span) * q.length) AS is_new, l.last <= n.number
+        AND coalesce(s.taken, 0) < q.amount
+        AND n.number * q.length <= extract(epoch FROM statement_timestamp())::float8
+        AND extract(epoch FROM statement_timestamp())::float8 + date_part('epoch',
+            clock_timestamp() - statement_timestamp()) < (n.number + 1) * q.length AS has_room
+    FROM json_to_recordset(:quotas::json) AS q(key text, amount int, length float8, span int)
+    CROSS JOIN LATERAL (
+        SELECT floor(extract(epoch FROM statement_timestamp())::float8 / q.length)::bigint
+        OFFSET 0
+    ) AS n(number)
+    CROSS JOIN LATERAL (
+        SELECT amount, frontier, last, until
+        FROM flask_jobs_limits
+        WHERE key = q.key
+        OFFSET 0
+    ) AS l
+    CROSS JOIN LATERAL (
+        SELECT sum(taken)
+        FROM flask_jobs_slices
+        WHERE key = q.key
+            AND number > n.number - q.span
+            AND number <= n.number
+    ) AS s(taken)
+), granted AS MATERIALIZED (
+    SELECT *
+    FROM checked
+    WHERE NOT EXISTS (SELECT FROM checked WHERE NOT has_room)
+        AND NOT EXISTS (
+            SELECT FROM flask_jobs_bookings
+            WHERE owner = :owner::text
+                AND name = :limiter::text
+        )
+), moved AS (
+    INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
+    SELECT key, amount, number, number, (number + span) * length
+    FROM granted
+    WHERE is_new
+    ON CONFLICT (key) DO UPDATE
+    SET amount = excluded.amount, frontier = excluded.frontier, last = excluded.last, until = excluded.until
+), pruned AS (
+    DELETE FROM flask_jobs_slices
+    WHERE ctid = ANY (ARRAY (
+        SELECT s.ctid
+        FROM granted g
+        CROSS JOIN LATERAL (
+            SELECT ctid
+            FROM flask_jobs_slices
+            WHERE key = g.key
+                AND number <= g.number - g.span
+            LIMIT 100
+        ) AS s
+        WHERE g.is_new
+    ))
+), charged AS (
+    INSERT INTO flask_jobs_slices AS s (key, number, taken)
+    SELECT key, number, 1
+    FROM granted
+    ON CONFLICT (key, number) DO UPDATE
+    SET taken = s.taken + 1
+)
+SELECT g.key, g.number, u.*
+FROM set_config('synchronous_commit', 'off', true) AS u
+LEFT JOIN granted g ON true;
+
+-- acquire: takes the lowest place that has no row.
+-- [PostgresqlLocks._take_unused]
+--   :lock_key     key of the lock
+--   :lock_holder  id of the holder
+--   :lock_job     id of the holder's job
+--   :lock_seq     number of the holder's reserved row, or NULL
+--   :lock_token   token of the pop that reserved the holder's job, or NULL
+--   :seconds      seconds from now
+--   :places       how many places the key has
+WITH used AS MATERIALIZED (
+    SELECT place, holder
+    FROM flask_jobs_locks
+    WHERE key = :lock_key::text
+)
+INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
+SELECT :lock_key::text, c.place, :lock_holder::text, :lock_job::text, :lock_seq::bigint, :lock_token::text,
+    extract(epoch FROM statement_timestamp())::float8 + :seconds::float8
+FROM (SELECT 0 UNION ALL SELECT place + 1 FROM used) AS c(place)
+WHERE c.place < :places::int
+    AND c.place NOT IN (SELECT place FROM used)
+    AND NOT EXISTS (SELECT FROM used WHERE holder = :lock_holder::text)
+ORDER BY c.place
+LIMIT 1
+ON CONFLICT (key, place) DO NOTHING
+RETURNING set_config('synchronous_commit', 'off', true);
+
 -- acquire: locks the places of a key.
 -- [Locks._rows]
 --   :lock_key  key of the lock
@@ -3120,8 +3989,9 @@ WHERE flask_jobs_locks.key = :lock_key::VARCHAR
 --   :lock_key     key of the lock
 --   :lock_holder  id of the holder
 DELETE FROM flask_jobs_locks
-WHERE flask_jobs_locks.key = :lock_key::VARCHAR
-    AND flask_jobs_locks.holder = :lock_holder::VARCHAR;
+WHERE key = :lock_key::text
+    AND holder = :lock_holder::text
+RETURNING set_config('synchronous_commit', 'off', true);
 
 -- holds: reads a page of the places that are held.
 -- [Locks._page]

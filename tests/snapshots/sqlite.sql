@@ -102,10 +102,15 @@ WHERE flask_jobs_ended.id = :id
 -- push to the front, recover: gives the position before all ready jobs of a queue.
 -- [JobInserter._head]
 --   :queue  name of the queue
-SELECT coalesce(min(flask_jobs.at), 0.0) - 1 AS anon_1
-FROM flask_jobs
-WHERE flask_jobs.state = 0
-    AND flask_jobs.queue = :queue;
+SELECT coalesce((
+    SELECT flask_jobs.at
+    FROM flask_jobs
+    WHERE flask_jobs.state = 0
+        AND flask_jobs.queue = :queue
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
+), 0.0) - 1 AS anon_1;
 
 -- holder: finds the job that holds a unique key.
 -- [UniqueKeys._holder]
@@ -132,24 +137,187 @@ SET key_until=NULL, unique_key=NULL
 WHERE flask_jobs.id = :job_id
     AND flask_jobs.key_until <= (julianday('now') - 2440587.5) * 86400.0;
 
+-- claim_record: creates an empty record unless the job has one.
+-- [_RecordStatements.insert]
+--   :record_id  id of the record's job
+--   :first      id that the dispatch returned
+--   :owner_id   id of the chain or batch, or NULL
+--   :new_stamp  the record's next stamp
+--   :seconds    seconds from now
+INSERT INTO flask_jobs_records (job_id, first_id, owner, stamp, until, text)
+SELECT :record_id AS anon_1, :first AS anon_2, :owner_id AS anon_3, :new_stamp AS anon_4,
+    (julianday('now') - 2440587.5) * 86400.0 + :seconds AS anon_5, ''
+WHERE 1 = 1
+ON CONFLICT (job_id) DO NOTHING;
+
+-- claim_record: locks the record and fences its earlier holder.
+-- [_RecordStatements.restamp]
+--   :new_stamp  the record's next stamp
+--   :record_id  id of the record's job
+UPDATE flask_jobs_records
+SET stamp=:new_stamp
+WHERE flask_jobs_records.job_id = :record_id;
+
+-- claim_record: checks the reservation without locking the job.
+-- [_RecordStatements.is_live]
+--   :row_seq  number of the row
+--   :holder   token of the pop that reserved the job
+SELECT flask_jobs.seq
+FROM flask_jobs
+WHERE flask_jobs.seq = :row_seq
+    AND flask_jobs.token = :holder
+    AND flask_jobs.state = 2;
+
+-- write_record: replaces the text if the stamp is unchanged.
+-- [_RecordStatements.write]
+--   :new_stamp  the record's next stamp
+--   :seconds    seconds from now
+--   :new_text   the signed content of the record
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+UPDATE flask_jobs_records
+SET stamp=:new_stamp, until=((julianday('now') - 2440587.5) * 86400.0 + :seconds), text=:new_text
+WHERE flask_jobs_records.job_id = :record_id
+    AND flask_jobs_records.stamp = :old_stamp;
+
+-- claim_record, find_record: reads a record by the job's current id.
+-- [_RecordStatements.by_id]
+--   :record_id  id of the record's job
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.job_id = :record_id;
+
+-- find_record: reads a record by the job's first id.
+-- [_RecordStatements.by_first_id]
+--   :record_id  id of the record's job
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.first_id = :record_id;
+
+-- records: reads a page of the records of a chain or batch.
+-- [_RecordStatements.page]
+--   :owner_id  id of the chain or batch, or NULL
+--   :after     last first id of the previous page, '' for the first page
+--   :limit     how many rows at most
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.owner = :owner_id
+    AND flask_jobs_records.first_id > :after
+ORDER BY flask_jobs_records.first_id
+LIMIT :limit
+OFFSET 0;
+
+-- retry, move_record: finds which of these jobs have a record.
+-- [_RecordStatements.existing]
+--   :record_id0  id of the record's job
+--   :record_id1  id of the record's job
+SELECT flask_jobs_records.job_id
+FROM flask_jobs_records
+WHERE flask_jobs_records.job_id IN (:record_id0, :record_id1);
+
+-- retry, move_record: gives a record to the new job.
+-- [_RecordStatements.move]
+--   :new_id     id of the job that takes its place
+--   :new_stamp  the record's next stamp
+--   :record_id  id of the record's job
+UPDATE flask_jobs_records
+SET job_id=:new_id, stamp=:new_stamp
+WHERE flask_jobs_records.job_id = :record_id;
+
+-- delete_old_records: finds due records, and whether each is still needed.
+-- [_RecordStatements.due]
+--   :limit  how many rows at most
+SELECT flask_jobs_records.job_id, flask_jobs_records.stamp, (EXISTS (
+    SELECT 1
+    FROM flask_jobs
+    WHERE flask_jobs.id = flask_jobs_records.job_id
+    LIMIT 1
+    OFFSET 0
+))
+    OR (EXISTS (
+        SELECT 1
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = flask_jobs_records.job_id
+        LIMIT 1
+        OFFSET 0
+    ))
+    OR (EXISTS (
+        SELECT 1
+        FROM flask_jobs_chains
+        WHERE flask_jobs_chains.id = flask_jobs_records.owner
+        LIMIT 1
+        OFFSET 0
+    ))
+    OR (EXISTS (
+        SELECT 1
+        FROM flask_jobs_batches
+        WHERE flask_jobs_batches.id = flask_jobs_records.owner
+            AND flask_jobs_batches.pending + flask_jobs_batches.failed + flask_jobs_batches.callbacks > 0
+        LIMIT 1
+        OFFSET 0
+    )) AS anon_1
+FROM flask_jobs_records
+WHERE flask_jobs_records.until <= (julianday('now') - 2440587.5) * 86400.0
+    AND NOT (EXISTS (
+        SELECT 1
+        FROM flask_jobs
+        WHERE flask_jobs.id = flask_jobs_records.job_id
+            AND flask_jobs.state + 0 = 2
+        LIMIT 1
+        OFFSET 0
+    ))
+ORDER BY flask_jobs_records.until
+LIMIT :limit
+OFFSET 0;
+
+-- delete_old_records: postpones a record that is still needed.
+-- [_RecordStatements.postpone]
+--   :seconds    seconds from now
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+UPDATE flask_jobs_records
+SET until=((julianday('now') - 2440587.5) * 86400.0 + :seconds)
+WHERE flask_jobs_records.job_id = :record_id
+    AND flask_jobs_records.stamp = :old_stamp;
+
+-- delete_old_records: deletes a record if its stamp is unchanged.
+-- [_RecordStatements.delete]
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+DELETE FROM flask_jobs_records
+WHERE flask_jobs_records.job_id = :record_id
+    AND flask_jobs_records.stamp = :old_stamp;
+
 -- pop, wait: reads the time, what is next in a queue, and the end of its pause.
 -- [JobReserver._read_state]
 --   :queue  name of the queue
 SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
-    SELECT min(flask_jobs.at) AS min_1
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.state = 0
         AND flask_jobs.queue = :queue
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_2, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.state = 1
         AND flask_jobs.queue = :queue
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_3, (
-    SELECT min(flask_jobs.at) AS min_3
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.state = 2
         AND flask_jobs.queue = :queue
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_4, coalesce((
     SELECT coalesce(flask_jobs_paused.until, 1e18) AS coalesce_2
     FROM flask_jobs_paused
@@ -670,10 +838,15 @@ WHERE flask_jobs.id = :job_id
 -- pop, every 5 seconds: gives the next queue in which a job waits for its partition.
 -- [Partitions._next_queue]
 --   :after  the last id or name of the page before, '' for the first page
-SELECT min(flask_jobs.queue) AS min_1
-FROM flask_jobs
-WHERE flask_jobs.state = 3
-    AND flask_jobs.queue > :after;
+SELECT (
+    SELECT flask_jobs.queue
+    FROM flask_jobs
+    WHERE flask_jobs.state = 3
+        AND flask_jobs.queue > :after
+    ORDER BY flask_jobs.queue
+    LIMIT 1
+    OFFSET 0
+) AS anon_1;
 
 -- pop, every 5 seconds, if there have been partitions: reads whether each has a first job.
 -- [Partitions._next_rows]
@@ -1181,17 +1354,23 @@ SELECT :queue AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2, (
         OFFSET 0
     ) AS anon_14
 ) AS anon_13, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
         AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 1
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_15, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = :queue
         AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 2
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_16;
 
 -- levels_of: does the same for several queues.
@@ -1276,17 +1455,23 @@ SELECT given.queue, (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
         OFFSET 0
     ) AS anon_13
 ) AS anon_12, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = given.queue
         AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 1
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_14, (
-    SELECT min(flask_jobs.at) AS min_2
+    SELECT flask_jobs.at
     FROM flask_jobs
     WHERE flask_jobs.queue = given.queue
         AND flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0
         AND flask_jobs.state = 2
+    ORDER BY flask_jobs.at
+    LIMIT 1
+    OFFSET 0
 ) AS anon_15
 FROM given;
 
@@ -1770,12 +1955,15 @@ WITH RECURSIVE walk(state, queue) AS (
     SELECT 0 AS state, '' AS queue
     UNION ALL
     SELECT CASE WHEN (walk.queue IS NULL) THEN walk.state + 1 ELSE walk.state END AS anon_1,
-        CASE WHEN (walk.queue IS NULL) THEN '' ELSE (
-        SELECT min(flask_jobs.queue) AS min_1
+        CASE WHEN (walk.queue IS NULL) THEN '' ELSE CAST((
+        SELECT flask_jobs.queue
         FROM flask_jobs
         WHERE flask_jobs.state = walk.state
             AND flask_jobs.queue > walk.queue
-    ) END AS anon_2
+        ORDER BY flask_jobs.queue
+        LIMIT 1
+        OFFSET 0
+    ) AS TEXT) END AS anon_2
     FROM walk
     WHERE walk.state < 3
         OR walk.queue IS NOT NULL

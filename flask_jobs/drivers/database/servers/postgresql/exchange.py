@@ -45,11 +45,7 @@ class SingleRoundTrip:
 
     def can_exchange(self, settlements: Sequence[Settlement]) -> bool:
         """Whether all settlements are acks of jobs outside chains and batches."""
-        return all(
-            isinstance(one, Ack)
-            and ((ties := one.reservation.envelope.ties) is None or (ties.chain is None and ties.batch is None))
-            for one in settlements
-        )
+        return all(isinstance(one, Ack) and one.reservation.envelope.owner is None for one in settlements)
 
     def can_settle(self, settlements: Sequence[Settlement]) -> bool:
         """Whether all settlements are acks of jobs without ties."""
