@@ -190,7 +190,7 @@ class WorkerStarter:
         self._spawn_errors[slot.number] += 1
         slot.schedule(Restart.LATER, clock.monotonic())
         waits_for_fix = self._files is not None and self.has_been_ready
-        if waits_for_fix or self._shutdown.reason is not None or any(other.process for other in self._slots):
+        if waits_for_fix or self._shutdown.reason is not None or any(other.processes for other in self._slots):
             return
         if not is_system_error or self._spawn_errors[slot.number] >= _MAX_FAILED_STARTS:
             self._give_up("No worker process can be started; stopping. The cause is logged above.")

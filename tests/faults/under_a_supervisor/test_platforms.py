@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.app import Brief, Nap
+from tests.faults.app import Brief, Gated, Nap
 from tests.faults.workers import Site, wait_for
 
 
@@ -81,6 +81,25 @@ def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tm
     assert worker.ended() == 0
     assert "Could not start a worker process" in worker.log
     assert len(site.ledger("end", label="one")) == 1
+
+
+@pytest.mark.slow
+def test_failing_to_spawn_a_successor_does_not_interrupt_a_draining_worker(site: Site, tmp_path: Path) -> None:
+    switch = tmp_path / "shortage"
+    code = FAILING_MMAP.format(switch=str(switch), error=f"os.remove({str(switch)!r}) or RuntimeError")
+    site.environment.update(at_every_start(tmp_path, code))
+    site.dispatch(Gated("long"))
+    worker = site.supervise("--threads", "2", "--recycle", "2", "--grace", "0")
+    wait_for(lambda: site.ledger("begin"))
+
+    switch.touch()
+    site.dispatch(*(Brief("short") for _ in range(3)))
+    wait_for(lambda: len(site.ledger("end", label="short")) == 3 or "No worker process can" in worker.log)
+    site.open_gate("long", 1)
+
+    assert "Could not start a worker process" in worker.log
+    assert "No worker process can" not in worker.log
+    assert wait_for(lambda: site.ledger("end", label="long"))
 
 
 def test_gevent_is_refused_in_so_many_words(site: Site, tmp_path: Path) -> None:
