@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
@@ -21,6 +22,7 @@ from ..operations.formatting import relative
 from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
 from ..operations.jobs.browsing import failed_jobs, read_causes, require_causes
 from ..operations.jobs.bulk import Selection, forget_selected, once, retry_selected, select_failed
+from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
 from ..operations.jobs.fields import load_model
 from ..serializer.metadata import named
@@ -131,6 +133,7 @@ def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
 )
 @click.option("--field", "pairs", multiple=True, metavar="KEY=VALUE", help="Change this field of the job.")
 @click.option("--json-fields", metavar="JSON", help="Change fields of the job from one JSON object.")
+@click.option("--from-start", is_flag=True, help="Discard completed steps and cursors instead of resuming.")
 @why_option
 @connection_option
 @json_option
@@ -144,6 +147,7 @@ def retry(
     spread: float | None,
     pairs: Sequence[str],
     json_fields: str | None,
+    from_start: bool,
     why: str,
     connection: str | None,
     as_json: bool,
@@ -154,7 +158,8 @@ def retry(
     fail while the command runs are not retried. Ctrl-C stops the command after the current portion; run the command
     again to retry the rest.
 
-    A single job can be retried with other values in some of its fields.
+    A single job can be retried with other values in some of its fields. A job with steps or cursors resumes at its
+    last checkpoint; --from-start repeats all of its work, including writes that it has committed.
     """
     if everything:
         ids = (*ids, "all") if "all" not in ids else ids
@@ -165,11 +170,17 @@ def retry(
     has_changes = bool(pairs) or json_fields is not None
     if has_changes and (is_bulk or len(ids) != 1):
         raise click.UsageError("--field changes one job: give a single id with it.")
+    if from_start and is_bulk:
+        raise click.UsageError("--from-start repeats committed work, so it requires job ids.")
     target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
     target.warn_of_misspelling(queue)
     ids = lookup.expand_ids(target, ids, lookup.failed_ids)
-    with Interruption() as interruption:
+    with Interruption() as interruption, ExitStack() as stack:
+        if from_start:
+            why = f"{why}; from the start" if why else "from the start"
+            for job_id in set(filter(None, map(normalized_id, ids))):
+                stack.enter_context(discarding_checkpoints(store, job_id))
         run = RetryRun(target, store, interruption, why)
         if has_changes:
             load = partial(load_model, target.state.registry, lambda: target.state.sessions.current())

@@ -11,9 +11,10 @@ from .. import clock
 from ..envelope import Envelope
 from ..operations import documents
 from ..operations.formatting import iso, relative, short
+from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain_finished
 from ..operations.records.finished import EndedJob, find_finished, finished_body, finished_jobs
-from .output import say, show_facts, show_json, show_json_with, show_table
+from .output import say, show_facts, show_json, show_json_with, show_lines, show_table
 from .target import CommandTarget
 
 
@@ -41,22 +42,34 @@ def show_finished(target: CommandTarget, job: EndedJob, *, as_json: bool) -> Non
     description = (
         None if body is None else target.state.serializer.describe(Envelope(job.id, job.name, job.queue, body))
     )
+    record = summarize_record(target, job.id)
     if as_json:
         fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
-        show_json({"connection": target.name, **documents.finished_job(job), **fields})
+        show_json({"connection": target.name, **documents.finished_job(job), **fields, **record.document()})
         return
-    show_facts(_facts(job, clock.now()))
+    show_facts([*_facts(job, clock.now()), *record.facts()])
     if description is not None:
         show_facts((f"- {name}", value) for name, value in description["fields"].items())
 
 
 def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
     """Print when, where and how a finished job has ended."""
-    sentence = explain_finished(job, clock.now())
+    sentence, record = explain_finished(job, clock.now()), summarize_record(target, job.id)
     if as_json:
-        show_json({"connection": target.name, **documents.finished_job(job), "explanation": sentence})
+        show_json({"connection": target.name, **documents.finished_job(job), "explanation": sentence, **record.document()})
     else:
-        say(sentence)
+        show_lines([sentence, *record.lines()])
+
+
+def show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
+    """Print the steps and result of a job of which nothing else is kept."""
+    record = summarize_record(target, job_id)
+    if as_json:
+        document = {"id": job_id, "name": record.name, "state": "ended", "explanation": record.explain_end()}
+        show_json({"connection": target.name, **document, **record.document()})
+    else:
+        say(record.explain_end())
+        show_facts([("id", job_id), ("job", record.name or "unknown"), *record.facts()])
 
 
 def _row(job: EndedJob, now: float) -> tuple[str, ...]:

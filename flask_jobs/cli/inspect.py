@@ -14,6 +14,7 @@ from ..envelope import Hook, Ties
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.browsing import AnyJob, stored_jobs
+from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain
 from ..operations.jobs.lookup import chain_of, find_stop_request, report_on
 from ..operations.records.audit_log import Action
@@ -21,10 +22,10 @@ from ..operations.records.finished import EndedJob
 from ..operations.records.remote_control import Commands, read_commands
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
-from ..stored import FailedJob, State, StoredBatch, StoredChain, StoredJob
+from ..stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ..validation import normalized_id
 from . import lookup, parameters, workflows
-from .finished import explain_finished_job, list_finished, show_finished
+from .finished import explain_finished_job, list_finished, show_finished, show_record
 from .group import jobs_cli
 from .output import iso, json_option, say, show_facts, show_json, show_json_with, show_lines, show_table
 from .schedules import explain_schedule
@@ -103,6 +104,8 @@ def show(*, id_: str, connection: str | None, as_json: bool) -> None:
             workflows.show_batch(target, batch, as_json=as_json)
         case EndedJob() as ended:
             show_finished(target, ended, as_json=as_json)
+        case StoredRecord(job_id=job_id):
+            show_record(target, job_id, as_json=as_json)
         case job:
             _show_job(target, job, retry_of=_retried_id(id_, job), as_json=as_json)
 
@@ -128,6 +131,8 @@ def explain_job(*, id_: str, connection: str | None, as_json: bool) -> None:
             workflows.explain_batch(target, batch, as_json=as_json)
         case EndedJob() as ended:
             explain_finished_job(target, ended, as_json=as_json)
+        case StoredRecord(job_id=job_id):
+            show_record(target, job_id, as_json=as_json)
         case job:
             _explain_job(target, job, retry_of=_retried_id(id_, job), as_json=as_json)
 
@@ -158,14 +163,14 @@ def _row(job: StoredJob, orders: Commands) -> dict[str, Any]:
 
 
 def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_json: bool) -> None:
-    description = target.state.serializer.describe(job.envelope)
+    description, record = target.state.serializer.describe(job.envelope), summarize_record(target, job)
     if as_json:
         stopping = documents.stopping(find_stop_request(target.driver, job))
-        show_json({"connection": target.name, **documents.job_details(job, description), **stopping})
+        show_json({"connection": target.name, **documents.job_details(job, description), **stopping, **record.document()})
         return
     now = clock.now()
     _say_retried(retry_of, job)
-    show_facts([*_job_facts(target, job, now), *_field_facts(description)])
+    show_facts([*_job_facts(target, job, now), *record.facts(), *_field_facts(description)])
     show_lines(explain(job, now=now).past())
 
 
@@ -181,13 +186,14 @@ def _action(action: Action) -> str:
 
 
 def _explain_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_json: bool) -> None:
-    report = report_on(target.driver, job)
+    report, record = report_on(target.driver, job), summarize_record(target, job)
     if as_json:
         document = documents.job_explanation(job, report.explanation.sentence)
-        show_json({"connection": target.name, **document, **documents.job_report(report)})
+        show_json({"connection": target.name, **document, **documents.job_report(report), **record.document()})
         return
     _say_retried(retry_of, job)
-    show_lines((report.explanation.sentence, *map(_action, reversed(report.actions)), *report.explanation.past()))
+    show_lines((report.explanation.sentence, *record.lines()))
+    show_lines((*map(_action, reversed(report.actions)), *report.explanation.past()))
 
 
 def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple[str, object]]:

@@ -12,16 +12,16 @@ from .. import clock
 from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
 from ..operations.jobs.browsing import AnyJob, failed_jobs
 from ..operations.jobs.explain import explain_unknown
-from ..operations.jobs.lookup import find_stored_job, first_newer, id_of_retry, trace_job
+from ..operations.jobs.lookup import find_record, find_stored_job, first_newer, id_of_retry, trace_job
 from ..operations.records.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
-from ..stored import State, StoredBatch, StoredChain
+from ..stored import State, StoredBatch, StoredChain, StoredRecord
 from ..validation import did_you_mean, normalized_id
 from . import output
 from .output import complain
 from .target import CommandTarget
 
-Found = AnyJob | StoredChain | StoredBatch | EndedJob
+Found = AnyJob | StoredChain | StoredBatch | EndedJob | StoredRecord
 
 IdSource = Callable[[CommandTarget, str], Iterable[str]]
 
@@ -40,7 +40,7 @@ _DROPPED_HINT = (
 def find(target: CommandTarget, given: str) -> Found:
     """Return the job, chain or batch with this id; for a failed job that was retried, the job that replaced it.
 
-    A finished job is found as long as the connection keeps it. If there is none, the command ends with an error.
+    A finished job is found as long as the connection keeps it or its record. Otherwise the command fails.
     """
     id_ = normalized_id(given)
     if id_ is None:
@@ -48,8 +48,8 @@ def find(target: CommandTarget, given: str) -> Found:
     driver = target.require(Inspectable)
     found = find_job(target, id_) or _find_chain(target, id_) or _find_batch(target, id_) or trace_job(driver, id_)
     if isinstance(found, str):
-        found = find_job(target, found) or find_finished(driver, found)
-    return found or _end_with_unknown(target, given, id_)
+        found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
+    return found or find_record(driver, id_) or _end_with_unknown(target, given, id_)
 
 
 def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:

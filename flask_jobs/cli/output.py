@@ -161,7 +161,7 @@ def show_facts(facts: Iterable[tuple[str, object]]) -> None:
     table.add_column(no_wrap=True, style="bold")
     table.add_column(overflow="fold")
     for name, value in facts:
-        table.add_row(name, Text(plain(value)))
+        table.add_row(Text(plain(name)), Text(plain(value)))
     _console().print(table)
 
 

@@ -18,6 +18,7 @@ from ..operations import documents
 from ..operations.formatting import iso
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_wanted, listed_jobs
 from ..operations.jobs.bulk import Selection, select_failed_of_batch
+from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
 from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
 from ..operations.records.audit_log import Action, actions_on
@@ -150,11 +151,13 @@ def job(visit: Visit, job_id: str) -> Response:
     found = found if visit.access.may_act else _hide_partition_key(found)
     report, queue = report_on(driver, found), found.envelope.queue
     details = documents.job_details(found, visit.state.serializer.describe(found.envelope))
-    document = visit.permitted({**details, **documents.job_report(report)})
+    record = summarize_record(visit.bound, found, hide_values=not visit.access.may_act)
+    document = visit.permitted({**details, **documents.job_report(report), **record.document()})
     return visit.show(
         "job.html",
         document,
         job=document,
+        record=record,
         title=display_name(found.envelope),
         explanation=report.explanation,
         history=sorted([*_folded(found.history), *(_done(action, found) for action in report.actions)]),
@@ -194,16 +197,18 @@ def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) ->
     done = next((action for action in actions_on(driver, id_) if action.what in _REMOVED and not action.refused), None)
     # Supervisors note finished jobs in portions, and so a little after their end.
     ended_at = driver.ended_at(id_) if isinstance(driver, RemembersEnds) else None
-    if done is None and ended_at is None:
+    record = summarize_record(visit.bound, id_, hide_values=not visit.access.may_act)
+    if done is None and ended_at is None and not record.document():
         raise Refusal(unknown, 404)
     sentence = None if done is None else f"{done.who} {_REMOVED[done.what]} it"
     at = ended_at if done is None else done.at
     return visit.show(
         "ended_job.html",
-        {"id": id_, "ended_at": iso(ended_at), "explanation": sentence},
+        {"id": id_, "ended_at": iso(ended_at), "explanation": sentence, **record.document()},
         id=id_,
         sentence=sentence,
         at=at,
+        record=record,
     )
 
 
@@ -213,8 +218,9 @@ def _finished_job(visit: Visit, job: EndedJob) -> Response:
     description = visit.state.serializer.describe(Envelope(job.id, job.name, job.queue, body)) if body else None
     fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
     sentence = explain_finished(job, clock.now())
-    document = visit.permitted({**documents.finished_job(job), "explanation": sentence, **fields})
-    return visit.show("finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"))
+    record = summarize_record(visit.bound, job.id, hide_values=not visit.access.may_act)
+    document = visit.permitted({**documents.finished_job(job), "explanation": sentence, **fields, **record.document()})
+    return visit.show("finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"), record=record)
 
 
 def batches(visit: Visit) -> Response:

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from ... import clock
-from ...driver import PORTION, Driver, Inspectable, KeepsLocks, RunsChains, StoresFailedJobs
+from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsChains, StoresFailedJobs
 from ...envelope import Event
 from ...errors import ConnectionLost, StoreRefused
 from ...ids import new_id
-from ...stored import State, StoredChain, StoredJob
+from ...stored import State, StoredChain, StoredJob, StoredRecord
 from ..queues import read_pauses, similar_served_queue
 from ..records.audit_log import Action, actions_on
 from ..records.finished import EndedJob, find_finished
@@ -73,6 +73,11 @@ def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:
     return find_finished(driver, job_id) or id_of_retry(driver, job_id)
 
 
+def find_record(driver: Driver, job_id: str) -> StoredRecord | None:
+    """Return the record with the steps and result of this job, or of its latest retry."""
+    return driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
+
+
 def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
     """Return the chain in which the job is a link."""
     ties = job.envelope.ties
@@ -93,8 +98,10 @@ def record_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
 def id_of_retry(driver: Inspectable, old_id: str) -> str | None:
     """Return the id of the job's latest retry, or None.
 
-    A retry that is no longer stored is found through the audit log or the last 50,000 jobs retried in bulk.
+    A retry that is no longer stored is found through its record, the audit log or the last 50,000 bulk retries.
     """
+    if (record := find_record(driver, old_id)) is not None and record.job_id != old_id:
+        return record.job_id
     return first_newer(driver, old_id, lambda job: _repeats(job, old_id)) or _recorded_retry(driver, old_id)
 
 

@@ -1,0 +1,100 @@
+"""A job's steps, cursors and result as operators see them, and retrying without them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from ...app_state import BoundConnection
+from ...driver import UNFINISHED_RECORD, Driver, KeepsRecords, StoresFailedJobs
+from ...errors import MalformedEnvelope, NewerVersion, UnknownJob
+from ...redaction import HIDDEN
+from ...serializer.describing import readable
+from ...serializer.records import RecordData
+from ...stored import StoredJob, StoredRecord
+from .browsing import AnyJob
+from .lookup import find_record
+
+
+@dataclass(frozen=True, slots=True)
+class RecordSummary:
+    """The names of a job's completed steps, and its cursors and result as text. `problem` says why it is unreadable."""
+
+    name: str | None = None
+    steps: Sequence[str] = ()
+    cursors: Mapping[str, str] = field(default_factory=dict)
+    result: str | None = None
+    finished: bool = False
+    problem: str | None = None
+
+    def facts(self) -> list[tuple[str, str]]:
+        """Labels and values for display. Empty for a job without a record."""
+        facts = [
+            ("completed steps", ", ".join(self.steps)),
+            *((f"cursor {name}", value) for name, value in self.cursors.items()),
+            ("result", self.result),
+            ("problem", self.problem),
+        ]
+        return [(label, value) for label, value in facts if value]
+
+    def lines(self) -> list[str]:
+        """The facts, one per line."""
+        return [f"{label[0].upper()}{label[1:]}: {value}" for label, value in self.facts()]
+
+    def document(self) -> dict[str, Any]:
+        """The key that a job's JSON gains if it has a record."""
+        if self.name is None and self.problem is None:
+            return {}
+        checkpoints = {"steps": list(self.steps), "cursors": dict(self.cursors)}
+        return {"record": {**checkpoints, "finished": self.finished, "result": self.result, "problem": self.problem}}
+
+    def explain_end(self) -> str:
+        """Explain a job of which only the record remains."""
+        return "The job succeeded." if self.finished else "The job has ended, and no success was recorded."
+
+
+def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: bool = False) -> RecordSummary:
+    """Read the record of a job, or of the id of one that has ended. Runs no application code."""
+    record = _own_record(bound.driver, job if isinstance(job, str) else job.envelope.id)
+    try:
+        data = RecordData() if record is None else bound.state.records.load(record)
+    except (MalformedEnvelope, NewerVersion) as error:
+        return RecordSummary(problem=str(error))
+    if data.name is None or (isinstance(job, StoredJob) and not data.belongs_to(job)):
+        return RecordSummary()
+    hide_values = hide_values or data.is_sensitive or _may_be_sensitive(bound, data.name)
+    cursors = {name: HIDDEN if hide_values else readable(value) for name, value in data.cursors.items()}
+    result = HIDDEN if hide_values else readable(data.value)
+    return RecordSummary(data.name, list(data.steps), cursors, result if data.has_value else None, data.finished)
+
+
+@contextmanager
+def discarding_checkpoints(driver: StoresFailedJobs, job_id: str) -> Iterator[None]:
+    """Empty the record of a failed job, and restore it unless the block retries the job.
+
+    A crash within the block leaves the failed job without its checkpoints.
+    """
+    # In this order, a concurrent retry makes the write fail, so a running job never loses its checkpoints.
+    while (record := _own_record(driver, job_id)) is not None and driver.find_failed(job_id) is not None:
+        assert isinstance(driver, KeepsRecords)
+        if (emptied := driver.write_record(record, "", UNFINISHED_RECORD)) is not None:
+            try:
+                yield
+            finally:
+                driver.write_record(emptied, record.text, UNFINISHED_RECORD)  # no effect once a retry has moved it
+            return
+    yield
+
+
+def _own_record(driver: Driver, job_id: str) -> StoredRecord | None:
+    record = find_record(driver, job_id)
+    return record if record is not None and record.job_id == job_id else None
+
+
+def _may_be_sensitive(bound: BoundConnection, name: str) -> bool:
+    try:
+        return bool(bound.state.registry.job_class(name).sensitive)
+    except UnknownJob:
+        return True
