@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from .records.info import JobInfo, JobState
     from .registry.consumers import Message
     from .registry.limits import Limit
+    from .registry.schedules import next_tick
 
 __all__ = [
     "Access",
@@ -135,6 +136,7 @@ __all__ = [
     "job_timed_out",
     "jobs_discarded",
     "lease_expired",
+    "next_tick",
     "queue_paused",
     "queue_resumed",
     "settlement_lost",
@@ -164,6 +166,7 @@ _MODULES = (
     "records.info",
     "registry.consumers",
     "registry.limits",
+    "registry.schedules",
 )
 
 if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute

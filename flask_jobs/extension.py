@@ -31,6 +31,7 @@ from .registry.limits import LimiterFunction
 from .registry.options import options_of_dispatch
 from .registry.registry import Registry
 from .stored import StoredChain
+from .validation import job_id
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -229,6 +230,7 @@ class Jobs:
         max_attempts: int | None = None,
         timeout: float | timedelta | None = None,
         backoff: float | Sequence[float] | None = None,
+        expires: float | timedelta | datetime | None = None,
     ) -> Dispatched:
         """Store a job for a worker to run.
 
@@ -236,13 +238,14 @@ class Jobs:
         with a rollback; `after_commit` overrides this. `delay` is seconds, a timedelta or an aware datetime. `front`
         puts the job at the head of its queue. With an `id` (a UUID) of your own, a repeated call stores the job once.
         `session` names the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout` and
-        `backoff` are for this job instead of its own options.
+        `backoff` are for this job instead of its own options. So is `expires`: the job is skipped unless it starts
+        within that many seconds of its due time, or by that aware datetime.
 
         Raises `NotRegistered`, `UnserializableJob` or `InvalidArgument` before anything is sent, `ConnectionLost` or
         `StoreRefused` if the job could not be stored.
         """
         overrides = options_of_dispatch(max_attempts, timeout, backoff)
-        options = Options(queue, connection, delay, after_commit, front, id, session, overrides)
+        options = Options(queue, connection, delay, after_commit, front, id, session, overrides, expires)
         return self.state.dispatcher.dispatch(job, options)
 
     def dispatch_many(
@@ -258,10 +261,11 @@ class Jobs:
         max_attempts: int | None = None,
         timeout: float | timedelta | None = None,
         backoff: float | Sequence[float] | None = None,
+        expires: float | timedelta | datetime | None = None,
     ) -> list[Dispatched]:
         """Store many jobs together, in order and in few round trips; the options apply to each of them."""
         overrides = options_of_dispatch(max_attempts, timeout, backoff)
-        options = Options(queue, connection, delay, after_commit, front, None, session, overrides)
+        options = Options(queue, connection, delay, after_commit, front, None, session, overrides, expires)
         return self.state.dispatcher.dispatch_many(jobs, options)
 
     def cancel(
@@ -285,6 +289,25 @@ class Jobs:
         """
         options = Options(connection=connection, after_commit=after_commit, session=session)
         return self.state.dispatcher.cancel(id, options)
+
+    def stop(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
+        """Ask the supervisor to interrupt a running job, which then fails permanently with `JobStopped`.
+
+        Returns False if the job is not running; use `cancel` for a waiting one. The call waits neither for a commit nor
+        for the job, which may still finish before the request reaches it.
+        """
+        from .app_state import BoundConnection
+        from .operations.jobs.actions import stop_jobs
+
+        wanted, own = (id.id, id.connection) if isinstance(id, Dispatched) else (job_id(id), None)
+        state, options = self.state, Options(connection=connection or own)
+        named = state.dispatcher.builder.connection_for(None, options, wanted)
+        if named.driver.runs_inline:
+            return False
+        state.dispatcher.require_free_lock(named, state.dispatcher.session_for(options))
+        return bool(
+            stop_jobs(BoundConnection(state, named.settings, named.driver), [wanted], by="the application").done
+        )
 
     def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
         """Let a worker run a delayed job now, also one that waits for its next attempt. False if it was not delayed.

@@ -103,12 +103,15 @@ class Job:
     delete_when_missing: bool | None = None
     """Whether the job ends quietly if a database row that it refers to is gone; None: what the row's model says."""
 
-    # These two have no value here, which a dataclass field of the same name would inherit as its default.
+    # These three have no value here, which a dataclass field of the same name would inherit as its default.
     keep_result: ClassVar[float | dt.timedelta | None]
     """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. By default it is not."""
 
     atomic: ClassVar[bool]
     """Whether the library commits the job's session exactly once, with the jobs it dispatches. Off by default."""
+
+    expires: ClassVar[float | dt.timedelta | dt.datetime | None]
+    """Skip the job unless it starts within this many seconds of its due time, or by this aware datetime."""
 
     version: int = 1
     """The version of the stored fields. Raise it when the fields change, and register an upcaster."""

@@ -56,7 +56,9 @@ def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool)
     """Print when, where and how a finished job has ended."""
     sentence, record = explain_finished(job, clock.now()), summarize_record(target, job.id)
     if as_json:
-        show_json({"connection": target.name, **documents.finished_job(job), "explanation": sentence, **record.document()})
+        show_json(
+            {"connection": target.name, **documents.finished_job(job), "explanation": sentence, **record.document()}
+        )
     else:
         show_lines([sentence, *record.lines()])
 

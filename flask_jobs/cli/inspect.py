@@ -166,7 +166,9 @@ def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_js
     description, record = target.state.serializer.describe(job.envelope), summarize_record(target, job)
     if as_json:
         stopping = documents.stopping(find_stop_request(target.driver, job))
-        show_json({"connection": target.name, **documents.job_details(job, description), **stopping, **record.document()})
+        show_json(
+            {"connection": target.name, **documents.job_details(job, description), **stopping, **record.document()}
+        )
         return
     now = clock.now()
     _say_retried(retry_of, job)

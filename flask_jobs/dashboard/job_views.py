@@ -220,7 +220,9 @@ def _finished_job(visit: Visit, job: EndedJob) -> Response:
     sentence = explain_finished(job, clock.now())
     record = summarize_record(visit.bound, job.id, hide_values=not visit.access.may_act)
     document = visit.permitted({**documents.finished_job(job), "explanation": sentence, **fields, **record.document()})
-    return visit.show("finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"), record=record)
+    return visit.show(
+        "finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"), record=record
+    )
 
 
 def batches(visit: Visit) -> Response:

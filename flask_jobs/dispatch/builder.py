@@ -6,15 +6,17 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from .. import clock
 from ..config import ConnectionSettings
 from ..driver import Driver, HoldsKeys, RunsPartitions
 from ..drivers.connections import Connections, Subject
-from ..envelope import NOW, After, Envelope, Ties, When, fast_dataclass
+from ..drivers.fake import FakeDriver
+from ..envelope import NOW, After, At, Envelope, Ties, When, fast_dataclass, instant
 from ..errors import CapabilityMissing, InvalidArgument
 from ..ids import derived_id, new_id
 from ..job import Job, require_body, require_job
 from ..pushes import BatchPush, ChainPush, Push, Role
-from ..registry.options import Checker, deadline, partition_of, record_options, unique_key_of
+from ..registry.options import Checker, class_expiry, deadline, expiry, partition_of, record_options, unique_key_of
 from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
 from ..serializer.serializer import Serializer
 from ..validation import job_id, queue_name, when
@@ -76,16 +78,20 @@ class EnvelopeBuilder:
         queue = job.queue if options.queue is None else options.queue
         is_named = options.id is not None
         id_ = job_id(options.id) if is_named else new_id()
-        envelope = self._envelope(job, connection, queue, None, id_, options.overrides)
+        due, overrides = _due(options), options.overrides
+        if expires := _own_expiry(job) if options.expires is None else expiry(options.expires):
+            overrides = {**(overrides or {}), **_expiry_option(expires, due, connection)}
+        envelope = self._envelope(job, connection, queue, None, id_, overrides)
         # By position: keywords in a call of a class cost a dictionary for each job.
-        push = Push(envelope, _due(options), options.front, deadline(job), False, not is_named, is_named)
+        push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)
         if (recorded := record_options(type(job))) is not None and recorded.keep_result:
             push = replace(push, is_named=True)  # bypasses a broker, in which `find_job` could not see the job
         return push if envelope.ties is None else _require_order(push)
 
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
         """Build the push of a job that a schedule has made for a tick, or a consumer of a message."""
-        envelope = self._envelope(job, connection, job.queue, None, id_, tick=tick)
+        overrides = _expiry_option(_own_expiry(job), NOW if tick is None else At(tick.at), connection)
+        envelope = self._envelope(job, connection, job.queue, None, id_, overrides, tick)
         return Push(envelope, retry_until=deadline(job))
 
     def build_changed(self, job: Job, connection: NamedConnection, before: Envelope) -> Push:
@@ -145,8 +151,13 @@ class EnvelopeBuilder:
                 f"{connection.settings.name!r}: all of it must be on one. To move all of it, add "
                 f"connection={job.connection!r} to the call; else dispatch that job from the handle() of another one."
             )
+        if (expires := _own_expiry(job)) and (ties.chain is not None or ties.is_callback):
+            raise InvalidArgument(
+                f"{type(job).__name__} sets expires, so it cannot be a link of a chain or a callback: the workflow "
+                "would continue without it. Remove expires, or check the deadline in the job."
+            )
         queue = options.queue if job.queue is None else job.queue
-        envelope = self._envelope(job, connection, queue, ties, new_id())
+        envelope = self._envelope(job, connection, queue, ties, new_id(), _expiry_option(expires, due, connection))
         return _require_order(Push(envelope, due, retry_until=deadline(job), has_new_id=True))
 
     def _envelope(
@@ -186,6 +197,20 @@ def _require_order(push: Push) -> Push:
         f"{push.envelope.name} has the partition {partition.said!r}, whose jobs run in the order of their dispatch: "
         f"leave out {'front=True' if push.front else 'the delay'}, or let partition_key() return None for this job."
     )
+
+
+def _own_expiry(job: Job) -> When | None:
+    """Return the job's `expires`. An instance attribute of that name is an ordinary field."""
+    is_option = hasattr(type(job), "expires") and "expires" not in getattr(job, "__dict__", ())
+    return class_expiry(type(job)) if is_option else None
+
+
+def _expiry_option(expires: When | None, due: When, connection: NamedConnection) -> Metadata:
+    """Fix the instant now, because a job's `pushed_at` leaves out the time that it spends in a broker."""
+    if expires is None:
+        return {}
+    now = connection.driver.recording.now() if isinstance(connection.driver, FakeDriver) else clock.now()
+    return {"expires_at": instant(expires, instant(due, now))}
 
 
 def _due(options: Options) -> When:

@@ -103,6 +103,7 @@ class Options:
     id: object = None
     session: Session | scoped_session[Any] | None = None
     overrides: Mapping[str, Any] | None = None
+    expires: object = None
 
 
 class Batch:

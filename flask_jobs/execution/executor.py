@@ -154,17 +154,20 @@ class Executor:
         if self._record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
             run.end(outcome)
             return getattr(outcome, "error", None)
+        overrides = options_of(reservation.envelope)
         try:
             reason = None if reservation.envelope.ties is None else run.reason_to_skip()
+            if overrides and run.has_expired(overrides.get("expires_at"), now):
+                reason = "it expired before it started"
         except (ConnectionLost, StoreRefused) as error:
-            run.end(Interrupted(f"it is unknown whether its batch was cancelled: {error}"))
+            run.end(Interrupted(f"it is unknown whether its batch was cancelled or it has expired: {error}"))
             return error
         if reason is not None:
             run.end(Skipped(reason))
             return None
         try:
             run.job = self._decode(reservation.envelope)
-            run.options = override(self._resolve(run.job, defaults), options_of(reservation.envelope))
+            run.options = override(self._resolve(run.job, defaults), overrides)
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
             run.end(outcome_of_rebuilding(error))

@@ -155,6 +155,13 @@ class JobRun:
         is_cancelled = batch is not None and batch.cancelled_at is not None and not self.has_checkpoint()
         return f"its batch {ties.batch} was cancelled" if is_cancelled else None
 
+    def has_expired(self, expires_at: object, now: float) -> bool:
+        """Whether `expires_at` has passed without the job ever starting. An operator's retry never expires."""
+        reservation = self.reservation
+        if not isinstance(expires_at, int | float) or now <= expires_at or reservation.envelope.retried_from:
+            return False
+        return not (reservation.attempt > 1 or reservation.counters.interruptions or self.has_checkpoint())
+
     def has_checkpoint(self) -> bool:
         """Whether an earlier attempt reached a checkpoint. The attempt number cannot tell: yielding resets it."""
         if not self.reservation.history or not isinstance(self._driver, KeepsRecords):

@@ -15,7 +15,7 @@ from functools import cached_property, lru_cache
 from typing import Any, cast
 
 from .. import log
-from ..envelope import Key, Partition, When
+from ..envelope import NOW, Key, Partition, When
 from ..errors import InvalidArgument
 from ..job import Job, is_set
 from ..validation import count, known_fields, seconds, when
@@ -97,6 +97,23 @@ def _read_record_options(cls: type[Job]) -> RecordOptions | None:
 
 record_options = cast("Callable[[type[Job]], RecordOptions | None]", lru_cache(maxsize=4096)(_read_record_options))
 """Returns `keep_result` and `atomic` of a class, or None if it sets neither. Raises `InvalidArgument`."""
+
+
+def expiry(value: object, *, what: str = "expires") -> When | None:
+    """Validate a value of `expires`. A duration counts from the job's due time."""
+    if value is None:
+        return None
+    if (checked := when(value, what=what)) == NOW:
+        raise InvalidArgument(f"{what} must be more than 0 seconds, or None for a job that never expires.")
+    return checked
+
+
+def _read_expiry(cls: type[Job]) -> When | None:
+    return expiry(_class_option(cls, "expires", None), what=_label(cls, "expires"))
+
+
+class_expiry = cast("Callable[[type[Job]], When | None]", lru_cache(maxsize=4096)(_read_expiry))
+"""Returns `expires` of a class. Raises `InvalidArgument`."""
 
 
 def _class_option(cls: type[Job], name: str, default: object) -> Any:

@@ -142,6 +142,21 @@ def _interval(every: object) -> int:
     return int(interval)
 
 
+def next_tick(cron: str, *, after: dt.datetime, timezone: str | dt.tzinfo) -> dt.datetime:
+    """Return the first time after `after` that matches the cron expression in `timezone`, as a datetime in UTC.
+
+    Daylight saving time is handled as for schedules. Raises `InvalidArgument` for an invalid expression, an unknown
+    time zone or a naive datetime.
+    """
+    if not isinstance(cron, str):
+        raise InvalidArgument(f"cron must be an expression such as '0 7 * * mon', not {_shown(cron)}.")
+    if not isinstance(after, dt.datetime) or after.utcoffset() is None:
+        raise InvalidArgument("after must be an aware datetime, such as datetime.now(timezone.utc).")
+    if (zone := _zone_name(timezone)) is None:
+        raise InvalidArgument("timezone must be a name such as 'Europe/Berlin', not None.")
+    return dt.datetime.fromtimestamp(Cron(cron_text(cron), zone).after(after.timestamp()), dt.UTC)
+
+
 def _zone_name(zone: object) -> str | None:
     if zone is None:
         return None

@@ -22,7 +22,9 @@ _CUT_OFF = ("Is it running, and does the", "was lost before the answer came", "A
 class Command:
     """A supervisor with its workers, in a session of its own."""
 
-    def __init__(self, folder: Path, connection: Connection, number: int, *options: str, app: str = "tests.chaos.app") -> None:
+    def __init__(
+        self, folder: Path, connection: Connection, number: int, *options: str, app: str = "tests.chaos.app"
+    ) -> None:
         kept = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
         ours = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": str(ROOT)}
         flask = [sys.executable, "-m", "flask", "--app", f"{app}:create_app"]

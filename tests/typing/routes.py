@@ -1,0 +1,25 @@
+"""The routes of docs/guides/results.md."""
+
+from flask import Flask, abort
+
+from flask_jobs import Jobs, JobState
+
+app = Flask(__name__)
+jobs = Jobs()
+
+
+@jobs.task("reports.export", keep_result=3600)  # seconds, or a timedelta
+def export(year: int) -> str:
+    return f"/files/orders-{year}.csv"
+
+
+@app.post("/exports/<int:year>")
+def start_export(year: int) -> tuple[dict[str, str], int]:
+    return {"id": jobs.dispatch(export(year)).id}, 202
+
+
+@app.get("/exports/<job_id>")
+def export_status(job_id: str) -> dict[str, object]:
+    info = jobs.find_job(job_id, of=export) or abort(404)  # JobInfo[str]
+    url = info.value if info.state is JobState.DONE else None
+    return {"state": info.state, "progress": info.progress, "url": url}
