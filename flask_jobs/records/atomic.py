@@ -155,8 +155,7 @@ def guard_commits(session: Session, before_commit: Callable[[], None]) -> Iterat
 
     def on_begin(session: Session, transaction: object, connection: sa.Connection) -> None:
         # Not removed explicitly: that would keep the connection of every checkpoint alive.
-        if not event.contains(connection, "commit", on_connection_commit):
-            event.listen(connection, "commit", on_connection_commit)
+        event.listen(connection, "commit", on_connection_commit)
 
     with ExitStack() as listeners:
         listen(session, "before_commit", on_session_commit)

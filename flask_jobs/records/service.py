@@ -71,14 +71,14 @@ class AppRecords:
             "@jobs.task(), or set it on the job class."
         )
 
-    def check(self, cls: type[Job], settings: ConnectionSettings, driver: Driver) -> None:
-        """Raise if the connection cannot honor the job's options. Sends no statement."""
+    def check(self, cls: type[Job], settings: ConnectionSettings, driver: Driver, *, connect: bool = False) -> None:
+        """Raise if the connection cannot honor the job's options. Only `connect` allows it to use the database."""
         options = record_options(cls)
         if options is None:
             return
         require_records(driver, settings.name)
         if options.atomic:
-            self.atomic.check(self._state.registry.name_of(cls), settings, driver, connect=False)
+            self.atomic.check(self._state.registry.name_of(cls), settings, driver, connect=connect)
 
     def sweep_occasionally(self, driver: KeepsRecords) -> None:
         """Delete due records twice as fast as claims create them. Called once per claim."""

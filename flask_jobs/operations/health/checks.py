@@ -41,14 +41,16 @@ def check_app(
         except ConfigurationError as error:
             findings.append(Finding("settings", str(error), connection=name))
             continue
-        findings += check_record_options(state, name, driver)
+        is_checked = with_stores and not driver.runs_inline
+        problems = check_store(name, driver) if is_checked else []
+        findings += check_record_options(state, name, driver, connect=is_checked and not problems)
         if driver.runs_inline:
             continue
         bound = BoundConnection(state, state.connections.settings(name), driver)
         findings += check_time_limits(bound, timeout=timeout, grace=grace)
         grace = None  # the same for all connections
         if with_stores:
-            findings += check_store(name, driver) or check_names(state.registry, name, driver)
+            findings += problems or check_names(state.registry, name, driver)
     return findings
 
 
@@ -75,14 +77,14 @@ def check_jobs(state: AppState) -> Iterator[Finding]:
                 yield Finding(kind, f"The job {name} cannot be dispatched. {error}", subject=name)
 
 
-def check_record_options(state: AppState, connection: str, driver: Driver) -> Iterator[Finding]:
+def check_record_options(state: AppState, connection: str, driver: Driver, *, connect: bool) -> Iterator[Finding]:
     """Check that a connection supports `keep_result` and `atomic` for the jobs that use it by default."""
     for name, cls in state.registry.jobs().items():
         if (cls.connection or state.config.default) != connection:
             continue
         try:
             with suppress(InvalidArgument):  # reported by `check_jobs`
-                state.records.check(cls, state.config.connection(connection), driver)
+                state.records.check(cls, state.config.connection(connection), driver, connect=connect)
         except (CapabilityMissing, ConfigurationError) as error:
             yield Finding("options", f"The job {name} cannot be dispatched. {error}", "", name, connection)
 

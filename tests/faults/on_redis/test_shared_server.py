@@ -5,6 +5,7 @@ import logging
 import pytest
 
 from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOverlapping
+from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.envelope import Ack, After, Counters, Hook, Progress, Release
 from flask_jobs.errors import ConfigurationError, StoreRefused
 from flask_jobs.ids import new_id
@@ -386,3 +387,16 @@ def test_every_key_lies_under_the_one_hash_tag(driver, client, prefix):
     assert sent
     assert keys == keys_of(client, prefix)
     assert all(key.startswith(f"{{{prefix}:redis}}:") for key in keys)
+
+
+def test_a_full_server_accepts_the_record_of_a_running_job(full_server):
+    driver = RedisDriver(full_server.url, prefix="shop", connection="redis")
+    (job_id,) = push(driver)
+    reservation = pop_one(driver)
+    fill(full_server)
+
+    driver.write_record(driver.claim_record(reservation), "result", 0)
+    driver.delete_old_records()
+
+    assert driver.find_record(job_id).text == "result"
+    driver.close()

@@ -14,6 +14,7 @@ from flask_jobs.execution.outcome import Interrupted
 from flask_jobs.ids import new_id
 from tests.integration.records.conftest import SERVERS, SQL, add, command, committed, drain, on
 from tests.support.apps import KINDS, Note, Order, note
+from tests.support.brokers import own_queues, required_rabbitmq
 
 
 def take_snapshot(shop):
@@ -149,6 +150,7 @@ def test_autocommit_in_connect_args_is_refused_before_the_job_runs(open_store, s
     shop.jobs.dispatch(shop.jobs.task("credit", atomic=True)(lambda: note("ran"))())
 
     shop.jobs.work_one().assert_failed_with(ConfigurationError, "autocommit")
+    assert "autocommit" in command(shop, "check", exit_code=1)
     assert shop.noted == []
 
 
@@ -312,3 +314,32 @@ def test_a_long_step_commits_with_a_tenants_search_path(open_store, travel):
             connection.exec_driver_sql("DROP SCHEMA acme CASCADE")
 
     assert (states, committed(shop)) == (["entry"], [])
+
+
+@on(*SQL)
+def test_a_long_step_commits_in_a_worker_of_a_broker_connection(open_store, travel):
+    with own_queues() as queues:
+        queues.transport().depth("default")  # so that the queue is deleted afterwards
+        broker = {"driver": "rabbitmq", "url": required_rabbitmq(), "store": "database", "prefix": queues.prefix}
+        shop = open_store(JOBS_DEFAULT="broker", JOBS_CONNECTIONS={"broker": {**broker, **LONG_LEASE}})
+
+        run_long_step(shop, travel)
+        shop.jobs.close()
+
+    assert committed(shop) == ["entry"]
+
+
+@on(*SQL)
+def test_every_checkpoint_stores_its_jobs_within_its_transaction(shop, jobs, monkeypatch):
+    @jobs.task("fan-out", atomic=True, timeout=0)
+    def fan_out():
+        cursor = current_job.cursor("jobs", start=0)
+        while cursor.value < 50:
+            jobs.dispatch(Note("x"))
+            cursor.commit(cursor.value + 1)
+
+    jobs.dispatch(fan_out())
+    monkeypatch.setattr(jobs.driver(), "push", None)
+    jobs.work_one().assert_done()
+
+    assert jobs.driver().size("default").ready == 50
