@@ -20,13 +20,14 @@ from ..errors import (
     ConfigurationError,
     MalformedEnvelope,
     ModelNotFound,
+    SchemaMissing,
     UnrebuildableJob,
     UnserializableJob,
 )
 from ..events import log_fields
 from ..execution.coroutines import close_coroutine
 from ..execution.executor import outcome_of_rebuilding
-from ..execution.outcome import Done, Interrupted, Outcome, Raised, Unretryable, Yielded
+from ..execution.outcome import Done, Interrupted, NewerThanWorker, Outcome, Raised, Unretryable, Yielded
 from ..execution.pipeline import JobRun
 from ..execution.policy import YIELDED
 from ..job import body_of
@@ -179,7 +180,9 @@ class Checkpoints:
             self._fail(error)
         except (MalformedEnvelope, UnrebuildableJob) as error:
             self._end(outcome_of_rebuilding(error), FailJob(error))
-        except ConfigurationError as error:  # such as a missing table, which may exist by the next attempt
+        except SchemaMissing as error:  # wait for `init-db` as for a deploy, without spending attempts
+            self._end(NewerThanWorker(error), FailJob(error))
+        except ConfigurationError as error:
             self._end(Raised(error), FailJob(error))
         if self._data.finished:
             self._end(Done(), DiscardJob("an earlier attempt finished the job"))

@@ -88,7 +88,7 @@ class RemoteControl:
         for view in process.views() if stops else ():
             job = view.current_job
             stop = None if job is None else stops.get(job.id)
-            if job is None or stop is None or stop.attempt != job.attempt or _has_returned(view, job):
+            if job is None or stop is None or not stop.covers(job.attempt) or _has_returned(view, job):
                 continue
             if job.receipt not in process.stopped:
                 log.write(logger, logging.WARNING, "%s: stopped by %s.", names_of([job]), plain(stop.by))

@@ -12,6 +12,7 @@ from enum import Enum
 
 from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
 from ...errors import InvalidArgument
+from ...execution.policy import YIELDED
 from ...stored import State, StoredJob, StoredNote
 from .audit_log import Action, record_action
 from .heartbeats import SupervisorReport, WorkerReport, read_heartbeats
@@ -62,6 +63,10 @@ class StopRequest:
     attempt: int
     by: str
 
+    def covers(self, attempt: int) -> bool:
+        """Whether this is the requested attempt, or its continuation: yielding resets the attempt number."""
+        return attempt <= self.attempt
+
 
 @dataclass(frozen=True, slots=True)
 class Commands:
@@ -71,10 +76,10 @@ class Commands:
     stops: Mapping[str, StopRequest] = field(default_factory=dict)
 
     def stop_of(self, job: StoredJob) -> StopRequest | None:
-        """Return the stop request for the job's running attempt."""
+        """Return the stop request for the job's running attempt, also while that has yielded."""
         stop = self.stops.get(job.envelope.id)
-        is_meant = stop is not None and job.state is State.RESERVED and stop.attempt == job.counters.attempts
-        return stop if is_meant else None
+        is_active = job.state is State.RESERVED or (bool(job.history) and job.history[-1].reason == YIELDED)
+        return stop if stop is not None and is_active and stop.covers(job.counters.attempts) else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,11 +54,12 @@ def test_plain_jobs_need_no_upgrade_and_init_db_enables_records(old_shop, store)
     assert driver.delete_old_records() == 0
     assert not sa.inspect(shop.engine).has_table("flask_jobs_records")
 
-    credit = jobs.task("credit", atomic=True, keep_result=60, backoff=0)(lambda: add(shop, "entry").state)
+    credit = jobs.task("credit", atomic=True, keep_result=60, max_attempts=1)(lambda: add(shop, "entry").state)
     sent = jobs.dispatch(credit())
     if store != "sqlite":  # which gets the table on first use
         assert isinstance(jobs.work_one().error, SchemaMissing)
         command(shop, "init-db")
+        jobs.run_now(sent)
     drain(jobs)
 
     assert [jobs.find_job(sent).value] == committed(shop) == ["entry"]
