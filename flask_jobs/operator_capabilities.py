@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from .driver import PORTION, Driver, Inspectable, StoresFailedJobs
+from .envelope import Envelope
 from .errors import InvalidArgument
-from .stored import FailedJob, FailureCause, Levels, State, StoredJob
+from .stored import FailedJob, FailureCause, Levels, State, StoppedPartition, StoredJob
 from .validation import queue_name
+
+JobState = Literal["waiting", "running", "failed"]
 
 
 class MeasuresQueues(Inspectable):
@@ -78,6 +81,29 @@ class RemembersEnds(Inspectable):
     @abstractmethod
     def ended_at(self, job_id: str) -> float | None:
         """Return when the job with this id ended, in any way; None if the id is unknown or not remembered any more."""
+
+
+class ReportsJobStates(Driver):
+    """Looks up the states of many jobs at once, without reading their bodies."""
+
+    @abstractmethod
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+        """Return the state of each stored or failed job. A stored job is "waiting" unless it has a live lease."""
+
+
+class FindsStoppedPartitions(Driver):
+    """Finds partitions that are blocked by a failed job."""
+
+    @abstractmethod
+    def stopped_partitions(self) -> list[StoppedPartition]:
+        """Return the stopped partitions that have waiting jobs, in any order.
+
+        The cost may grow with the number of jobs that wait in partitions, but not with that of other or failed jobs.
+        """
+
+    @abstractmethod
+    def waiting_behind(self, envelope: Envelope) -> int:
+        """Count the jobs behind this stored or failed job. Return 0 unless it is the first of a partition."""
 
 
 class Promotable(Driver):

@@ -47,6 +47,17 @@ class PlaceInLine:
 
 
 @dataclass(frozen=True, slots=True)
+class StoppedPartition:
+    """A partition whose first job has failed permanently. `waiting` is the number of jobs behind that job."""
+
+    job_id: str
+    name: str
+    queue: str
+    failed_at: float
+    waiting: int
+
+
+@dataclass(frozen=True, slots=True)
 class Levels:
     """How full and how late a queue is.
 

@@ -17,6 +17,7 @@ from ...stored import FailedJob, FailureCause
 from ...validation import queue_name, seconds
 from ..transitions import key_held, moved_deadline, retried
 from .chains import ends_of_forgotten
+from .diagnostics import Diagnostics
 from .push import MAX_KEY_ATTEMPTS, UniqueKeys, conflict_error, holds_key, key_until_parameters
 from .records import Records
 from .rows import FAILED_COLUMNS, FailedRow, load_ties
@@ -30,7 +31,7 @@ _ID = parameter("job_id", sa.String)
 _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 
 
-class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries):
+class FailedJobs(Records, Diagnostics, GroupsFailedJobs, SpreadsRetries):
     """Keeps failed jobs until they are retried or forgotten."""
 
     keys: UniqueKeys

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 
@@ -10,15 +10,21 @@ from ... import history, validation
 from ...causes import cause_of
 from ...driver import PORTION
 from ...envelope import Envelope, Hook
-from ...operator_capabilities import GroupsFailedJobs, SpreadsRetries
-from ...stored import FailedJob, FailureCause, State
+from ...operator_capabilities import (
+    FindsStoppedPartitions,
+    GroupsFailedJobs,
+    JobState,
+    ReportsJobStates,
+    SpreadsRetries,
+)
+from ...stored import FailedJob, FailureCause, State, StoppedPartition
 from ...validation import queue_name
 from ..transitions import key_held, moved_deadline, retried
 from .records import Records
 from .storage import FailedRecord, JobRecord
 
 
-class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries):
+class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries, FindsStoppedPartitions, ReportsJobStates):
     """Keeps failed jobs, the oldest first, until they are retried or deleted."""
 
     def failed(
@@ -138,6 +144,34 @@ class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries):
         with self.lock:
             if job_id in self.failures:
                 self.failures[job_id].hook = hook
+
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+        """Return the state of each stored or failed job."""
+        states: dict[str, JobState] = {}
+        with self.lock:
+            for job_id in job_ids:
+                if (job := self.table.jobs.get(job_id)) is not None:
+                    states[job_id] = "running" if job.state is State.RESERVED and job.at > self.now() else "waiting"
+                elif job_id in self.failures:
+                    states[job_id] = "failed"
+        return states
+
+    def stopped_partitions(self) -> list[StoppedPartition]:
+        """Return the stopped partitions that have waiting jobs."""
+        with self.lock:
+            return [
+                StoppedPartition(job.id, job.name, job.queue, failure.failed_at, waiting)
+                for first in self.first.values()
+                if (failure := self.failures.get(first))
+                and (waiting := self.waiting_behind(job := failure.job.envelope))
+            ]
+
+    def waiting_behind(self, envelope: Envelope) -> int:
+        """Count the jobs behind the first job of a partition."""
+        with self.lock:
+            if (partition := envelope.partition) is None or self.first.get(partition.number) != envelope.id:
+                return 0
+            return sum(job.at == partition.number for job in self.table.in_state(partition.queue, State.WAITING))
 
     def _matching(self, queue: str | None, name: str | None, cause: str | None) -> Iterator[FailedRecord]:
         if queue is not None:

@@ -190,9 +190,15 @@ class RedisDriver(
         check_server(self._server)
 
     def problems(self) -> list[str]:
-        """Say whether the server is too old, or may delete jobs."""
+        """Report a server that refuses writes, is too old, or may evict jobs."""
         info = _server_info(self._server)
-        return [problem for problem in (_version_problem(info), _eviction_problem(info)) if problem]
+        problems = [problem for problem in (_version_problem(info), _eviction_problem(info)) if problem]
+        try:
+            # Refused whenever a dispatch would be. It changes nothing, because the key never exists.
+            self._server.run("SET", self._keys.key("none"), "", "XX")
+        except StoreRefused as error:
+            problems.insert(0, f"Jobs cannot be dispatched. {error}")
+        return problems
 
     def close(self) -> None:
         """Close the connections, unless the client was passed in."""

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from ...driver import PORTION, Clearable, Pausable
+from ...envelope import Envelope
 from ...errors import InvalidArgument
-from ...operator_capabilities import ListsInOrder, MeasuresQueues, Promotable, RemembersEnds
-from ...stored import Levels, Sizes, State, StoredJob
+from ...operator_capabilities import (
+    FindsStoppedPartitions,
+    JobState,
+    ListsInOrder,
+    MeasuresQueues,
+    Promotable,
+    RemembersEnds,
+    ReportsJobStates,
+)
+from ...stored import Levels, Sizes, State, StoppedPartition, StoredJob
 from ...validation import queue_name
 from ...validation import seconds as length
 from .client import Server
@@ -28,7 +37,16 @@ _RANGES = {
 _CANCELLED_AT_ONCE = 100
 
 
-class RedisOperators(MeasuresQueues, ListsInOrder, RemembersEnds, Promotable, Clearable, Pausable):
+class RedisOperators(
+    FindsStoppedPartitions,
+    ReportsJobStates,
+    MeasuresQueues,
+    ListsInOrder,
+    RemembersEnds,
+    Promotable,
+    Clearable,
+    Pausable,
+):
     """Lists queues and jobs, deletes waiting jobs, and pauses queues."""
 
     counts_all = True
@@ -103,6 +121,32 @@ class RedisOperators(MeasuresQueues, ListsInOrder, RemembersEnds, Promotable, Cl
     def find(self, job_id: str) -> StoredJob | None:
         """Return the stored job with this id, or None."""
         return next(iter(self._find_jobs([job_id])), None)
+
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+        """Return the state of each stored or failed job."""
+        ids, states = list(job_ids), dict[str, JobState]()
+        for start in range(0, len(ids), PORTION):
+            portion = ids[start : start + PORTION]
+            rows = self._scripts.run("job_states", len(portion), *portion)
+            states |= {decoded(job_id): cast("JobState", decoded(state)) for job_id, state in rows}
+        return states
+
+    def stopped_partitions(self) -> list[StoppedPartition]:
+        """Return the stopped partitions that have waiting jobs. Scans in chunks, so that workers are not blocked."""
+        stopped, cursor = list[StoppedPartition](), ["", "0"]
+        while cursor:
+            rows, *cursor = self._scripts.run("stopped_partitions", *cursor, PORTION)
+            stopped += [
+                StoppedPartition(decoded(job_id), decoded(name), decoded(queue), float(failed_at), waiting)
+                for job_id, name, queue, failed_at, waiting in rows
+            ]
+        return stopped
+
+    def waiting_behind(self, envelope: Envelope) -> int:
+        """Count the jobs behind the first job of a partition."""
+        if (partition := envelope.partition) is None:
+            return 0
+        return int(self._scripts.run("waiting_behind", envelope.id, partition.queue, partition.number))
 
     def cancel(self, job_id: str) -> bool:
         """Delete a waiting job. Returns whether the job was waiting."""

@@ -10,7 +10,7 @@ from ...driver import Inspectable, TracksProgress
 from ...envelope import Ack, After, At, Counters, Progress
 from ...errors import InvalidArgument
 from ...ids import new_id
-from ...operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds
+from ...operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds, ReportsJobStates
 from ...pushes import Push
 from ...stored import Levels, Sizes, State, StoredJob
 from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for
@@ -59,6 +59,21 @@ class InspectableContract(Contract):
     """Showing jobs, and cancelling single jobs."""
 
     capability = Inspectable
+
+    def test_the_states_of_many_jobs_are_reported_at_once(self, driver: Inspectable, advance: Advance) -> None:
+        if not isinstance(driver, ReportsJobStates):
+            pytest.skip("The driver does not report job states.")
+        failed, done, running = push(driver, 3)
+        driver.settle([fail(pop_one(driver))])
+        driver.settle([Ack(pop_one(driver))])
+        pop_one(driver)
+        (waiting,) = push(driver, due=After(600))
+
+        states = driver.job_states([*(new_id() for _ in range(300)), failed, done, running, waiting])
+        advance(self.lease + 0.01)
+
+        assert states == {failed: "failed", running: "running", waiting: "waiting"}
+        assert driver.job_states([running]) == {running: "waiting"}
 
     def test_the_queues_that_hold_a_job_in_any_state_are_named(self, driver: Inspectable) -> None:
         push(driver, queue="c-reserved")

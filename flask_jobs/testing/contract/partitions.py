@@ -19,7 +19,7 @@ from ...driver import (
 )
 from ...envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...ids import new_id
-from ...operator_capabilities import MeasuresQueues, SpreadsRetries
+from ...operator_capabilities import FindsStoppedPartitions, MeasuresQueues, SpreadsRetries
 from ...pushes import BatchPush, ChainPush, Push, Role
 from ...stored import PlaceInLine, Sizes, State
 from .support import (
@@ -84,6 +84,23 @@ class RunsPartitionsContract(Contract):
         assert id_list(first) == ids_of(jobs[:1])
         assert while_it_runs == ()
         assert run_all(second) == ids_of(jobs[1:])
+
+    def test_a_stopped_partition_is_found_with_its_waiting_jobs_until_it_is_retried(self, driver: Driver) -> None:
+        if not (isinstance(driver, FindsStoppedPartitions) and isinstance(driver, StoresFailedJobs)):
+            pytest.skip("The driver does not find stopped partitions.")
+        blocked = [partitioned(1, stops=True) for _ in range(4)]
+        driver.push([*blocked, partitioned(2, stops=True), *(partitioned(3) for _ in range(3))])
+        driver.settle([fail(reservation) for reservation in pop(driver, room=room_for()).reservations])
+        driver.push([partitioned(4, stops=True, queue="busy") for _ in range(2)])
+        first = blocked[0].envelope
+
+        (found,) = driver.stopped_partitions()
+        behind = [driver.waiting_behind(job) for job in (first, blocked[1].envelope, envelope())]
+        driver.retry(first.id, new_id())
+
+        assert (found.job_id, found.name, found.queue, found.waiting) == (first.id, first.name, "default", 3)
+        assert behind == [3, 0, 0]
+        assert driver.stopped_partitions() == []
 
     def test_the_exchange_that_ends_a_job_can_pop_the_next_one(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(2)]

@@ -89,6 +89,10 @@ class Dialect(ABC):
     def advance_sequences(self, engine: sa.Engine) -> None:
         """Move the sequence of each of these tables past its rows."""
 
+    def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
+        """Raise the error that a write to the table would raise, without changing or locking a row."""
+        connection.execute(sa.delete(table).where(sa.false()))
+
     def check_server(self, connection: sa.Connection) -> None:
         """Raise `ConfigurationError` if the server lacks a feature that the driver needs."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import logging
 import os
+import shutil
 import sqlite3
 import threading
 import time
@@ -57,6 +58,18 @@ class Sqlite(OnConflictDialect):
                 "the fake (`jobs.fake()`) or JOBS_DEFAULT = 'sync'; to keep jobs, give the connection a file: "
                 "JOBS_CONNECTIONS = {'database': {'url': 'sqlite:////path/to/jobs.db'}}."
             )
+
+    def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
+        """Inspect the file instead, because even an empty write would wait for the write lock."""
+        url = connection.engine.url
+        file = Path((url.database or "").removeprefix("file:"))
+        if not file.is_file():
+            return
+        if url.query.get("mode") == "ro" or not os.access(file, os.W_OK):
+            raise StoreRefused(f"{file} is read-only, so jobs cannot be dispatched. Check the URL and its permissions.")
+        disk = shutil.disk_usage(file.parent)
+        if disk.total and not disk.free:
+            raise StoreRefused(f"The disk of {file} is full, so jobs cannot be dispatched. Free some space.")
 
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
         # A transaction that reads first fails at its first write if another process wrote in between.

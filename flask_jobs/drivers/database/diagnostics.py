@@ -1,0 +1,85 @@
+"""Read-only queries for monitoring: stopped partitions, and the states of many jobs at once."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from functools import cache, cached_property
+from typing import Any
+
+import sqlalchemy as sa
+
+from ...envelope import Envelope
+from ...operator_capabilities import FindsStoppedPartitions, JobState, ReportsJobStates
+from ...stored import StoppedPartition
+from .base import DatabaseBase
+from .schema import RESERVED, WAITING, failed, jobs, partitions
+from .statements import Compiler, constant, padded, parameter, placeholders
+
+_STATES: tuple[JobState, ...] = ("waiting", "running", "failed")
+
+# Each id is bound twice, and SQLite before 3.32 allows 999 parameters.
+_IDS_AT_ONCE = 256
+
+_IS_WAITING = jobs.c.state == constant(WAITING)
+
+
+class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
+    """Answers each query from indexes."""
+
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+        """Return the state of each stored or failed job."""
+        ids, states = list(job_ids), dict[str, JobState]()
+        for start in range(0, len(ids), _IDS_AT_ONCE):
+            given = padded("job_id", ids[start : start + _IDS_AT_ONCE])
+            rows = self.read_alone(self._diagnostic_statements.states(len(given)), given)
+            states |= {job_id: _STATES[state] for job_id, state in rows}
+        return states
+
+    def stopped_partitions(self) -> list[StoppedPartition]:
+        """Return the stopped partitions that have waiting jobs."""
+        self.require_table(partitions)
+        with self.reading() as transaction:
+            return [StoppedPartition(*row) for row in transaction.rows(self._diagnostic_statements.stopped, {})]
+
+    def waiting_behind(self, envelope: Envelope) -> int:
+        """Count the jobs behind the first job of a partition."""
+        if (partition := envelope.partition) is None:
+            return 0
+        given = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}
+        return int(self.read_alone(self._diagnostic_statements.behind, given)[0][0])
+
+    @cached_property
+    def _diagnostic_statements(self) -> _DiagnosticStatements:
+        return _DiagnosticStatements(self.compile)
+
+
+class _DiagnosticStatements:
+    def __init__(self, compile_: Compiler) -> None:
+        self.states = cache(lambda amount: compile_(_states(compile_, amount)))
+        self.stopped = compile_(_stopped())
+        number = parameter("partition", sa.Double)
+        is_first = sa.exists().where(
+            partitions.c.number == number, partitions.c.first == parameter("job_id", sa.String)
+        )
+        in_partition = (_IS_WAITING, jobs.c.queue == parameter("queue", sa.String), jobs.c.at == number)
+        self.behind = compile_(sa.select(sa.func.count()).select_from(jobs).where(*in_partition, is_first))
+
+
+def _states(compile_: Compiler, amount: int) -> sa.CompoundSelect[Any]:
+    """Select each job's id and the index of its state in `_STATES`."""
+    ids = placeholders("job_id", amount, sa.String)
+    is_running = sa.and_(jobs.c.state == constant(RESERVED), jobs.c.at > compile_.now)
+    return sa.union_all(
+        sa.select(failed.c.id, constant(2)).where(failed.c.id.in_(ids)),
+        sa.select(jobs.c.id, sa.case((is_running, constant(1)), else_=constant(0))).where(jobs.c.id.in_(ids)),
+    )
+
+
+def _stopped() -> sa.Select[Any]:
+    counts = sa.select(jobs.c.queue, jobs.c.at, sa.func.count().label("waiting")).where(_IS_WAITING)
+    lines = counts.group_by(jobs.c.queue, jobs.c.at).subquery("counted")
+    # A subquery rather than a join, so that the planner starts from the waiting jobs and not from the failed ones.
+    first = sa.select(partitions.c.first).where(partitions.c.number == lines.c.at, partitions.c.stops)
+    is_first = failed.c.id == first.correlate(lines).scalar_subquery()
+    columns = (failed.c.id, failed.c.name, lines.c.queue, failed.c.failed_at, lines.c.waiting)
+    return sa.select(*columns).select_from(lines.join(failed, is_first))
