@@ -813,6 +813,51 @@ UPDATE flask_jobs
 SET state=3, at=:partition, ties=:ties_now
 WHERE flask_jobs.id = :job_id;
 
+-- stopped_partitions: finds failed jobs that block waiting jobs.
+-- [_DiagnosticStatements.stopped]
+SELECT flask_jobs_failed.id, flask_jobs_failed.name, counted.queue, flask_jobs_failed.failed_at, counted.waiting
+FROM (
+    SELECT flask_jobs.queue AS queue, flask_jobs.at AS at, count(*) AS waiting
+    FROM flask_jobs
+    WHERE flask_jobs.state = 3 GROUP BY flask_jobs.queue, flask_jobs.at
+) AS counted JOIN flask_jobs_failed ON flask_jobs_failed.id = (
+    SELECT flask_jobs_partitions.first
+    FROM flask_jobs_partitions
+    WHERE flask_jobs_partitions.number = counted.at
+        AND flask_jobs_partitions.stops = 1
+);
+
+-- waiting_behind: counts the jobs behind the first job of a partition.
+-- [_DiagnosticStatements.behind]
+--   :queue      name of the queue
+--   :partition  number of the partition
+--   :job_id     id of the job
+SELECT count(*) AS count_1
+FROM flask_jobs
+WHERE flask_jobs.state = 3
+    AND flask_jobs.queue = :queue
+    AND flask_jobs.at = :partition
+    AND (EXISTS (
+        SELECT *
+        FROM flask_jobs_partitions
+        WHERE flask_jobs_partitions.number = :partition
+            AND flask_jobs_partitions.first = :job_id
+    ));
+
+-- job_states: tells which jobs are waiting (0), running (1) or failed (2).
+-- [_DiagnosticStatements.states]
+--   :job_id0  id of the job
+--   :job_id1  id of the job
+SELECT flask_jobs_failed.id, 2
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.id IN (:job_id0, :job_id1)
+UNION ALL
+SELECT flask_jobs.id,
+    CASE WHEN (flask_jobs.state = 2 AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0) THEN 1
+    ELSE 0 END AS anon_1
+FROM flask_jobs
+WHERE flask_jobs.id IN (:job_id0, :job_id1);
+
 -- find: tells which job is the first of the partition, and how many jobs are in between.
 -- [Partitions._line]
 --   :job_id  id of the job

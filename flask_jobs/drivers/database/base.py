@@ -122,6 +122,7 @@ class DatabaseBase(Driver):
                 self.dialect.check_engine(self.engine)
                 if self._is_complete:  # comparing all tables takes dozens of statements, and what they have stays
                     self._check_version(schema.read_version(connection))
+                    self.dialect.check_writable(connection, schema.jobs)
                     return []
                 if not self._tables_are_there(connection):
                     self._require_right_to_make_tables()
@@ -136,6 +137,7 @@ class DatabaseBase(Driver):
                 if tables := self.dialect.tables_ahead_of_sequence(connection):
                     return [describe_lagging_sequence(table, self.engine) for table in tables]
                 self._is_complete = True
+                self.dialect.check_writable(connection, schema.jobs)
         except ConfigurationError as error:
             return [str(error)]
         return []
