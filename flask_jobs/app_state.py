@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -25,7 +25,7 @@ from .dispatch.workflows import WorkflowDispatcher
 from .driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
 from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
-from .envelope import Reservation, Settled
+from .envelope import Envelope, Reservation, Settled
 from .errors import CapabilityMissing, ConfigurationError, InvalidArgument, JobsError
 from .events import JobEvents
 from .execution.executor import Executor
@@ -195,7 +195,7 @@ class AppState:
     def events(self, connection: str) -> JobEvents:
         """Return the object that sends the signals and log lines about the jobs of a connection."""
         if connection not in self._events:
-            self._events[connection] = JobEvents(self.app, connection)
+            self._events[connection] = JobEvents(self.app, connection, trace_failure=self._trace_failure)
         return self._events[connection]
 
     def executor(self, connection: str) -> Executor:
@@ -240,6 +240,11 @@ class AppState:
             if tracing is None
             else partial(tracing.run, lambda envelope: self.serializer.metadata(envelope)),
         )
+
+    def _trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
+        with suppress(Exception):  # an error in the app's span processor must not replace the store's error
+            if (tracing := self._find_tracing()) is not None:
+                tracing.record_failure(operation, envelope, error)
 
     def _find_tracing(self) -> Tracing | None:
         """Return what records spans, if the app has set up OpenTelemetry by now and wants its jobs to be traced."""

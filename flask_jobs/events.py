@@ -87,9 +87,19 @@ def log_fields(reservation: Reservation) -> dict[str, object]:
 
 
 class JobEvents:
-    """Reports what happens to the jobs of one connection. `app` is the sender of the signals; a proxy is resolved."""
+    """Reports what happens to the jobs of one connection. `app` is the sender of the signals; a proxy is resolved.
 
-    def __init__(self, app: object, connection: str = "") -> None:
+    `trace_failure` records a failed store operation as a span.
+    """
+
+    def __init__(
+        self,
+        app: object,
+        connection: str = "",
+        *,
+        trace_failure: Callable[[str, Envelope, BaseException | str], None] = lambda *_: None,
+    ) -> None:
+        self.trace_failure = trace_failure
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
         self.connection = connection
 
@@ -207,6 +217,7 @@ class JobEvents:
         level = logging.WARNING if known else logging.ERROR
         details = {"job": job, "reason": reason, "operation": operation, "error": error}
         why = reason if error is None else f"{reason}; the attempt had raised {history.summary(error)}"
+        self.trace_failure(operation, reservation.envelope, reason)
         message = "settlement lost (%s): %s"
         self._report(
             settlement_lost, level, reservation.envelope, reservation.attempt, details, message, operation, why
@@ -312,7 +323,7 @@ class ConnectionEvents:
     def finding_closed(self, kind: str, subject: str | None, problem: str) -> None:
         """Report that what needed an operator is in order again."""
         details = {"kind": kind, "subject": subject, "problem": problem}
-        self._report(finding_closed, details, "in order again on %s: %s", self.connection, problem)
+        self._report(finding_closed, details, "resolved on %s: %s", self.connection, problem)
 
     def paused(self, queue: str, *, seconds: float | None = None) -> None:
         """Report a paused queue: for `seconds`, or until it is resumed."""

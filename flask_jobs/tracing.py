@@ -16,6 +16,7 @@ from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode
 from .envelope import Envelope, Reservation
 from .execution.outcome import Done, Interrupted, Released, Skipped
 from .redaction import redact_error
+from .serializer.metadata import read_metadata
 
 if TYPE_CHECKING:
     from .execution.executor import AttemptCall
@@ -78,6 +79,25 @@ class Tracing:
             context.detach(token)
             _mark(span, run.outcome)
             span.end()
+
+    def record_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
+        """Record that a job or its result was not stored. `operation` is "send", "ack", "release" or "fail".
+
+        This takes a span of its own below the dispatch, because the job's other spans end before the store is called.
+        """
+        is_send = operation == "send"
+        names = {"messaging.operation.name": operation, "messaging.operation.type": "send" if is_send else "settle"}
+        span = self._tracer.start_span(
+            f"{operation} {envelope.name}",
+            context=propagate.extract(_carried(read_metadata(envelope.body))),
+            kind=SpanKind.CLIENT,
+            attributes={**_SYSTEM, **names, _QUEUE: envelope.queue, _ID: envelope.id, _JOB: envelope.name},
+        )
+        # Only the type of an exception, because a database error may quote the job's arguments.
+        kind = "settlement_lost" if isinstance(error, str) else type(error).__qualname__
+        span.set_attribute(_ERROR, kind)
+        span.set_status(Status(StatusCode.ERROR, error if isinstance(error, str) else kind))
+        span.end()
 
 
 def _attributes(reservation: Reservation) -> dict[str, str | int]:

@@ -36,9 +36,10 @@ class Pusher:
                 self._push_group(driver, group)
                 done += len(group)
                 self.report_stored(group, status)
-        except Exception:
+        except Exception as error:
             for push in pending[done:]:
                 push.answer.status = Status.FAILED
+            self._trace_failure(pending[done:], error)
             raise
         finally:
             if driver.runs_inline:
@@ -57,7 +58,11 @@ class Pusher:
             raise CapabilityMissing(
                 f"The connection {named.settings.name!r} cannot store jobs in a transaction of the app."
             )
-        answers = iter(named.driver.push_within(connection, [push.package for push in pending]))
+        try:
+            answers = iter(named.driver.push_within(connection, [push.package for push in pending]))
+        except Exception as error:
+            self._trace_failure(pending, error)
+            raise
         # With a single writer, the holder cannot release its key before this transaction ends.
         is_final = is_joined or named.driver.has_one_writer
         postponed = []
@@ -106,6 +111,11 @@ class Pusher:
         driver = pending.connection.driver
         if isinstance(driver, HoldsKeys):
             driver.duplicate_dropped(dropped, holder)
+
+    def _trace_failure(self, pending: Sequence[PendingPush], error: Exception) -> None:
+        for one in pending:
+            for push in answered_pushes(one.package):
+                self._events(one.connection.settings.name).trace_failure("send", push.envelope, error)
 
     def _report_if_cancelled(self, pending: PendingPush) -> None:
         """Correct the status of a push that repeats the id of a cancelled job."""

@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from flask_jobs import ConfigurationError, current_job
+from flask_jobs import ConfigurationError, ConnectionLost, current_job
 from flask_jobs.cli import jobs_cli
 from tests.support.apps import Note, Shop
 
@@ -197,3 +197,27 @@ def test_a_span_hides_a_sensitive_value_that_the_error_quotes(jobs_shop: Shop, s
     (run,) = spans()["run login"]
     assert run.status.description == "PermissionError: rejected [hidden]"
     assert "open-sesame" not in run.to_json()
+
+
+def test_a_failed_dispatch_has_an_error_span(open_shop: Callable[..., Shop], spans: Spans, tmp_path: Path) -> None:
+    shop = open_shop(JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": {"url": f"unix://{tmp_path}/none"}})
+
+    with shop.context(), pytest.raises(ConnectionLost):
+        shop.jobs.dispatch(Note("one"))
+
+    (dispatch,), (send,) = spans()["dispatch note"], spans()["send note"]
+    assert send.parent.span_id == dispatch.context.span_id
+    assert (send.status.status_code, send.attributes["error.type"]) == (StatusCode.ERROR, "ConnectionLost")
+
+
+def test_a_lost_acknowledgement_has_an_error_span(jobs_shop: Shop, spans: Spans) -> None:
+    @jobs_shop.jobs.task("vanish")
+    def vanish() -> None:
+        with jobs_shop.engine.begin() as connection:
+            connection.execute(sa.text("DELETE FROM flask_jobs"))
+
+    jobs_shop.jobs.dispatch(vanish())
+    jobs_shop.work()
+
+    (ack,) = spans()["ack vanish"]
+    assert (ack.status.status_code, ack.attributes["error.type"]) == (StatusCode.ERROR, "settlement_lost")
