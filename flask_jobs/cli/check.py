@@ -13,7 +13,7 @@ from ..drivers.brokers.intake import Intake
 from ..errors import JobsError
 from ..operations import documents
 from ..operations.findings import Finding
-from ..operations.health.checks import check_app, collect_warnings
+from ..operations.health.checks import check_app, check_grace, collect_warnings
 from . import output, parameters
 from .group import jobs_cli
 from .output import end_with, json_option, say, show_json, show_lines
@@ -22,7 +22,7 @@ from .target import CommandTarget, connection_option
 
 
 @jobs_cli.command(with_appcontext=False)
-@click.option("--no-store", is_flag=True, help="Check only code and settings, and connect to no store.")
+@click.option("--no-store", is_flag=True, help="Check only code and settings, without connecting to a store.")
 @click.option(
     "--timeout", type=parameters.seconds, default=60, show_default=True, help="The --timeout of your workers."
 )
@@ -48,6 +48,8 @@ def check(
     else:
         limit = None if is_given("grace") else grace
         findings = check_app(state, connections, timeout=timeout, grace=limit, with_stores=not no_store)
+        if is_given("timeout"):
+            findings += check_grace(timeout, grace)
         warnings += collect_warnings(state)
         if not no_store:
             broken = {found.connection for found in findings if found.kind in ("settings", "store")}
@@ -60,7 +62,7 @@ def check(
         for warning in warnings:
             click.echo(f"Warning: {warning}")  # not wrapped, so that a command in it can be copied
     else:
-        say("Nothing is wrong.")
+        say("No problems found.")
     end_with(output.ERROR if findings else output.OK)
 
 

@@ -29,14 +29,14 @@ _WORKERS = {True: "yes", False: "none", None: "-"}
 
 
 @jobs_cli.command()
-@click.option("--check", is_flag=True, help="End with exit code 1 if something needs attention.")
-@click.option("--watch", is_flag=True, help="Show the same again every two seconds, until Ctrl-C.")
+@click.option("--check", is_flag=True, help="Exit with code 1 if something needs attention.")
+@click.option("--watch", is_flag=True, help="Refresh every two seconds, until Ctrl-C.")
 @connection_option
 @json_option
 def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -> None:
     """Show what needs attention, and the jobs of each queue."""
     if watch and (check or as_json):
-        raise click.UsageError("--watch goes on until Ctrl-C: leave out --check and --json.")
+        raise click.UsageError("--watch cannot be combined with --check or --json.")
     target = CommandTarget.of(connection)
     if watch:
         _watch(target)
@@ -52,10 +52,11 @@ def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -
 
 def _show(status: StoreStatus) -> None:
     """Print the findings, then the table of queues."""
-    show_lines(f"! {finding}" for finding in status.findings)
+    for finding in status.findings:
+        show_lines([f"! {finding.title}", f"  {finding}"])
     if status.findings:
         say()
-    columns: tuple[str, ...] = ("Queue", "Ready", "Oldest", "Delayed", "Running", "Paused", "Workers")
+    columns: tuple[str, ...] = ("Queue", "Ready", "Latency", "Delayed", "Running", "Paused", "Workers")
     rows = [_row(queue) for queue in status.queues]
     extra = {"In broker": [queue.size.in_broker for queue in status.queues]}
     extra["In partitions"] = [queue.size.waiting for queue in status.queues]
@@ -66,7 +67,7 @@ def _show(status: StoreStatus) -> None:
     if status.rates:
         # What comes in is known a minute after the first worker has started.
         is_known = any(rates.added is not None for rates in status.rates.values())
-        columns = (*columns, "In / out a minute" if is_known else "Out a minute")
+        columns = (*columns, "Jobs/min in / out" if is_known else "Jobs/min")
         rates = (status.rates.get(queue.name, QueueRates()) for queue in status.queues)
         rows = [(*row, _rates(each, with_added=is_known)) for row, each in zip(rows, rates, strict=True)]
     show_table(columns, rows)
@@ -85,7 +86,7 @@ def _last_hour(figures: JobStats) -> str:
     """Return the last hour in one line: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
     parts = [f"{figures.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
     if retried := figures.outcomes[RETRIED]:
-        parts.append(f"{retried:,} retried after an error")
+        parts.append(f"{retried:,} retried")
     for name, seconds in (("wait", figures.waits.quantile(0.95)), ("run", figures.runs.quantile(0.95))):
         if seconds is not None:
             parts.append(f"{name} p95 {short(seconds)}")

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ..causes import cause_of
 from ..envelope import Ack, Event, Fail, Settled, Settlement
+from ..pushes import LONGEST_NOTE
 from .executor import Attempt, AttemptAndSettlement
 
 DONE, SKIPPED, FAILED, RETRIED, RELEASED = OUTCOMES = ("done", "skipped", "failed", "retried", "released")
@@ -67,10 +68,14 @@ class AttemptLog:
         if not rows:
             return
         with self._lock:
-            if self._send(marshal.dumps((self._lost, rows), _FORMAT)):
+            # If there is no room, drop the bodies rather than the attempts.
+            if self._send_rows(rows) or (self._keep_fields and self._send_rows([(*row[:-1], "") for row in rows])):
                 self._lost = 0
             else:
                 self._lost += len(rows)
+
+    def _send_rows(self, rows: list[tuple[object, ...]]) -> bool:
+        return self._send(marshal.dumps((self._lost, rows), _FORMAT))
 
 
 def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
@@ -106,5 +111,5 @@ def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[o
         attempt.started_at,
         attempt.seconds,
         cause,
-        job.body if keep_fields else "",
+        job.body if keep_fields and len(job.body) <= LONGEST_NOTE else "",
     )

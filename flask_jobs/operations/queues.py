@@ -6,6 +6,7 @@ import difflib
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from types import MappingProxyType
 
 from ..driver import Driver, Inspectable, KeepsLocks, Pausable
@@ -16,6 +17,7 @@ from .records.audit_log import Action, latest_pauses
 from .records.heartbeats import SupervisorReport, read_heartbeats, served
 from .records.notes import store_time
 from .records.queue_sizes import QueueRates, measure_queues
+from .records.stats import OTHERS, Stats
 
 UNSERVED_AFTER = 60.0
 """Seconds for which a job may be due while no worker serves its queue. A worker may start or restart meanwhile."""
@@ -73,11 +75,11 @@ def read_queues(
     supervisors: Sequence[SupervisorReport] = (),
     levels: Mapping[float, Mapping[str, Sizes]] | None = None,
 ) -> list[QueueStatus]:
-    """Read the state of all queues that hold a job or are paused, and of those in `also`, by name.
+    """Read the state of all queues that hold a job, are paused or have workers, and of those in `also`, by name.
 
     `levels` is the answer of `recent_queue_sizes`, if the caller has read it already.
     """
-    return _read(driver, sorted({*driver.queues(), *also}), supervisors, levels)
+    return _read(driver, sorted({*driver.queues(), *also, *served_queues(supervisors)}), supervisors, levels)
 
 
 def read_queue(driver: Inspectable, queue: str, supervisors: Sequence[SupervisorReport] = ()) -> QueueStatus:
@@ -140,38 +142,47 @@ def check_queues(
 
 def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None) -> Finding | None:
     name, wait = queue.name, f"its oldest job has been due for {duration(queue.waiting)}"
+    finding = partial(Finding, subject=name, affected=queue.size.ready)
     if queue.is_paused:
         if queue.waiting < PAUSED_AFTER:
             return None
-        advice = f"Resume it with `flask jobs resume {name}`."
         by = f" by {queue.paused_by}" if queue.paused_by else ""
-        return Finding("paused-queue", f"Queue {name} is paused{by}, and {wait}.", advice, name)
+        problem, advice = f"Queue {name} is paused{by}, and {wait}.", f"Resume it with `flask jobs resume {name}`."
+        return finding("paused-queue", problem, advice, title=f"Queue {name} is still paused")
+    unserved = partial(finding, "unserved-queue", title=f"Queue {name} has no active workers")
     if queue.has_paused_workers and queue.waiting >= UNSERVED_AFTER:
-        advice = "Let them go on with `flask jobs workers resume HOST`."
-        return Finding("unserved-queue", f"All workers of queue {name} are paused: {wait}.", advice, name)
+        advice = "Resume them with `flask jobs workers resume HOST`."
+        return unserved(f"All workers of queue {name} are paused: {wait}.", advice)
     if queue.is_served is False and queue.has_draining_workers and queue.waiting >= DRAINING_AFTER:
         problem = f"All workers of queue {name} are shutting down and take no new jobs: {wait}."
         advice = "`flask jobs workers` shows the jobs they are waiting for. Start another worker, or stop those jobs."
-        return Finding("unserved-queue", problem, advice, name)
+        return unserved(problem, advice)
     if queue.is_served is False and queue.waiting >= UNSERVED_AFTER:
         worker = f"a worker with `flask jobs work --queue {name}`."
         advice = f"Start {worker}"
         if queue.similar is not None:
             advice = f"Did you mean the queue {queue.similar!r}, which has workers? If not, start {worker}"
-        return Finding("unserved-queue", f"No worker serves queue {name}: {wait}.", advice, name)
+        return unserved(f"No worker serves queue {name}: {wait}.", advice)
     if queue.waiting > late_after:
-        advice = f"Start more workers, or see with `flask jobs list --queue {name} --state running` what they do."
-        return Finding("late-queue", f"Queue {name} is late: {wait}.{_outlook(queue, rates)}", advice, name)
+        problem = f"Queue {name} is backed up: {wait}.{_outlook(queue, rates)}"
+        advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
+        return finding("late-queue", problem, advice, title=f"High latency in queue {name}")
     return None
 
 
 def _outlook(queue: QueueStatus, rates: QueueRates | None) -> str:
-    """Say when a late queue will be empty, or that it grows; nothing if that is unknown."""
+    """Say when a late queue will be empty, or that it is growing; nothing if that is unknown."""
     if rates is None or rates.added is None:
         return ""
-    if rates.ended <= rates.added:
-        return " It grows." if rates.ended < rates.added else " It does not get shorter."
-    return f" It will be empty in about {duration(queue.size.ready / (rates.ended - rates.added) * 60)}."
+    trend = rates.added - rates.ended if rates.trend is None else rates.trend
+    if trend >= 0:
+        return " The backlog is growing." if trend else " The backlog is not shrinking."
+    return f" It will be empty in about {duration(queue.size.ready / -trend * 60)}."
+
+
+def active_queues(minutes: Mapping[float, Stats]) -> set[str]:
+    """Return the queues that appear in these statistics."""
+    return {queue for stats in minutes.values() for queue, name, _ in stats if (queue, name) != (OTHERS, OTHERS)}
 
 
 def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:

@@ -89,6 +89,8 @@ class RecordOptions:
 
 
 def _read_record_options(cls: type[Job]) -> RecordOptions | None:
+    for message in find_shadowed(cls):
+        log.write(logger, logging.WARNING, "%s", message)
     keep, atomic = _class_option(cls, "keep_result", None), _class_option(cls, "atomic", False)
     if keep is not None and (keep := seconds(keep, what=_label(cls, "keep_result"))) <= 0:
         raise InvalidArgument(f"{_label(cls, 'keep_result')} must be more than 0 seconds, or None to keep no result.")
@@ -120,12 +122,14 @@ def _class_option(cls: type[Job], name: str, default: object) -> Any:
     """Read an option, ignoring a field or method of the same name, which may be older than the option."""
     value = getattr(cls, name, default)
     is_field = is_dataclass(cls) and any(field.name == name for field in fields(cls))
-    if not (is_field or callable(value) or inspect.isdatadescriptor(value)):
-        return value
-    if value:
-        message = "%s is a field or method, so it does not set the job option. For that, use a plain class attribute."
-        log.write(logger, logging.WARNING, message, _label(cls, name))
-    return default
+    return default if is_field or callable(value) or inspect.isdatadescriptor(value) else value
+
+
+def find_shadowed(cls: type[Job]) -> list[str]:
+    """Return a warning for each field or method that appears to set an option but does not."""
+    message = "{} is a field or method, so it does not set the job option. For that, use a plain class attribute."
+    names = [name for name in ("keep_result", "atomic") if getattr(cls, name, None)]
+    return [message.format(_label(cls, name)) for name in names if _class_option(cls, name, None) is None]
 
 
 def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:

@@ -11,7 +11,7 @@ import inspect
 import re
 import types
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
@@ -322,16 +322,21 @@ def _warn_of_misspellings(cls: type[Job], *, stacklevel: int) -> None:
 
     This is not an error, because the job's own code, a middleware or a template may use the attribute.
     """
+    for message in find_misspellings(cls):
+        warnings.warn(message, stacklevel=stacklevel + 1)
+
+
+def find_misspellings(cls: type[Job]) -> Iterator[str]:
+    """Yield a message for each class attribute that looks like a misspelled option."""
     own = cls.__mro__[: cls.__mro__.index(Job)]
     names = {name: owner for owner in reversed(own) for name in vars(owner) if _may_be_option(name, owner)}
     for name in sorted(names):
         option = next((option for option in _JOB_MEMBERS if _is_misspelling(name.lower(), option)), None)
         if option is not None:
             kind = "a method" if inspect.isfunction(getattr(Job, option, None)) else "an option"
-            warnings.warn(
+            yield (
                 f"{names[name].__qualname__}.{name} is not {kind} of a job. Did you mean {option!r}? "
-                "If not, choose a name that is less similar.",
-                stacklevel=stacklevel + 1,
+                "If not, choose a name that is less similar."
             )
 
 

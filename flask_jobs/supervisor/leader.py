@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import replace
 from functools import partial
 
 from .. import clock
@@ -121,8 +122,9 @@ class LeaderTasks:
             return nullcontext()
         tasks: list[Callable[[], object]] = [self._aggregate]
         if isinstance(driver, Inspectable):
-            watch = FindingWatch(driver, bound.events.of_connection, self._read_findings)
-            tasks += [QueueSizeRecorder(driver), partial(self._send_alerts, watch)]
+            sizes = QueueSizeRecorder(driver)
+            watch = FindingWatch(driver, bound.events.of_connection, partial(self._read_findings, sizes))
+            tasks += [sizes, partial(self._send_alerts, watch)]
         if isinstance(driver, KeepsSchedules):
             declared = {schedule.name for schedule in bound.state.schedules(bound.name)}
             tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
@@ -138,12 +140,12 @@ class LeaderTasks:
         with self._bound.state.isolated_context():  # signal receivers may need an app context
             watch()
 
-    def _read_findings(self) -> Sequence[Finding]:
+    def _read_findings(self, sizes: QueueSizeRecorder) -> Sequence[Finding]:
         bound = self._bound
         if self._store_findings or clock.monotonic() >= self._check_store_at:  # report a recovery without delay
             self._store_findings = check_server(bound.name, bound.driver)
             self._check_store_at = clock.monotonic() + (0 if bound.settings.driver == "redis" else _CHECK_TABLES_EVERY)
-        status = read_findings(bound, self._store_findings)
+        status = replace(read_findings(bound, self._store_findings, is_leader=True), failed=sizes.failed)
         self._status, self._status_expires = status, clock.monotonic() + _STATUS_VALID_FOR
         self._deploys.record(status.supervisors)
         return status.findings

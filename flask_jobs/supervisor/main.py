@@ -18,7 +18,7 @@ from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import AttemptLog
 from ..operations.health.checks import check_clock, check_jobs, check_time_limits, collect_warnings
-from ..operations.health.metrics import metrics, pool_name
+from ..operations.health.metrics import expected_series, metrics, pool_name
 from ..operations.records.heartbeats import QueueHeartbeat, SupervisorHeartbeat
 from ..operations.records.stats import Stats
 from ..worker import stopping
@@ -138,6 +138,7 @@ def _run_supervisor(
         Stats() if recorder is None else recorder.totals,
         {pool_name(settings.name, settings.worker.queues): probes.wanted_processes},
         leader.status,
+        expected=expected_series(bound, settings.worker.queues),
     )
     report = partial(supervisor.report, host=socket.gethostname(), version=bound.state.config.version)
     with (

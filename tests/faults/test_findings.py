@@ -26,14 +26,14 @@ pytestmark = pytest.mark.slow
 _OPERATIONS = "flask_jobs.operations"
 
 SHORTER = {
-    f"{_OPERATIONS}.duty.ROUND_EVERY": 0.5,
+    "flask_jobs.supervisor.leader.ROUND_EVERY": 0.5,
     f"{_OPERATIONS}.queues.UNSERVED_AFTER": 1.0,
     f"{_OPERATIONS}.queues.PAUSED_AFTER": 1.0,
-    f"{_OPERATIONS}.roster.SILENT_AFTER": 5.0,
-    f"{_OPERATIONS}.roster._REPORT_EVERY": 1.0,
-    f"{_OPERATIONS}.roster.OLD_CODE_AFTER": 2.0,
-    f"{_OPERATIONS}.roster.LONG_RUN": 2.0,
-    f"{_OPERATIONS}.anomalies.LONG_RUN": 2.0,
+    f"{_OPERATIONS}.records.heartbeats.SILENT_AFTER": 5.0,
+    f"{_OPERATIONS}.records.heartbeats._REPORT_EVERY": 1.0,
+    f"{_OPERATIONS}.records.heartbeats.OLD_CODE_AFTER": 2.0,
+    f"{_OPERATIONS}.records.heartbeats.LONG_RUN": 2.0,
+    f"{_OPERATIONS}.health.anomalies.LONG_RUN": 2.0,
     f"{_OPERATIONS}.schedules.ON_TIME": 2.0,
 }
 

@@ -26,9 +26,10 @@ from flask_jobs.operations.records.heartbeats import (
     WorkerReport,
     read_heartbeats,
 )
+from flask_jobs.operations.records.notes import NoteStore
 from flask_jobs.operations.records.queue_sizes import read_queue_sizes
 from flask_jobs.operations.records.remote_control import StopRequest, read_commands
-from flask_jobs.operations.records.stats import read_stats, sum_stats
+from flask_jobs.operations.records.stats import read_rows, read_stats, sum_rows, sum_stats
 from flask_jobs.pushes import Note
 from flask_jobs.scheduling.scheduler import read_notes
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
@@ -132,3 +133,5 @@ def test_recent_and_rolled_up_statistics_are_summed(driver: MemoryDriver, span: 
 
     assert (total.outcomes, statistics.causes) == ({"done": 1, "failed": 1}, {"c0ffee": 1})
     assert (total.runs.seconds, total.waits.seconds) == (1.0, 4.0)
+    assert total.runs.quantile(0.95) == 0.5
+    assert sum_rows([row for _, row in read_rows(NoteStore(driver), since=NOW - 3_600, span=span)]) == total

@@ -66,7 +66,7 @@ def test_a_class_is_checked_scheduled_and_described_in_errors(jobs: Jobs) -> Non
         def handle(self) -> Decimal:
             return self.amount
 
-    assert "Nothing is wrong" in flask("check", "--no-store")
+    assert "No problems found" in flask("check", "--no-store")
     assert "Its fields are: amount" in flask("dispatch", "pay", "--field=total=3")
     assert isinstance(jobs.run(Pay()).error, AttributeError)
     assert jobs.schedule("@daily")(Pay) is Pay

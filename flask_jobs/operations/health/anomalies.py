@@ -119,17 +119,25 @@ def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> I
         usual = baseline.runs_p95.get(job.name)
         if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):
             problem = (
-                f"{job.name} has been running for {duration(seconds)} on {host} (job {job.id}); 95 % of its runs take "
-                f"less than {duration(max(usual, 1.0))}."
+                f"{job.name} has been running for {duration(seconds)} on {host} (job {job.id}); its p95 run time "
+                f"is at most {duration(max(usual, 1.0))}."
             )
-            yield Finding("long-job", problem, f"Stop it with `flask jobs stop {job.id}`.", job.id)
+            yield Finding(
+                "long-job",
+                problem,
+                f"Stop it with `flask jobs stop {job.id}`.",
+                job.id,
+                title=f"{job.name} is unusually slow",
+            )
 
 
 def _failure(kind: str, cause: FailureCause, often: str) -> Finding:
     place = place_of(cause.error)
     error = f"{cause.error.type.rpartition('.')[2]}{f' in {place}' if place else ''}"
     advice = (
-        f"See the jobs with `flask jobs failed --cause {cause.key}`, and retry them with `flask jobs retry --cause "
-        f"{cause.key}` when that is repaired."
+        f"List the jobs with `flask jobs failed --cause {cause.key}`, and retry them with `flask jobs retry --cause "
+        f"{cause.key}` once the cause is fixed."
     )
-    return Finding(kind, f"{cause.name} has failed {often} with {error}.", advice, cause.key)
+    title = f"New failure in {cause.name}" if kind == "new-failure" else f"Failure spike in {cause.name}"
+    problem = f"{cause.name} has failed {often} with {error}."
+    return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count)

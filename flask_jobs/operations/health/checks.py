@@ -14,7 +14,7 @@ from ...errors import CapabilityMissing, ConfigurationError, ConnectionLost, Inv
 from ...introspection import signature_of
 from ...job import Job
 from ...registry import options
-from ...registry.registry import Registry
+from ...registry.registry import Registry, find_misspellings
 from ...worker.settings import check_timeouts, job_timeouts
 from ..findings import Finding
 from ..records.notes import store_time
@@ -56,7 +56,18 @@ def check_app(
 
 def collect_warnings(state: AppState) -> list[Finding]:
     """Return what works but is probably a mistake. Warnings do not make `flask jobs check` fail."""
-    return [*(Finding("settings", message) for message in state.config.warnings()), *check_cron_steps(state)]
+    warnings = [*(Finding("settings", message) for message in state.config.warnings()), *check_cron_steps(state)]
+    for name, cls in state.registry.jobs().items():
+        messages = (*find_misspellings(cls), *options.find_shadowed(cls))
+        warnings += [Finding("options", message, subject=name) for message in messages]
+    return warnings
+
+
+def check_grace(timeout: float, grace: float) -> Iterator[Finding]:
+    """Check that a shutdown waits as long as the workers' `--timeout` lets jobs run."""
+    if timeout > grace:
+        problem = f"--timeout lets jobs run for {timeout:g} s, but a shutdown interrupts them after {grace:g} s."
+        yield Finding("timeout", problem, f"Set --grace {timeout:g}, or lower --timeout.", "--grace")
 
 
 def check_jobs(state: AppState) -> Iterator[Finding]:
@@ -95,8 +106,8 @@ def check_consumers(state: AppState) -> Iterator[Finding]:
         name = state.config.default if connection is None else connection
         settings = state.config.connections.get(name)
         if settings is None or "store" not in settings.options:
-            problem = f"The consumer {task.__name__} of queue {queue} gets no messages."
-            advice = f"The connection {name!r} has no message broker: name one with the driver rabbitmq or sqs."
+            problem = f"The consumer {task.__name__} of queue {queue} will not receive messages."
+            advice = f"The connection {name!r} has no message broker: use one with the rabbitmq or sqs driver."
             yield Finding("consumer", problem, advice, state.registry.name_of(task))
 
 
@@ -104,7 +115,7 @@ def check_declared_schedules(state: AppState) -> Iterator[Finding]:
     """Check that the connections of all schedules exist and have workers."""
     for name, schedule in state.registry.schedules.by_name.items():
         if schedule.connection is not None and schedule.connection not in state.config.connections:
-            advice = f"Known are {', '.join(state.config.connections)}."
+            advice = f"Configured connections: {', '.join(state.config.connections)}."
             problem = f"The schedule {name} cannot fire: there is no connection {schedule.connection!r}."
             yield Finding("schedule", problem, advice, name)
     for problem in state.idle_schedules():
@@ -145,9 +156,9 @@ def compare_clocks(connection: str, *, store: float, host: float) -> Iterator[Fi
     if abs(difference := host - store) > CLOCK_TOLERANCE:
         problem = (
             f"The clock of this host is {abs(difference):.0f} s {'ahead of' if difference > 0 else 'behind'} that of "
-            f"the store of connection {connection}, so jobs that are due at an instant start too early or too late."
+            f"the store of connection {connection}, so jobs scheduled for a specific time start early or late."
         )
-        yield Finding("clock", problem, "Set both clocks by NTP.", connection=connection)
+        yield Finding("clock", problem, "Synchronize both clocks with NTP.", connection=connection)
 
 
 def check_names(registry: Registry, connection: str, driver: Driver) -> Iterator[Finding]:

@@ -17,17 +17,20 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from ...execution.attempt_log import OUTCOMES
 from ..findings import KINDS
-from ..records.stats import BOUNDS, Histogram, Stats
+from ..records.stats import BOUNDS, Histogram, JobStats, Stats
 from .status import StoreStatus
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 
-def exposition(stats: Stats, processes: Mapping[str, int], status: StoreStatus | None) -> str:
+def exposition(
+    stats: Stats, processes: Mapping[str, int], status: StoreStatus | None, *, expected: Sequence[tuple[str, str]] = ()
+) -> str:
     """Return all metrics as text. Without a `status` those that concern the store are left out."""
     registry = CollectorRegistry()
-    registry.register(_Collector([*_of_stats(stats), *_of_pools(processes), *_of_store(status)]))
+    registry.register(_Collector([*_of_stats(stats, expected), *_of_pools(processes), *_of_store(status)]))
     return generate_latest(registry).decode()
 
 
@@ -39,15 +42,16 @@ class _Collector(Collector):
         return self._metrics
 
 
-def _of_stats(stats: Stats) -> Iterator[Metric]:
+def _of_stats(stats: Stats, expected: Sequence[tuple[str, str]]) -> Iterator[Metric]:
     ended = CounterMetricFamily(
         "flask_jobs_ended", "Attempts that have ended, by outcome", labels=("queue", "name", "outcome")
     )
     labels = ("queue", "name")
     waits = HistogramMetricFamily("flask_jobs_wait_seconds", "How long jobs were due before they ran", labels=labels)
     runs = HistogramMetricFamily("flask_jobs_run_seconds", "How long attempts ran", labels=labels)
-    for queue, name, job in stats:
-        for outcome, count in list(job.outcomes.items()):  # the recorder may add one meanwhile
+    rows = {pair: JobStats() for pair in expected} | {(queue, name): job for queue, name, job in stats}
+    for (queue, name), job in rows.items():
+        for outcome, count in {**dict.fromkeys(OUTCOMES, 0), **job.outcomes}.items():
             ended.add_metric((queue, name, outcome), count)
         waits.add_metric((queue, name), _buckets(job.waits), job.waits.seconds)
         runs.add_metric((queue, name), _buckets(job.runs), job.runs.seconds)
@@ -86,7 +90,9 @@ def _of_store(status: StoreStatus | None) -> Iterator[Metric]:
         ):
             jobs.add_metric((queue.name, state), count)
         oldest.add_metric((queue.name,), queue.waiting)
-    findings = GaugeMetricFamily("flask_jobs_findings", "What needs an operator, by kind", labels=("kind",))
+    findings = GaugeMetricFamily("flask_jobs_findings", "Open alerts, by kind", labels=("kind",))
     for kind in KINDS:
         findings.add_metric((kind,), sum(finding.kind == kind for finding in status.findings))
     yield from (jobs, oldest, findings)
+    if status.failed is not None:
+        yield GaugeMetricFamily("flask_jobs_failed_jobs", "Failed jobs awaiting a retry or deletion", status.failed)

@@ -6,16 +6,16 @@ Only the leader reports the state of the store, so that sums across supervisors 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 
 from ... import clock
 from ...app_state import BoundConnection
 from ..records.notes import NoteStore
-from ..records.stats import HOUR, Stats, prefetch_limits, read_stats, sum_stats
+from ..records.stats import HOUR, MOST_JOBS, Stats, prefetch_limits, read_stats, sum_stats
 from .checks import check_server
-from .status import FINDING_NOTES, StoreStatus, read_findings
+from .status import STATUS_NOTES, StoreStatus, read_status
 
 _DAY = 24 * HOUR
 
@@ -34,8 +34,17 @@ class Answer:
         return self.status is HTTPStatus.OK
 
 
-def metrics(stats: Stats, processes: Mapping[str, int], status: StoreStatus | None = None) -> Answer:
-    """Render the metrics for Prometheus. `processes` is the target number of processes per pool."""
+def metrics(
+    stats: Stats,
+    processes: Mapping[str, int],
+    status: StoreStatus | None = None,
+    *,
+    expected: Sequence[tuple[str, str]] = (),
+) -> Answer:
+    """Render the metrics for Prometheus. `processes` is the target number of processes per pool.
+
+    The series of the `expected` pairs of queue and job name start at 0, so that their first increase is visible.
+    """
     try:
         from .exposition import CONTENT_TYPE, exposition
     except ModuleNotFoundError as error:
@@ -43,20 +52,31 @@ def metrics(stats: Stats, processes: Mapping[str, int], status: StoreStatus | No
             raise
         message = 'Metrics need the extra "metrics" of flask_jobs: pip install "prometheus-client>=0.20"'
         return Answer(message, HTTPStatus.NOT_IMPLEMENTED)
-    return Answer(exposition(stats, processes, status), content_type=CONTENT_TYPE)
+    return Answer(exposition(stats, processes, status, expected=expected), content_type=CONTENT_TYPE)
 
 
 def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
     """Render the metrics of all hosts. Counters reset at midnight UTC, which Prometheus treats as a restart."""
     today = clock.now() // _DAY * _DAY
     of_store = check_server(bound.name, bound.driver)
-    notes = NoteStore(bound.driver, {**FINDING_NOTES, **prefetch_limits(HOUR, 25)})
-    status = read_findings(bound, of_store, notes=notes)
+    notes = NoteStore(bound.driver, {**STATUS_NOTES, **prefetch_limits(HOUR, 25)})
+    status = read_status(bound, of_store, notes=notes)
     processes: Counter[str] = Counter()
     for report in status.supervisors:
         if not report.is_silent:
             processes[pool_name(report.name, report.queues)] += len(report.workers)
-    return metrics(sum_stats(read_stats(notes, since=today, span=HOUR).values()), processes, status)
+    stats = sum_stats(read_stats(notes, since=today, span=HOUR).values())
+    return metrics(stats, processes, status, expected=expected_series(bound))
+
+
+def expected_series(bound: BoundConnection, queues: Collection[str] | None = None) -> list[tuple[str, str]]:
+    """Return the default queue and the name of the connection's registered jobs, optionally only for these queues."""
+    pairs = [
+        (cls.queue if isinstance(cls.queue, str) else bound.settings.queue, name)
+        for name, cls in bound.state.registry.jobs().items()
+        if (cls.connection or bound.state.config.default) == bound.name
+    ]
+    return [pair for pair in pairs if queues is None or pair[0] in queues][:MOST_JOBS]
 
 
 def pool_name(name: str | None, queues: tuple[str, ...]) -> str:

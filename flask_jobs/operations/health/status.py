@@ -15,18 +15,20 @@ from ...execution.attempt_log import FAILED
 from ...stored import Sizes
 from .. import documents
 from ..findings import Finding, worst_first
-from ..queues import QueueStatus, check_queues, read_queues
+from ..queues import QueueStatus, active_queues, check_queues, read_queues
 from ..records.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
-from ..records.notes import HEARTBEATS, QUEUE_SIZES, NoteStore, store_time
+from ..records.notes import HEARTBEATS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
 from ..records.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
 from ..records.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
 from ..schedules import check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
+from .attempts import check_attempts
 from .checks import compare_clocks
+from .partitions import check_partitions
 
 # What `read_findings` and `read_status` prefetch.
 FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **prefetch_limits(MINUTE, 11)}
-STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, **prefetch_limits(MINUTE, 61)}
+STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefetch_limits(MINUTE, 61)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +85,12 @@ def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: N
 
 
 def read_findings(
-    bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteStore | None = None, last_hour: bool = False
+    bound: BoundConnection,
+    of_store: Sequence[Finding],
+    *,
+    notes: NoteStore | None = None,
+    last_hour: bool = False,
+    is_leader: bool = False,
 ) -> StoreStatus:
     """Read only what alerts need, plus the last hour's statistics and all rates if `last_hour` is set.
 
@@ -94,8 +101,11 @@ def read_findings(
     now, host_time = notes.present or store_time(driver), clock.now()
     supervisors = read_heartbeats(notes)
     levels = recent_queue_sizes(notes, now=now) if last_hour else None
-    queues = read_queues(driver, also=[bound.settings.queue], supervisors=supervisors, levels=levels)
     minutes = read_stats(notes, since=now - (HOUR if last_hour else RECENT))
+    also = {bound.settings.queue, *active_queues(minutes)}
+    queues = read_queues(driver, also=also, supervisors=supervisors, levels=levels)
+    if not last_hour and any(queue.size.delayed for queue in queues):  # a backoff may outlast the recent minutes
+        minutes = read_stats(notes, since=now - HOUR)
     recent = {begins: stats for begins, stats in minutes.items() if begins > now - RECENT - MINUTE}
     late_after = bound.state.config.queue_is_late_after
     # The leader reads this every few seconds. Only the sentence about a late queue needs the rates.
@@ -110,6 +120,8 @@ def read_findings(
             *check_heartbeats(supervisors, retry_after=bound.settings.retry_after),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
             *read_anomalies(driver, supervisors, recent, notes, now=now),
+            *check_attempts(driver, queues, minutes, now=now),
+            *check_partitions(driver, queues, notes, now=now, is_leader=is_leader),
             *of_store,
             *compare_clocks(bound.name, store=now, host=host_time),
         ]

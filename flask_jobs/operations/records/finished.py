@@ -130,7 +130,7 @@ class FinishedNotes:
 
     def _bodies(self, chosen: Sequence[EndedAttempt]) -> Iterator[Note]:
         for attempt in chosen if self._keep_fields else ():
-            if len(text := json.dumps(attempt.body)) <= LONGEST_NOTE:
+            if attempt.body and len(text := json.dumps(attempt.body)) <= LONGEST_NOTE:
                 yield Note(FINISHED_BODIES.name, attempt.id, text, self._keep, At(_ended_at(attempt)))
 
 

@@ -184,8 +184,11 @@ def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float)
             if report.host == host and death.seconds_ago + report.seconds_ago <= DEATHS_WITHIN
         ]
         if len(deaths) >= MANY_DEATHS:
-            problem = f"Workers on {host} keep dying: {len(deaths)} in ten minutes. The last one {min(deaths)[1]}."
-            yield Finding("dying-workers", problem, "The log of `flask jobs work` names the jobs that ran.", host)
+            problem = (
+                f"Workers on {host} have crashed {len(deaths)} times in ten minutes. The last one {min(deaths)[1]}."
+            )
+            advice = "Check the log of `flask jobs work` for the jobs they were running."
+            yield Finding("dying-workers", problem, advice, host, title=f"Workers on {host} keep crashing")
     yield from _old_code(live)
 
 
@@ -196,13 +199,13 @@ def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
 
 def _silence(report: SupervisorReport, retry_after: float) -> Finding:
     left = retry_after - report.seconds_ago
-    jobs = f"return to their queues within {duration(left)}" if left > 0 else "have returned to their queues"
+    jobs = f"will be requeued within {duration(left)}" if left > 0 else "have been requeued"
     problem = (
         f"The workers on {report.host} (supervisor {report.pid}) have not reported for {duration(report.seconds_ago)}. "
-        f"The jobs that they ran {jobs}."
+        f"Their jobs {jobs}."
     )
-    advice = "See whether the host runs and reaches the store, and start `flask jobs work` there again."
-    return Finding("silent-host", problem, advice, report.host)
+    advice = "Check that the host is up and can reach the store, then restart `flask jobs work` on it."
+    return Finding("silent-host", problem, advice, report.host, title=f"Host {report.host} is not reporting")
 
 
 def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:
@@ -221,7 +224,7 @@ def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:
         problem = (
             f"Workers on {hosts} run version {old[0].version}, while others have run {newest} for {duration(since)}."
         )
-        yield Finding("old-code", problem, "Let them start again with `flask jobs restart`.", hosts)
+        yield Finding("old-code", problem, "Restart them with `flask jobs restart`.", hosts)
 
 
 def supervisor_key(host: str, pid: int) -> str:

@@ -1,6 +1,6 @@
 """Notes are expiring records in the store. A new kind needs no migration and no driver code.
 
-Twelve kinds are declared below, each with the module that parses it. Two more carry delivery guarantees and call the
+Most kinds are declared below, each with the module that parses it. Two more carry delivery guarantees and call the
 driver directly: ``schedule`` (`scheduling.scheduler`) and ``sent-and-stored`` (`drivers.brokers`).
 """
 
@@ -38,12 +38,14 @@ class NoteKind:
 AUDIT_LOG = NoteKind("actions", 90 * _DAY, keep=10_000)  # audit_log
 CONTROL_COMMANDS = NoteKind("orders", 60.0)  # remote_control
 DEPLOYS = NoteKind("deploys", 90 * _DAY, keep=1_000)  # deploys
+FAILED_RUNS = NoteKind("failed-runs", 400 * _DAY, keep=1_000)  # schedules
 FINISHED_JOBS = NoteKind("finished", _HOUR)  # finished; the setting `keep_finished` overrides the retention
 FINISHED_BODIES = NoteKind("finished-bodies", _HOUR)  # likewise
 HEARTBEATS = NoteKind("roster", _HOUR)  # heartbeats
 OPEN_FINDINGS = NoteKind("findings", 30 * _DAY)  # supervisor.leader
 QUEUE_SIZES = NoteKind("levels", 6 * _HOUR)  # queue_sizes
 RETRIED_IDS = NoteKind("retries", 7 * _DAY, keep=100)  # jobs.lookup
+STOPPED_PARTITIONS = NoteKind("stopped-partitions", 120.0)  # health.partitions
 RAW_STATS = NoteKind("figures-new", _HOUR)  # stats
 MINUTE_STATS = NoteKind("figures-60", 6 * _HOUR)  # stats
 HOUR_STATS = NoteKind("figures-3600", 14 * _DAY)  # stats

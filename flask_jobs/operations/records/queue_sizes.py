@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import astuple, dataclass, fields
+from dataclasses import astuple, dataclass, field, fields
 
 from ... import clock
 from ...driver import PORTION, Driver, Inspectable, KeepsNotes, StoresFailedJobs
@@ -47,10 +47,14 @@ _FEWEST_JOBS = 10
 
 @dataclass(frozen=True, slots=True)
 class QueueRates:
-    """Average jobs per minute that left and entered a queue. `added` is None until there are enough snapshots."""
+    """Average jobs per minute that left and entered a queue. `added` is None until there are enough snapshots.
+
+    `trend` is the change in ready jobs per minute, over the last minute or two only.
+    """
 
     ended: float = 0.0
     added: float | None = None
+    trend: float | None = field(default=None, compare=False)
 
 
 class QueueSizeRecorder:
@@ -59,13 +63,15 @@ class QueueSizeRecorder:
     def __init__(self, driver: Inspectable) -> None:
         self._driver = driver
         self._due = clock.monotonic()
+        self.failed: int | None = None
+        """The number of failed jobs at the last snapshot."""
 
     def __call__(self) -> None:
         driver, began = self._driver, clock.monotonic()
         if began < self._due or not isinstance(driver, KeepsNotes):
             return
         snapshots = {queue: astuple(driver.size(queue)) for queue in driver.queues()[:_MOST_QUEUES]}
-        failed = driver.count_failed() if isinstance(driver, StoresFailedJobs) else 0
+        self.failed = failed = driver.count_failed() if isinstance(driver, StoresFailedJobs) else 0
         self._due = began + max(_COUNT_EVERY, _TIMES_ITS_COST * (clock.monotonic() - began))
         text = json.dumps(snapshots if failed <= COUNTED else {**snapshots, _FAILED: [failed]})
         if len(text) <= LONGEST_NOTE:
@@ -125,8 +131,18 @@ def rates(stats: Stats, snapshots: Mapping[float, Mapping[str, Sizes]], *, secon
         count = stats.total(queue=queue).ended
         ended = count * MINUTE / (seconds if count >= _FEWEST_JOBS else max(seconds, MINUTE))
         grown = _total(last.get(queue)) - _total(first.get(queue))
-        found[queue] = QueueRates(ended, max(0.0, ended + grown / minutes) if minutes >= 1.0 else None)
+        added = max(0.0, ended + grown / minutes) if minutes >= 1.0 else None
+        found[queue] = QueueRates(ended, added, _trend(queue, snapshots))
     return found
+
+
+def _trend(queue: str, snapshots: Mapping[float, Mapping[str, Sizes]]) -> float | None:
+    last = max(snapshots, default=0.0)
+    earlier = max((at for at in snapshots if at <= last - MINUTE), default=None)
+    if earlier is None:
+        return None
+    before, after = (snapshots[at].get(queue, Sizes()).ready for at in (earlier, last))
+    return (after - before) * MINUTE / (last - earlier)
 
 
 def measure_queues(

@@ -7,10 +7,13 @@ of reading them does not depend on the number of supervisors.
 from __future__ import annotations
 
 import json
+import math
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from operator import mul
 from typing import Any
 
@@ -33,6 +36,8 @@ _MOST_CAUSES = 200
 
 MINUTE, HOUR = 60.0, 3_600.0
 
+Row = Sequence[Any]
+"""A stored `JobStats`: queue, name, outcomes, buckets and sum of waits, the same of runs, longest wait and run."""
 
 _ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
@@ -45,10 +50,14 @@ _TIMED = {DONE, FAILED, RETRIED}
 
 @dataclass(slots=True)
 class Histogram:
-    """The number of values in each bucket of `BOUNDS`, and their sum in seconds."""
+    """The number of values in each bucket of `BOUNDS`, with their sum and maximum in seconds.
+
+    `longest` is infinite if it is unknown, because an earlier release recorded some of the values.
+    """
 
     counts: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS) + 1))
     seconds: float = 0.0
+    longest: float = 0.0
 
     @property
     def total(self) -> int:
@@ -59,28 +68,26 @@ class Histogram:
         """Count a value."""
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.seconds += seconds
+        self.longest = max(self.longest, seconds)
 
     def merge(self, other: Histogram) -> None:
         """Add the values of another histogram."""
         self.counts = [mine + others for mine, others in zip(self.counts, other.counts, strict=True)]
         self.seconds += other.seconds
+        self.longest = max(self.longest, other.longest)
 
     def quantile(self, share: float) -> float | None:
-        """Estimate a quantile by interpolation, in seconds, capped at the largest bound.
-
-        None if there are no values.
-        """
-        # No value can exceed its bucket's lower bound by more than the combined excess of all values.
+        """Estimate a quantile by interpolation, in seconds. None if there are no values."""
+        # The values in a bucket cannot exceed its lower bound by more than the combined excess of all values.
         excess = self.seconds - sum(map(mul, self.counts, (0.0, *BOUNDS)))
-        left = share * self.total
-        if not left:
-            return None
-        low = 0.0
-        for count, high in zip(self.counts, BOUNDS, strict=False):
-            if count >= left:
-                return low + min((high - low) * left / count, excess if excess > 0 else high)
-            left, low = left - count, high
-        return low
+        rank, low = math.ceil(share * self.total), 0.0
+        for count, bound in zip(self.counts, (*BOUNDS, math.inf), strict=True):
+            if 0 < rank <= count:
+                if math.isinf(width := min(bound, self.longest) - low):
+                    return low
+                return low + min(width * rank / count, excess / (count - rank + 1) if excess > 0 else width)
+            rank, low = rank - count, bound
+        return None
 
 
 @dataclass(slots=True)
@@ -95,6 +102,17 @@ class JobStats:
     def ended(self) -> int:
         """The number of jobs that left the queue permanently."""
         return sum(self.outcomes[outcome] for outcome in (DONE, SKIPPED, FAILED))
+
+    @property
+    def errors(self) -> int:
+        """The number of failed attempts, whether retried or not."""
+        return self.outcomes[FAILED] + self.outcomes[RETRIED]
+
+    @property
+    def failure_rate(self) -> float | None:
+        """The share of attempts that failed, not counting skipped and released ones. None without attempts."""
+        attempts = self.errors + self.outcomes[DONE]
+        return self.errors / attempts if attempts else None
 
     def merge(self, other: JobStats) -> None:
         """Add other stats."""
@@ -130,9 +148,13 @@ class Stats:
             if outcome in _TIMED:
                 runs.counts[bisect_left(BOUNDS, seconds)] += 1
                 runs.seconds += seconds
+                if seconds > runs.longest:
+                    runs.longest = seconds
                 if due and started > due:
                     waits.counts[bisect_left(BOUNDS, started - due)] += 1
                     waits.seconds += started - due
+                    if started - due > waits.longest:
+                        waits.longest = started - due
                 elif due:
                     waits.counts[0] += 1
             if cause:
@@ -194,6 +216,7 @@ def _rows(rows: Sequence[tuple[str, str, JobStats]], most: int) -> list[list[Any
             round(stats.waits.seconds, 3),
             _trimmed(stats.runs.counts),
             round(stats.runs.seconds, 3),
+            *(None if math.isinf(each.longest) else round(each.longest, 6) for each in (stats.waits, stats.runs)),
         ]
         for queue, name, stats in kept
     ]
@@ -209,10 +232,8 @@ def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
     stats = Stats()
     try:
         document = json.loads(note.text)
-        for queue, name, outcomes, *numbers in document["jobs"]:
-            stats._at(queue, name).merge(
-                JobStats(Counter(outcomes), _histogram(*numbers[:2]), _histogram(*numbers[2:4]))
-            )
+        for row in document["jobs"]:
+            stats._at(row[0], row[1]).merge(_load_row(*row[2:9]))
         stats.lost = int(document.get("lost", 0))
         stats.causes.update(document.get("causes", {}))
         return stats, list(document.get("sources", ()))
@@ -220,8 +241,14 @@ def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
         return Stats(), []
 
 
-def _histogram(counts: Sequence[int], seconds: float) -> Histogram:
-    return Histogram([*counts, *[0] * (len(BOUNDS) + 1 - len(counts))], seconds)
+def _load_row(outcomes: Mapping[str, int], *numbers: Any) -> JobStats:
+    """Convert the columns after queue and name. Rows of earlier releases lack the two maximums."""
+    return JobStats(Counter(outcomes), _histogram(*numbers[:2], *numbers[4:5]), _histogram(*numbers[2:4], *numbers[5:]))
+
+
+def _histogram(counts: Sequence[int], seconds: float, longest: float | None = None) -> Histogram:
+    padded = [*counts, *[0] * (len(BOUNDS) + 1 - len(counts))]
+    return Histogram(padded, seconds, math.inf if longest is None else longest)
 
 
 def raw_note(key: str, minute: float, stats: Stats) -> Note:
@@ -270,6 +297,32 @@ def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[Stored
         if note.key not in contained:
             stats.merge(_parse(note)[0])
     return {begins: sums[begins][0] for begins in sorted(sums)}
+
+
+def read_rows(reader: NoteStore, *, since: float, span: float) -> Iterator[tuple[float, Row]]:
+    """Yield the stored rows behind `read_stats`, each with its timestamp. Add them up with `sum_rows`."""
+    raw, rolled_up = reader.newest(RAW_STATS, since=since, limit=PORTION), set()
+    for note in (*reader.newest(_ROLLUPS[span], since=since, limit=PORTION), *raw):
+        with suppress(ValueError, KeyError, TypeError, AttributeError):  # an unknown format
+            document = json.loads(note.text)
+            rolled_up.update(document.get("sources", ()))
+            if note.key not in rolled_up:
+                yield from ((note.at, row) for row in document["jobs"] if len(row) >= 7)
+
+
+def sum_rows(rows: Sequence[Row]) -> JobStats:
+    """Add up stored rows column by column, which is several times faster than merging them one by one."""
+    if not rows:
+        return JobStats()
+    _, _, outcomes, waits, waited, runs, ran, *longest = zip_longest(*rows)
+    return _load_row(
+        {outcome: sum(each.get(outcome, 0) for each in outcomes) for outcome in set().union(*outcomes)},
+        [*map(sum, zip_longest(*waits, fillvalue=0))],
+        sum(waited),
+        [*map(sum, zip_longest(*runs, fillvalue=0))],
+        sum(ran),
+        *(None if None in column else max(column) for column in longest[:2]),
+    )
 
 
 def sum_stats(stats: Iterable[Stats]) -> Stats:

@@ -30,7 +30,7 @@ def test_an_app_in_order_has_no_findings(shop: Any) -> None:
 
     result = shop.invoke("check")
 
-    assert (result.exit_code, result.output) == (0, "Nothing is wrong.\n")
+    assert (result.exit_code, result.output) == (0, "No problems found.\n")
     assert shop.json("check") == {"connections": ["database"], "findings": []}
 
 
@@ -145,3 +145,23 @@ def test_a_worker_says_the_same_at_its_start(shop: Any, caplog: pytest.LogCaptur
     assert "There are no jobs in queue 'vidoe'. Did you mean 'video'?" in result.stderr
     assert len(findings) == 2
     assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"] == findings
+
+
+def test_an_explicit_timeout_is_compared_with_the_grace_period(shop: Any) -> None:
+    too_short = shop.invoke("check", "--timeout", "300", "--grace", "10")
+
+    assert (too_short.exit_code, "Set --grace 300" in too_short.stdout) == (1, True)
+    assert shop.invoke("check", "--timeout", "300").exit_code == 1
+    assert shop.invoke("check", "--timeout", "300", "--grace", "300").exit_code == 0
+
+
+def test_a_warning_at_import_is_not_followed_by_an_all_clear(shop: Any) -> None:
+    jobs = Jobs()
+    with pytest.warns(UserWarning, match="Did you mean"):
+        jobs.register("video.convert")(type("Convert", (Job,), {"max_atempts": 10}))
+
+    result = checked(app_with(jobs, shop.folder))
+
+    assert result.exit_code == 0
+    assert result.stdout.startswith("Warning: Convert.max_atempts is not an option")
+    assert "No problems" not in result.stdout

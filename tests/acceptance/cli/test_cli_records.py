@@ -103,7 +103,7 @@ def test_status_tells_how_many_jobs_end_in_each_queue(shop: Any) -> None:
 
     assert 0.9 <= mail["out_a_minute"] <= 1.3
     assert mail["in_a_minute"] is None
-    assert " Out a minute" in said  # what came in is not known yet
+    assert " Jobs/min" in said  # what came in is not known yet
 
 
 def test_status_tells_how_the_jobs_of_the_last_hour_have_ended(shop: Any) -> None:
@@ -124,7 +124,7 @@ def test_status_tells_of_jobs_that_are_between_two_attempts(shop: Any) -> None:
     shop.dispatch(shop.module.Boom())
     shop.work("--tries", "2", "--backoff", "60")
 
-    assert "Last hour: 0 done, 0 failed, 1 retried after an error, " in shop.invoke("status").stdout
+    assert "Last hour: 0 done, 0 failed, 1 retried, " in shop.invoke("status").stdout
     assert "next attempt in " in shop.invoke("list").stdout
 
 

@@ -27,8 +27,9 @@ def test_status_says_first_what_needs_attention(shop: Any) -> None:
 
     result, document = shop.invoke("status"), shop.json("status")
 
-    first, empty, *_ = result.stdout.splitlines()
-    assert first.startswith("! No worker serves queue mail: its oldest job has been due for 10 min. Start a worker")
+    title, first, empty, *_ = result.stdout.splitlines()
+    assert title == "! Queue mail has no active workers"
+    assert first.startswith("  No worker serves queue mail: its oldest job has been due for 10 min. Start a worker")
     assert (result.exit_code, empty) == (0, "")
     assert [(finding["kind"], finding["subject"]) for finding in document["findings"]] == [("unserved-queue", "mail")]
 

@@ -7,6 +7,7 @@ from flask_jobs.drivers.database.servers import connection_cache
 from flask_jobs.envelope import Room
 from flask_jobs.errors import StoreRefused
 from flask_jobs.ids import new_id
+from flask_jobs.operations.health.checks import check_server
 from tests.faults.stores import own_server
 from tests.faults.support import job
 from tests.support.databases import make_database
@@ -40,6 +41,17 @@ def test_a_server_that_stays_read_only_is_named_with_what_to_do(engine, driver):
 
     with pytest.raises(StoreRefused, match=r"it is read-only; nothing was written\. Let the url name the primary"):
         driver.push([job()])
+
+
+def test_the_health_check_reports_a_read_only_server(engine, driver):
+    driver.prepare()
+    assert check_server("database", driver) == []
+    sa.event.listen(driver.engine, "connect", lambda raw, _: raw.cursor().execute(READ_ONLY[engine.dialect.name]))
+    driver.engine.dispose()
+
+    (finding,) = check_server("database", driver)
+
+    assert "read-only" in finding.problem
 
 
 @pytest.mark.slow

@@ -54,6 +54,17 @@ def test_a_full_server_refuses_a_push_and_keeps_nothing_of_it(full_server, open_
     assert full_server.client().hlen(f"{{{prefix}:redis}}:jobs") == 2
 
 
+def test_the_health_check_reports_a_full_server(full_server, open_driver):
+    driver = open_driver(full_server.url)
+    assert driver.problems() == []
+    fill(full_server)
+
+    (problem,) = driver.problems()
+
+    assert problem.startswith("Jobs cannot be dispatched.")
+    assert "maxmemory" in problem
+
+
 def test_a_full_server_keeps_nothing_of_a_key_a_chain_or_a_batch(full_server, open_driver, prefix):
     driver = open_driver(full_server.url)
     plan = batch(2)

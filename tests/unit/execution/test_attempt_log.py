@@ -2,6 +2,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import NOW, Ack, Entry, Envelope, ErrorRecord, Event, Fail, Release, Room, Settled, Settlement
 from flask_jobs.execution.attempt_log import AttemptLog, EndedAttempt, read_attempts
@@ -10,6 +12,7 @@ from flask_jobs.execution.outcome import Done
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.registry.options import WorkerDefaults, resolve
+from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
 
 
 def settlements() -> list[Settlement]:
@@ -95,3 +98,14 @@ def test_the_body_is_told_only_if_the_fields_are_to_be_kept() -> None:
     AttemptLog(reader, keep_fields=True).add([ended(first)], Settled())
 
     assert [read_attempts(message)[1][0].body for message in reader.messages] == ["", "the body"]
+
+
+@pytest.mark.parametrize(("sizes", "kept"), [([5, 400_000, 5], [5, 0, 5]), ([60_000] * 5, [0] * 5)])
+def test_bodies_that_do_not_fit_are_dropped_without_losing_attempts(sizes: list[int], kept: list[int]) -> None:
+    driver, ring = MemoryDriver(), MessageRing(bytearray(RING_SIZE))
+    driver.push([Push(Envelope(new_id(), "mail", "default", "x" * size)) for size in sizes])
+    acks = [Ack(driver.pop(["default"], new_id(), Room()).reservations[0]) for _ in sizes]
+
+    AttemptLog(ring.write, keep_fields=True).add(map(ended, acks), driver.settle(acks))
+
+    assert [len(attempt.body) for message in ring.read() for attempt in read_attempts(message)[1]] == kept

@@ -9,6 +9,8 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.operations.findings import Finding, worst_first
 from flask_jobs.operations.queues import QueueStatus, check_queues, read_queue
 from flask_jobs.operations.records.heartbeats import SupervisorReport
+from flask_jobs.operations.records.queue_sizes import rates
+from flask_jobs.operations.records.stats import Stats
 from flask_jobs.stored import Sizes
 
 
@@ -45,12 +47,12 @@ def test_findings_say_what_is_wrong_and_what_to_do_the_worst_first() -> None:
             "Start a worker with `flask jobs work --queue reports`."
         ),
         (
-            "Queue video is late: its oldest job has been due for 14 min. "
-            "Start more workers, or see with `flask jobs list --queue video --state running` what they do."
+            "Queue video is backed up: its oldest job has been due for 14 min. "
+            "Start more workers, or look for slow jobs with `flask jobs list --queue video --state running`."
         ),
         (
-            "Queue mail is late: its oldest job has been due for 10 min. "
-            "Start more workers, or see with `flask jobs list --queue mail --state running` what they do."
+            "Queue mail is backed up: its oldest job has been due for 10 min. "
+            "Start more workers, or look for slow jobs with `flask jobs list --queue mail --state running`."
         ),
         "Queue letters is paused, and its oldest job has been due for 2 h. Resume it with `flask jobs resume letters`.",
     ]
@@ -92,3 +94,20 @@ def test_a_queue_whose_workers_are_paused_says_how_to_let_them_go_on() -> None:
 def test_a_queue_is_late_when_the_app_says_so() -> None:
     assert found(queue(waiting=31), late_after=30)
     assert not found(queue(waiting=400), late_after=500)
+
+
+def test_a_queue_that_drains_after_a_burst_is_not_called_growing() -> None:
+    snapshots = {60.0 * minute: {"mail": Sizes(ready)} for minute, ready in enumerate([0, 900, 700, 500, 300])}
+    queue = QueueStatus("mail", Sizes(300), waiting=200, is_served=True)
+
+    (finding,) = check_queues([queue], late_after=lambda _: 30, rates=rates(Stats(), snapshots, seconds=240))
+
+    assert finding.problem.endswith("It will be empty in about 90 s.")
+
+
+def test_urgent_findings_are_ranked_by_affected_jobs_below_the_store() -> None:
+    affected = {"store": 0, "stopped-partition": 500, "unserved-queue": 2, "late-queue": 9_000}
+
+    ranked = worst_first(Finding(kind, "", affected=affected[kind]) for kind in sorted(affected))
+
+    assert [finding.kind for finding in ranked] == [*affected]

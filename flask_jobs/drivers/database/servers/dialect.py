@@ -91,7 +91,11 @@ class Dialect(ABC):
 
     def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
         """Raise the error that a write to the table would raise, without changing or locking a row."""
-        connection.execute(sa.delete(table).where(sa.false()))
+        try:
+            connection.execute(sa.delete(table).where(sa.false()))
+        except sa.exc.DBAPIError:
+            connection.invalidate()  # after a failover, a new connection reaches the new primary
+            raise
 
     def check_server(self, connection: sa.Connection) -> None:
         """Raise `ConfigurationError` if the server lacks a feature that the driver needs."""

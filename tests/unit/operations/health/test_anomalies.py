@@ -93,7 +93,7 @@ def test_what_is_usual_is_read_from_the_figures() -> None:
     habits = compute_baseline(hours, figures("new", 1.0, 2), deployed_at=NOW - HOUR)
 
     assert (habits.failures, habits.recent, habits.known_before) == ({"old": 30, "new": 5}, {"new": 2}, {"old"})
-    assert habits.runs_p95["report"] == pytest.approx(0.024, abs=0.002)
+    assert habits.runs_p95["report"] == pytest.approx(0.02, abs=0.002)
 
 
 def test_each_finding_is_told_once_when_it_begins_and_when_it_ends_also_by_another_supervisor(

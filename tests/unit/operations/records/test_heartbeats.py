@@ -73,10 +73,9 @@ def test_a_silent_host_is_named_and_when_its_jobs_come_back() -> None:
     (lately,), (long_ago,) = found(report(ago=60)), found(report(ago=300))
 
     assert lately.startswith(
-        "The workers on web-1 (supervisor 7) have not reported for 60 s. "
-        "The jobs that they ran return to their queues within 30 s."
+        "The workers on web-1 (supervisor 7) have not reported for 60 s. Their jobs will be requeued within 30 s."
     )
-    assert "have returned to their queues" in long_ago
+    assert "have been requeued" in long_ago
 
 
 def test_a_host_whose_command_was_started_again_is_not_silent() -> None:
@@ -89,7 +88,7 @@ def test_workers_that_keep_dying_are_named_with_the_latest_cause() -> None:
 
     (finding,) = found(report(deaths=deaths))
 
-    assert finding.startswith("Workers on web-1 keep dying: 3 in ten minutes. The last one exited with code 2.")
+    assert finding.startswith("Workers on web-1 have crashed 3 times in ten minutes. The last one exited with code 2.")
 
 
 @pytest.mark.parametrize(("new_since", "count"), [(590, 0), (700, 1)])

@@ -8,7 +8,6 @@ from flask_jobs import clock
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.records.stats import (
-    BOUNDS,
     HOUR,
     MOST_JOBS,
     OTHERS,
@@ -40,13 +39,14 @@ def figures(*attempts: EndedAttempt) -> Stats:
     ("values", "share", "expected"),
     [
         ([], 0.95, None),
-        ([0.02] * 100, 0.95, 0.024),
+        ([0.02] * 100, 0.95, 0.02),
         ([0.02] * 90 + [3.0] * 10, 0.5, 0.018),
-        ([0.02] * 90 + [3.0] * 10, 0.95, 3.75),
+        ([0.02] * 90 + [3.0] * 10, 0.95, 3.0),
         ([0.001], 1.0, 0.001),
         ([14.0], 0.95, 14.0),
-        ([8.0, 14.0], 0.95, 17.0),
-        ([1e6], 0.95, BOUNDS[-1]),
+        ([8.0, 14.0], 0.95, 14.0),
+        ([0.26] * 40, 0.95, 0.26),
+        ([1e6], 0.95, 1e6),
     ],
 )
 def test_a_quantile_is_estimated_within_its_class(values: list[float], share: float, expected: float | None) -> None:

@@ -1,0 +1,125 @@
+"""The Metrics page: charts over time, and a sortable table of job names."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+
+from flask import Response, request
+
+from .. import clock
+from ..operations.formatting import iso, short
+from ..operations.health.job_metrics import PERIODS, Measures, Period, read_job_metrics
+from ..operations.records.deploys import Deploy, read_deploys
+from ..operations.records.notes import NoteStore, store_time
+from ..operations.records.stats import HOUR, MINUTE
+from .answers import Visit
+from .rendering import browser_zone
+
+_DEPLOYS = 200
+
+# The width that the label of a deploy needs, in percent of a chart.
+_LABEL_WIDTH = 28.0
+
+# The seconds between two labels of the time axis and their format, by period.
+_TIME_AXES = {"1h": (900, "%H:%M"), "1d": (6 * 3_600, "%H:%M"), "2w": (3 * 86_400, "%d %b")}
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A column of the table. It also has a chart if it has a `chart` title."""
+
+    label: str
+    format: Callable[[float], str]
+    chart: str = ""
+
+
+def _format_number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 10 else "<0.001" if 0 < value < 0.001 else f"{value:.2g}"
+
+
+_COLUMNS = {
+    "done": Column("Done", _format_number),
+    "retried": Column("Retried", _format_number),
+    "failed": Column("Failed", _format_number),
+    "per_minute": Column("Jobs/min", _format_number, "Throughput (jobs/min)"),
+    "failure_rate": Column("Failure rate", lambda rate: f"{_format_number(100 * rate)}%", "Failure rate (of attempts)"),
+    "wait_p95": Column("Wait p95", short, "Wait time (p95)"),
+    "run_p95": Column("Run p95", short, "Run time (p95)"),
+}
+
+
+def job_metrics(visit: Visit) -> Response:
+    """Show throughput, failure rate, wait time and run time, over time and by job name."""
+    key, sort = _choice("period", [*PERIODS]), _choice("sort", ["per_minute", "name", *_COLUMNS])
+    order = _choice("order", ["asc", "desc"] if sort == "name" else ["desc", "asc"])
+    period, name, notes = PERIODS[key], request.args.get("name") or None, NoteStore(visit.driver)
+    totals, series = read_job_metrics(notes, period, now=store_time(visit.driver), name=name)
+    jobs, start = _sort(totals, sort, reverse=order == "desc"), min(series)
+    deploys = [deploy for deploy in read_deploys(notes, limit=_DEPLOYS) if deploy.at >= start]
+    document = {
+        "period": key,
+        "name": name,
+        "jobs": jobs,
+        "series": [{"at": iso(at), **measures} for at, measures in series.items()],
+        "deploys": [{"version": deploy.version, "at": iso(deploy.at)} for deploy in deploys],
+    }
+    return visit.show(
+        "job_metrics.html",
+        document,
+        periods=PERIODS,
+        period=key,
+        job_name=name,
+        sort=sort,
+        order=order,
+        columns=_COLUMNS,
+        rows=jobs,
+        series=series,
+        maximums={measure: _axis_maximum(measure, series) for measure, column in _COLUMNS.items() if column.chart},
+        times=_label_times(key, start),
+        marks=_place_deploys(deploys, period, start),
+    )
+
+
+def _choice(parameter: str, choices: Sequence[str]) -> str:
+    given = request.args.get(parameter, "")
+    return given if given in choices else choices[0]
+
+
+def _sort(totals: Mapping[str, Measures], column: str, *, reverse: bool) -> list[Measures]:
+    rows = [{"name": name, **totals[name]} for name in sorted(totals)]
+    return sorted(rows, key=lambda row: -1 if row[column] is None else row[column], reverse=reverse)
+
+
+def _axis_maximum(measure: str, series: Mapping[float, Measures]) -> float:
+    """Round the largest value up, so that the axis has round labels at its top and middle."""
+    largest = max(point[measure] or 0 for point in series.values()) or 1
+    unit = next((unit for unit in (HOUR, MINUTE) if measure.endswith("_p95") and largest > unit), 1.0)
+    power = unit * 10.0 ** math.floor(math.log10(largest / unit))
+    return next((factor * power for factor in (1, 2, 4, 6, 8) if factor * power >= largest), 10 * power)
+
+
+def _position(at: float, period: Period, start: float) -> float:
+    return round(100 * (at - start) / (period.step * period.count), 2)
+
+
+def _label_times(key: str, start: float) -> list[tuple[float, str]]:
+    """Return the position and text of each label of the time axis, at round times in the browser's zone."""
+    (every, pattern), period = _TIME_AXES[key], PERIODS[key]
+    midnight = clock.as_datetime(start).astimezone(browser_zone()).replace(hour=0, minute=0)
+    times = (midnight + timedelta(seconds=after) for after in range(0, int(period.step * period.count) + 86_400, every))
+    labels = ((_position(time.timestamp(), period, start), time.strftime(pattern)) for time in times)
+    return [(x, label) for x, label in labels if 0 <= x <= 96]
+
+
+def _place_deploys(deploys: Sequence[Deploy], period: Period, start: float) -> list[tuple[float, Deploy, bool]]:
+    """Return each deploy with its position and whether its label fits. Newer deploys take precedence."""
+    marks, free_until = [], math.inf
+    for deploy in deploys:
+        x = _position(deploy.at, period, start)
+        marks.append((x, deploy, x <= free_until))
+        if x <= free_until:
+            free_until = x - _LABEL_WIDTH
+    return marks

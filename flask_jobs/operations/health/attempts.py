@@ -1,0 +1,91 @@
+"""Detects jobs whose attempts are mostly failing, long before they run out of retries."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from ... import history
+from ...driver import Inspectable
+from ...execution.attempt_log import DONE, RETRIED
+from ...stored import State, StoredJob
+from ..findings import Finding
+from ..jobs.browsing import PAGE, listed_jobs
+from ..queues import QueueStatus
+from ..records.stats import MINUTE, OTHERS, Stats
+
+MIN_ATTEMPTS = 10
+"""How many failed or successful attempts it takes to judge a job."""
+
+_ERROR_TYPE = re.compile(r"(?:\S+\.)?(\w+)(?::|$)")
+
+
+@dataclass(slots=True)
+class _LatestAttempts:
+    errors: int = 0
+    done: int = 0
+    last_retry: float = 0.0
+    queues: set[str] = field(default_factory=set)
+
+
+def check_attempts(
+    driver: Inspectable, queues: Sequence[QueueStatus], minutes: Mapping[float, Stats], *, now: float
+) -> Iterator[Finding]:
+    """Yield an alert for each job name whose latest attempts mostly failed, while retries may be pending."""
+    failing = {
+        name: latest
+        for name, latest in _count_latest(minutes).items()
+        if latest.errors >= MIN_ATTEMPTS and latest.errors > latest.done and name != OTHERS
+    }
+    affected = {queue for latest in failing.values() for queue in latest.queues}
+    sample = _sample_delayed(driver, [queue.name for queue in queues if queue.size.delayed and queue.name in affected])
+    for name, latest in failing.items():
+        sizes = [queue.size for queue in queues if queue.name in latest.queues]
+        errors = [row["error"] for row in sample if row["name"] == name and row["error"] is not None]
+        may_be_delayed = len(sample) == PAGE and any(size.delayed for size in sizes)
+        may_be_due = now - latest.last_retry < 2 * MINUTE and any(size.ready or size.reserved for size in sizes)
+        if errors or may_be_delayed or may_be_due:
+            yield _describe(name, latest, errors)
+
+
+def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempts]:
+    """Go back only as many minutes as each name needs, so that outages and recoveries both show quickly."""
+    counts: defaultdict[str, _LatestAttempts] = defaultdict(_LatestAttempts)
+    for minute in sorted(minutes, reverse=True):
+        judged = {name for name, latest in counts.items() if max(latest.errors, latest.done) >= MIN_ATTEMPTS}
+        for queue, name, stats in minutes[minute]:
+            if name in judged:
+                continue
+            latest = counts[name]
+            latest.errors += stats.errors
+            latest.done += stats.outcomes[DONE]
+            if stats.outcomes[RETRIED]:
+                latest.last_retry = max(latest.last_retry, minute)
+                latest.queues.add(queue)
+    return counts
+
+
+def _sample_delayed(driver: Inspectable, queues: Sequence[str]) -> list[dict[str, Any]]:
+    """Read one page of delayed jobs, however many queues are affected."""
+
+    def convert(job: StoredJob) -> dict[str, Any]:
+        return {"id": job.envelope.id, "name": job.name, "error": history.latest_failure(job.history)}
+
+    if not queues:
+        return []
+    queue = queues[0] if len(queues) == 1 else None
+    return [
+        *listed_jobs(driver, queue=queue, state=State.DELAYED, after=None, limit=PAGE, convert=convert, names=queues)
+    ]
+
+
+def _describe(name: str, latest: _LatestAttempts, errors: Sequence[str]) -> Finding:
+    # Only the type, because a message may contain a job's arguments.
+    types = Counter(match[1] for error in errors if (match := _ERROR_TYPE.match(error)))
+    cause = f", most often with {types.most_common(1)[0][0]}" if types else ""
+    problem = f"{name} failed {latest.errors:,} of its last {latest.errors + latest.done:,} attempts{cause}."
+    advice = "Check the services it depends on. `flask jobs retries` lists the jobs that are waiting to retry."
+    return Finding("failing-attempts", problem, advice, name, title=f"{name} keeps failing", affected=latest.errors)

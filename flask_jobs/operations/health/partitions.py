@@ -1,0 +1,54 @@
+"""Detects partitions in which jobs wait behind a failed job."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from itertools import groupby
+from operator import attrgetter
+
+from ...driver import Driver
+from ...operator_capabilities import FindsStoppedPartitions
+from ...stored import StoppedPartition
+from ..findings import Finding
+from ..formatting import relative
+from ..queues import QueueStatus
+from ..records.notes import STOPPED_PARTITIONS, NoteStore
+
+SCANNED = 1_000
+"""If more jobs than this wait in partitions, pages and commands use the result of the leader's latest scan."""
+
+# As many findings as fit into a note.
+_MOST_QUEUES = 50
+
+
+def check_partitions(
+    driver: Driver, queues: Sequence[QueueStatus], notes: NoteStore, *, now: float, is_leader: bool
+) -> list[Finding]:
+    """Return one alert for each queue with stopped partitions. Its subject is the job that failed first."""
+    waiting = sum(queue.size.waiting for queue in queues)
+    if not waiting or not isinstance(driver, FindsStoppedPartitions):
+        return []
+    if waiting > SCANNED and not is_leader:
+        for note in notes.newest(STOPPED_PARTITIONS, limit=1):
+            with suppress(ValueError, TypeError):  # written by another release
+                return [Finding(**fields) for fields in json.loads(note.text)]
+    stopped = sorted(driver.stopped_partitions(), key=attrgetter("queue", "failed_at", "job_id"))
+    findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue"))][:_MOST_QUEUES]
+    if waiting > SCANNED and is_leader:
+        notes.write_if_possible(STOPPED_PARTITIONS, {"latest": json.dumps([asdict(finding) for finding in findings])})
+    return findings
+
+
+def _describe(stopped: Sequence[StoppedPartition], now: float) -> Finding:
+    first, total = stopped[0], sum(partition.waiting for partition in stopped)
+    jobs = "1 job is" if first.waiting == 1 else f"{first.waiting:,} jobs are"
+    title = f"Stopped partition in queue {first.queue}"
+    problem = f"{jobs} blocked by {first.name}, which failed {relative(min(first.failed_at, now - 1), now)}."
+    if len(stopped) > 1:
+        title = f"{len(stopped):,} stopped partitions in queue {first.queue}"
+        problem += f" In total, {total:,} jobs are blocked in {len(stopped):,} partitions."
+    advice = f"Retry it with `flask jobs retry {first.job_id}`, or delete it with `flask jobs forget`."
+    return Finding("stopped-partition", problem, advice, first.job_id, title=title, affected=total)
