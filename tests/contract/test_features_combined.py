@@ -97,6 +97,7 @@ def choose(options, pick):
 class FeaturesMachine(RuleBasedStateMachine):
     def __init__(self, shop, clear_store, advance):
         super().__init__()
+        shop.jobs.close()  # a driver remembers whether ready or delayed jobs are next, which would change a replay
         clear_store()
         advance(WINDOW - clock.now() % WINDOW)
         self.shop, self.jobs, self.driver, self.advance = shop, shop.jobs, shop.driver(), advance
@@ -329,7 +330,8 @@ def store(request, open_shop):
             yield shop, lambda: empty(shop.driver().engine)
 
 
-@pytest.mark.parametrize("examples", [15, pytest.param(200, marks=[pytest.mark.volume, pytest.mark.timeout(1800)])])
+@pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.volume)])
+@pytest.mark.timeout(1800)
 def test_the_guarantees_hold_when_features_are_combined(store, examples):
     shop, clear_store = store
     shop.jobs.limiter("probe", lambda job: Limit.every(WINDOW))
