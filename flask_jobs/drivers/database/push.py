@@ -316,9 +316,9 @@ class UniqueKeys:
             sa.update(jobs).where(of_job, is_over).values(unique_key=sa.null(), key_until=sa.null())
         )
 
-    def holder(self, transaction: Transaction, digest: str) -> str | None:
+    def holder(self, database: DatabaseBase, digest: str) -> str | None:
         """Return the id of the job that holds the key, or None."""
-        rows = transaction.rows(self._holder, {"digest": digest})
+        rows = database.read_alone(self._holder, {"digest": digest})
         return str(rows[0][0]) if rows else None
 
     def blocking_holder(self, transaction: Transaction, digest: str) -> str | None:

@@ -31,8 +31,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         """Return the id of the job that holds the unique key, or None."""
         if not self.has_tables():
             return None
-        with self.reading() as transaction:
-            return self.keys.holder(transaction, digest)
+        return self.keys.holder(self, digest)
 
     @retry_on_conflict
     def push_chain(self, chain: ChainPush) -> Pushed:
