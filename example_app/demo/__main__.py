@@ -1,4 +1,4 @@
-"""The demo: an order, a killed worker whose job runs again at once, and a failed job that is corrected and retried."""
+"""The demo: an order, a killed worker whose job runs again, a failed job that is retried, and a resumed export."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-from .shopping import Shopper, charges, invoice_files, invoice_rows, mails
+from .shopping import Shopper, add_past_orders, charges, invoice_files, invoice_rows, mails
 from .stage import DemoFailed, Process, Stage, say
+
+EXPORTED_ORDERS = 2_000
 
 
 def main() -> int:
@@ -41,8 +43,9 @@ def play(stage: Stage) -> int:
     kill_a_worker(stage, shopper, workers)
     fail(stage, shopper, workers)
     put_right(stage, shopper)
+    export_id = interrupt_export(stage, shopper, workers)
     code = close(stage, workers)
-    return summary(stage, shopper, code)
+    return summary(stage, shopper, code, export_id)
 
 
 def open_shop(stage: Stage) -> Shopper:
@@ -85,9 +88,8 @@ def start_to_work(stage: Stage) -> Process:
         "`flask jobs work` starts a worker process and watches over it. The card is charged first.\n"
         "The printer that writes the invoice is slow on purpose.",
     )
-    workers = stage.start(
-        "workers", "jobs", "work", "--queue", "default,low", "--backoff", "1", FLASK_SHOP_PRINT_SECONDS="3"
-    )
+    slow: dict[str, Any] = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}
+    workers = stage.start("workers", "jobs", "work", "--queue", "default,low", "--backoff", "1", **slow)
     stage.wait_for(
         lambda: workers.has_ended or any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
         what="half an invoice is written",
@@ -149,6 +151,28 @@ def put_right(stage: Stage, shopper: Shopper) -> None:
     say(f"Bo's order is {shopper.order(2)['status']}: the chain went on from where it had stopped.")
 
 
+def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
+    """Kill the worker during an export, wait until the next one has finished it, and return the export's id."""
+    act(
+        "The worker is killed in the middle of an export",
+        "With last year's orders added, the export takes a while. It commits a cursor after each page, so the next\n"
+        "worker resumes instead of starting over.",
+    )
+    add_past_orders(stage.folder, EXPORTED_ORDERS - 2)
+    (pid,) = workers.children()
+    print("\n    POST /exports")
+    job_id = shopper.start_export()
+    stage.wait_for(lambda: shopper.export(job_id)["fraction"] >= 0.3, what="the export makes progress")
+    say(shopper.export(job_id)["status"])
+    print(f"\n  $ kill -9 {pid}")
+    os.kill(pid, signal.SIGKILL)
+    stage.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", limit=60)
+    print()
+    say(shopper.export(job_id)["status"])
+    stage.flask("jobs", "explain", job_id)
+    return job_id
+
+
 def close(stage: Stage, workers: Process) -> int:
     """Stop the workers with SIGTERM, and return their exit code."""
     act("Closing time", "What is left are two letters, due in 14 days, that ask how it was.")
@@ -157,7 +181,7 @@ def close(stage: Stage, workers: Process) -> int:
     return workers.end(signal.SIGTERM)
 
 
-def summary(stage: Stage, shopper: Shopper, worker_code: int) -> int:
+def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) -> int:
     """Compare the results with the promises, and return the exit code."""
     act("What came of it", "")
     documents = invoice_files(stage.folder)
@@ -171,6 +195,8 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int) -> int:
         "One invoice mail for each order, none twice": mails(stage.folder, "invoice") == customers,
         "Bo was told once that his order is on hold": mails(stage.folder, "hold") == ["bo@mail.example"],
         "Both orders are shipped": all(shopper.order(number)["status"] == "shipped" for number in (1, 2)),
+        "The export resumed instead of starting over": "resumed" in shopper.export(export_id)["status"],
+        "It lists each order exactly once": shopper.exported_orders(export_id) == [*range(1, EXPORTED_ORDERS + 1)],
         "No failed job is left": failed_jobs(stage) == [],
         "No job is held or waiting, but the two letters": _sizes(sizes) == (0, 2, 0),
         "The workers stopped politely, with exit code 0": worker_code == 0,

@@ -41,12 +41,42 @@ class Shopper:
         form = urllib.parse.urlencode({"country": country}).encode()
         self._ask(f"/customers/{customer}", form, "application/x-www-form-urlencoded")
 
+    def start_export(self) -> str:
+        """Start an export of all orders, and return its id."""
+        return str(self._ask("/exports", b"")["id"])
+
+    def export(self, job_id: str) -> dict[str, Any]:
+        """The current state of an export."""
+        return self._ask(f"/exports/{job_id}")
+
+    def exported_orders(self, job_id: str) -> list[int]:
+        """Download an export, and return its order numbers."""
+        with urllib.request.urlopen(f"{self.address}/exports/{job_id}/orders.csv", timeout=10) as download:
+            return [int(line.split(b",")[0]) for line in download.readlines()[1:]]
+
     def _ask(self, path: str, body: bytes | None = None, content_type: str = "") -> dict[str, Any]:
         headers = {"Accept": "application/json"} | ({"Content-Type": content_type} if body else {})
         request = urllib.request.Request(self.address + path, body, headers)
         with urllib.request.urlopen(request, timeout=10) as answer:
             found: dict[str, Any] = json.load(answer)
             return found
+
+
+def add_past_orders(folder: Path, count: int) -> None:
+    """Insert shipped orders, so that an export has work to do."""
+    with closing(sqlite3.connect(folder / "shop.sqlite", timeout=30)) as database, database:
+        customer = database.execute(
+            "INSERT INTO customer (name, email, country, card) VALUES ('Cleo Berg', 'cleo@mail.example', 'SE', 'works')"
+        ).lastrowid
+        database.executemany(
+            "INSERT INTO shop_order (customer_id, placed_at, status) VALUES (?, datetime('now', '-1 year'), 'SHIPPED')",
+            [(customer,)] * count,
+        )
+        database.execute(
+            "INSERT INTO order_line (order_id, product, quantity, unit_cents) "
+            "SELECT id, 'Green tea', 1, 890 FROM shop_order WHERE customer_id = ?",
+            (customer,),
+        )
 
 
 def invoice_files(folder: Path) -> list[str]:

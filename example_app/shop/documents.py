@@ -1,4 +1,4 @@
-"""The shop's files. They are written atomically."""
+"""The shop's files. All but exports are written atomically."""
 
 from __future__ import annotations
 
@@ -29,6 +29,21 @@ def report_path(day: dt.date) -> Path:
     return _folder("reports") / f"sales-{day.isoformat()}.csv"
 
 
+def export_path(name: str) -> Path:
+    """The path of an export of orders."""
+    return _folder("exports") / name
+
+
+def write_at(path: Path, offset: int, data: bytes) -> int:
+    """Durably replace an existing file's content from `offset` on, and return its new size."""
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(data)
+        size = file.truncate()
+        os.fsync(file.fileno())
+    return size
+
+
 def write(path: Path, text: str) -> None:
     """Write a file atomically: readers never see a part of it, even if the writer is killed.
 
@@ -44,11 +59,11 @@ def write(path: Path, text: str) -> None:
         left_behind.unlink(missing_ok=True)  # from writers that were killed
 
 
-def delete_labels(*, before: dt.datetime) -> None:
-    """Delete the labels that were printed before this time."""
-    for label in _folder("labels").glob("*.txt"):
-        if label.stat().st_mtime < before.timestamp():
-            label.unlink(missing_ok=True)
+def delete_old_files(*, before: dt.datetime) -> None:
+    """Delete the labels and exports that were written before this time."""
+    for path in (*_folder("labels").glob("*.txt"), *_folder("exports").glob("*.csv")):
+        if path.stat().st_mtime < before.timestamp():
+            path.unlink(missing_ok=True)
 
 
 def _print(file: IO[str], text: str) -> None:

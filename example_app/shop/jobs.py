@@ -12,6 +12,7 @@ import io
 from collections.abc import Sequence
 
 import sqlalchemy as sa
+from flask import current_app
 
 from flask_jobs import Dispatched, Job, Middleware, WithoutOverlapping, current_job
 
@@ -25,17 +26,20 @@ from .mailing import MailingJob
 
 REVIEW_AFTER = dt.timedelta(days=14)
 
-KEEP_LABELS = dt.timedelta(days=30)
+KEEP_FILES = dt.timedelta(days=30)
 
 
 def fulfil(order: Order) -> Dispatched:
     """Dispatch the jobs that fulfil an order. Each job runs after the previous one has succeeded."""
-    return jobs.chain([ChargeOrder(order), SendInvoice(order), ShipOrder(order)], catch=HoldOrder(order))
+    charge = ChargeOrderOnRedis if current_app.config.get("JOBS_DEFAULT") == "redis" else ChargeOrder
+    return jobs.chain([charge(order), SendInvoice(order), ShipOrder(order)], catch=HoldOrder(order))
 
 
 @jobs.register("billing.charge-order")
 class ChargeOrder(Job):
     """Charges the customer's card with the total of the invoice."""
+
+    atomic = True  # the library commits the payment together with the job's success
 
     def __init__(self, order: Order) -> None:
         self.order = order  # stored as a reference: the job sees the order as it is when the job runs
@@ -44,12 +48,24 @@ class ChargeOrder(Job):
         """Charge the card and store the payment. A declined charge is not repeated."""
         if self.order.payment is not None:
             return
-        total = invoice_of(self.order).total_cents
+        # Committed first, so that every attempt charges the same amount and no lock is held during the call.
+        total = current_job.step("invoice", invoice_of, self.order).total_cents
         try:
             self.order.payment = payments.charge(f"order-{self.order.id}", total, self.order.customer.card)
         except payments.CardDeclined as error:
             current_job.fail(error)
         self.order.status = OrderStatus.CHARGED
+
+
+@jobs.register("billing.charge-order-on-redis")
+class ChargeOrderOnRedis(ChargeOrder):
+    """Redis cannot join the database's transaction, so this variant commits by itself."""
+
+    atomic = False
+
+    def handle(self) -> None:
+        """Charge the card and commit."""
+        super().handle()
         db.session.commit()
 
 
@@ -63,6 +79,7 @@ class SendInvoice(MailingJob):
     def handle(self) -> None:
         """Write the document, mail it, and store the time of the mail."""
         invoice = invoice_of(self.order)
+        db.session.commit()
         if invoice.mailed_at is not None:
             return
         current_job.progress(1, 3, f"printing {invoice.number}")
@@ -159,5 +176,5 @@ def report_yesterday() -> None:
 @jobs.schedule("30 3 * * sun")
 @jobs.task("warehouse.clean-up", queue="low")
 def clean_up() -> None:
-    """Delete the labels of parcels that have left the house long ago, every week."""
-    documents.delete_labels(before=current_job.scheduled_for - KEEP_LABELS)
+    """Delete old parcel labels and exports, every week."""
+    documents.delete_old_files(before=current_job.scheduled_for - KEEP_FILES)

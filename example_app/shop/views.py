@@ -9,7 +9,7 @@ from flask import Blueprint, abort, flash, jsonify, redirect, render_template, r
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import joinedload, selectinload
 
-from flask_jobs import Batch
+from flask_jobs import Batch, JobInfo, JobState
 
 from ..extensions import db, jobs
 from ..models import Customer, Invoice, Order, OrderStatus, now
@@ -17,6 +17,7 @@ from ..money import euros
 from ..payments import CARDS
 from . import documents, orders, statements
 from .catalogue import PRODUCTS
+from .exports import export_orders
 from .jobs import daily_sales
 
 DEFAULT_CARD = next(iter(CARDS))
@@ -128,6 +129,59 @@ def show_statements(batch_id: str) -> ResponseReturnValue:
     if _wants_json():
         return jsonify(_batch_as_json(batch))
     return render_template("shop/statements.html", batch=batch.state())
+
+
+@shop.post("/exports")
+def start_export() -> ResponseReturnValue:
+    """Start an export of all orders, and redirect to its page."""
+    return redirect(url_for(".show_export", job_id=jobs.dispatch(export_orders()).id), code=303)
+
+
+@shop.get("/exports/<job_id>")
+def show_export(job_id: str) -> ResponseReturnValue:
+    """Show the progress of an export, or the link to its file."""
+    info = _find_export(job_id)
+    export = {
+        "id": job_id,
+        "has_ended": info.has_ended,
+        "status": _export_status(info),
+        "fraction": info.progress.done / info.progress.total if info.progress and info.progress.total else 0,
+        "url": url_for(".download_export", job_id=job_id) if info.state is JobState.DONE else None,
+    }
+    return export if _wants_json() else render_template("shop/export.html", export=export)
+
+
+@shop.post("/exports/<job_id>/cancel")
+def cancel_export(job_id: str) -> ResponseReturnValue:
+    """Cancel a waiting export, or stop a running one."""
+    current_id = _find_export(job_id).id  # differs from job_id after a retry
+    if not jobs.cancel(current_id) and jobs.stop(current_id):
+        flash("Stopping the export.")
+    return redirect(url_for(".show_export", job_id=job_id), code=303)
+
+
+@shop.get("/exports/<job_id>/orders.csv")
+def download_export(job_id: str) -> ResponseReturnValue:
+    """Download a finished export."""
+    info = _find_export(job_id)
+    if info.state is not JobState.DONE:
+        abort(404, "This export has not finished.")
+    return send_file(documents.export_path(info.value), as_attachment=True, download_name="orders.csv")
+
+
+def _find_export(job_id: str) -> JobInfo[str]:
+    return jobs.find_job(job_id, of=export_orders) or abort(404, "There is no such export, or it has expired.")
+
+
+def _export_status(info: JobInfo[str]) -> str:
+    if info.state is JobState.FAILED and "JobStopped" not in (info.error or ""):
+        return "The export failed."
+    if info.state in (JobState.FAILED, JobState.ENDED):
+        return "The export was cancelled."
+    if progress := info.progress:
+        note = f" ({progress.message})" if progress.message else ""
+        return f"Exported {progress.done:,.0f} of {progress.total:,.0f} orders{note}."
+    return "Waiting for a worker." if info.state is JobState.WAITING else "Exported 0 orders."
 
 
 def _from_form() -> orders.Request:

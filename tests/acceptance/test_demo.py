@@ -21,7 +21,7 @@ def test_the_demo_keeps_all_its_promises(tmp_path: Path) -> None:
     out, err = demo.communicate(timeout=280)
 
     assert demo.returncode == 0, out + err
-    assert out.count("✓") == 10
+    assert out.count("✓") == 12
     assert "✗" not in out
     # The folder of this test may be longer than a line.
     assert max(len(line) for line in out.splitlines() if str(tmp_path) not in line) <= 80
