@@ -47,6 +47,7 @@ def main() -> int:
                 threads=given.threads,
                 lease=given.lease,
                 preload=given.preload,
+                atomic=not given.own_engine,
                 operator=not (given.kills_only or given.workers_only),
                 faults={"kill worker": 1} if given.kills_only else WORKERS_ONLY if given.workers_only else ALL,
             )
@@ -71,6 +72,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--threads", type=int, default=1)
     parser.add_argument("--lease", type=float, default=4.0, help="Seconds that a lease lasts.")
     parser.add_argument("--preload", action="store_true", help="Fork the workers from a process with the loaded app.")
+    parser.add_argument("--own-engine", action="store_true", help="Give a SQL store its own engine: no atomic jobs.")
     parser.add_argument("--workers-only", action="store_true", help="Kill and stop workers, and nothing else.")
     parser.add_argument("--kills-only", action="store_true", help="Kill workers, and nothing else.")
     parser.add_argument("--keep", help="A folder for ledgers and logs, which stay there.")

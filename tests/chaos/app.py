@@ -10,8 +10,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import sqlalchemy as sa
 from blinker import NamedSignal
 from flask import Flask, current_app
+from flask_sqlalchemy import SQLAlchemy
 
 from flask_jobs import (
     ConnectionLost,
@@ -31,6 +33,12 @@ from flask_jobs import (
 from tests.chaos.ledger import Ledger
 
 jobs = Jobs()
+db = SQLAlchemy()
+
+PAGES = 3
+
+# Without a key, so that nothing but the library prevents a duplicate.
+written_pages = db.Table("chaos_pages", sa.Column("label", sa.String(40)), sa.Column("page", sa.Integer))
 
 
 def ledger() -> Ledger:
@@ -134,6 +142,37 @@ class Rejected(Ordered):
         super().handle()
 
 
+@jobs.register("chaos.resumable")
+class Resumable(Labelled):
+    """Works through its pages with a cursor."""
+
+    def work(self) -> None:
+        opened_at = time.monotonic()
+        cursor = current_job.cursor("pages", start=0)
+        for page in range(cursor.value, PAGES):
+            time.sleep(self.seconds)
+            self.write(page, opened_at)
+            cursor.commit(page + 1)
+            ledger().note("checkpoint", label=self.label, page=page)
+
+    def write(self, page: int, opened_at: float) -> None:
+        ledger().note("page", label=self.label, page=page, opened_at=opened_at)
+
+
+@jobs.register("chaos.atomic")
+class Atomic(Resumable):
+    """Inserts a row for each page, and one more with its final commit."""
+
+    atomic = True
+
+    def work(self) -> None:
+        super().work()
+        self.write(PAGES)
+
+    def write(self, page: int, opened_at: float = 0.0) -> None:
+        db.session.execute(written_pages.insert().values(label=self.label, page=page))
+
+
 @jobs.register("chaos.poison")
 class Poison(Labelled):
     """Kills the process that runs it."""
@@ -194,10 +233,15 @@ def create_app(folder: str | None = None, connection: dict[str, Any] | None = No
     """The app in a folder of its own; workers are told of it by their environment."""
     place = Path(folder or os.environ["CHAOS_FOLDER"])
     app = Flask("chaos", instance_path=str(place))
+    settings = dict(connection or json.loads(os.environ["CHAOS_CONNECTION"]))
+    if settings.pop("uses_app_engine", False):
+        app.config["SQLALCHEMY_DATABASE_URI"] = settings.pop("url")
+        app.config["SQLALCHEMY_ENGINE_OPTIONS"] = {"pool_pre_ping": True}
+        db.init_app(app)
     app.config.update(
         SECRET_KEY="not a secret",
         JOBS_DEFAULT="chaos",
-        JOBS_CONNECTIONS={"chaos": connection or json.loads(os.environ["CHAOS_CONNECTION"])},
+        JOBS_CONNECTIONS={"chaos": settings},
     )
     if rotated or (place / "rotated").exists():
         app.config.update(SECRET_KEY="a new one", SECRET_KEY_FALLBACKS=[app.secret_key])

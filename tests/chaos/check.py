@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 
 from flask_jobs.envelope import Hook
 from flask_jobs.stored import FailedJob
+from tests.chaos.app import PAGES
 from tests.chaos.ledger import Line
 from tests.chaos.story import Story, Told
 
@@ -27,7 +28,8 @@ class Findings:
 class Check:
     """Looks at each promise in turn."""
 
-    def __init__(self, story: Story, failed: Collection[FailedJob]) -> None:
+    def __init__(self, story: Story, failed: Collection[FailedJob], rows: Iterable[tuple[str, int]] = ()) -> None:
+        self._rows = Counter((label, page) for label, page in rows)
         self._story = story
         self._failed = {story.labels.get(job.envelope.id, job.envelope.id): job for job in failed}
         self._may_expire = bool(ENDS_LEASES & story.faults.keys())
@@ -44,8 +46,14 @@ class Check:
                 self._say(told, "ran and was never made")
                 continue
             self._look_at_the_end(told)
-            self._look_at_the_reruns(told)
-            self._look_at_the_attempts(told)
+            # Jobs with checkpoints may yield, and finish only after their last ledger line.
+            if told.made["kind"] == "resumable":
+                self._check_resumption(told)
+            elif told.made["kind"] == "atomic":
+                self._check_rows(told)
+            else:
+                self._look_at_the_reruns(told)
+                self._look_at_the_attempts(told)
         if not self._may_expire and self._story.reclaimed:
             self._say(None, f"{len(self._story.reclaimed)} leases ran out, though no supervisor died")
         self._look_at_the_chains()
@@ -69,6 +77,22 @@ class Check:
             self._say(told, f"failed: {record.error.type}: {record.error.message}")
         elif not told.ends:
             self._say(told, f"lost; it was taken {len(told.taken)} times and begun {len(told.begins)} times")
+
+    def _check_resumption(self, told: Told) -> None:
+        self.found.counts["resumable jobs"] += 1
+        self.found.counts["resumable jobs that ran again"] += len(told.begins) > 1
+        if not told.cancels and {line["page"] for line in told.pages} != set(range(PAGES)):
+            self._say(told, "skipped a page")
+        for line in told.pages:
+            if any(stored["page"] >= line["page"] and stored["at"] < line["opened_at"] for stored in told.checkpoints):
+                self._say(told, f"repeated page {line['page']} after its checkpoint")
+
+    def _check_rows(self, told: Told) -> None:
+        self.found.counts["atomic jobs"] += 1
+        self.found.counts["atomic jobs that ran again"] += len(told.begins) > 1
+        counts = [self._rows[told.label, page] for page in range(PAGES + 1)]
+        if max(counts) > 1 or (min(counts) == 0 and not told.cancels):
+            self._say(told, f"committed its pages {counts} times")
 
     def _was_frozen(self, told: Told) -> bool:
         """Whether a worker was frozen just before the job began, so that it could outlive its lease unnoticed."""

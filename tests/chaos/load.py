@@ -5,7 +5,20 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from tests.chaos.app import Callback, Exclusive, Labelled, Limited, Ordered, Plain, Poison, Rejected, Unique, jobs
+from tests.chaos.app import (
+    Atomic,
+    Callback,
+    Exclusive,
+    Labelled,
+    Limited,
+    Ordered,
+    Plain,
+    Poison,
+    Rejected,
+    Resumable,
+    Unique,
+    jobs,
+)
 from tests.chaos.ledger import Ledger
 
 _LONG, _SHARE_OF_LONG = 0.2, 0.02
@@ -17,12 +30,21 @@ class Load:
     """Pushes jobs burst by burst, within an app context."""
 
     def __init__(
-        self, ledger: Ledger, dice: random.Random, *, with_poison: bool = True, with_rejected: bool = False
+        self,
+        ledger: Ledger,
+        dice: random.Random,
+        *,
+        with_poison: bool = True,
+        with_rejected: bool = False,
+        resumable: bool = False,
+        atomic: bool = False,
     ) -> None:
         self._ledger = ledger
         self._dice = dice
         self._with_poison = with_poison
         self._with_rejected = with_rejected
+        self._resumable = resumable
+        self._atomic = atomic
         self._bursts = 0
         self.made = 0
 
@@ -36,6 +58,10 @@ class Load:
             jobs.dispatch(Exclusive(self._made("exclusive", key=(key := self._key())), key))
             jobs.dispatch(Ordered(self._made("ordered", key=(key := self._key())), key))
             self._unique()
+            if self._resumable:
+                jobs.dispatch(Resumable(self._made("resumable"), self._seconds()))
+            if self._atomic:
+                jobs.dispatch(Atomic(self._made("atomic"), self._seconds()))
         if self._with_rejected:
             jobs.dispatch(Rejected(self._made("ordered", key=(key := self._key())), key))
         self._chain()

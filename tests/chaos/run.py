@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from flask_jobs.driver import KeepsLocks
-from tests.chaos.app import create_app, jobs
+from tests.chaos.app import create_app, db, jobs, written_pages
 from tests.chaos.check import Check, Findings
 from tests.chaos.command import Command
 from tests.chaos.faults import ALL, Faults
@@ -38,7 +38,7 @@ class Plan:
 
     `every` is the mean of the seconds between two faults, unless both `jobs` and `strikes` are given, which then go
     side by side. `patience` is what the end may take. With `operator`, commands run throughout, and SECRET_KEY is
-    rotated after a third of `seconds`.
+    rotated after a third of `seconds`. With `atomic`, a SQL store uses the app's engine and also runs atomic jobs.
     """
 
     store: str
@@ -54,6 +54,7 @@ class Plan:
     lease: float = 90.0
     preload: bool = False
     operator: bool = False
+    atomic: bool = False
     patience: float = 60.0
     faults: Mapping[str, int] = field(default_factory=lambda: ALL)
 
@@ -96,11 +97,12 @@ class Run:
     """The state of a run. Workers reach their store by another way than producers and the look at the end."""
 
     def __init__(self, plan: Plan, folder: Path, connection: Connection, reached: Connection, stack: ExitStack) -> None:
-        lease = {"retry_after": plan.lease}
+        self._is_atomic = plan.atomic and plan.store != "redis"
+        settings = {"retry_after": plan.lease, "uses_app_engine": self._is_atomic}
         self._plan = plan
         self._folder = folder
-        self._connection = {**connection, **lease}
-        self._reached = {**reached, **lease}
+        self._connection = {**connection, **settings}
+        self._reached = {**reached, **settings}
         self._dice = random.Random(plan.seed)
         self._commands: list[Command] = []
         self._started = 0
@@ -117,6 +119,9 @@ class Run:
         self._stack = stack
         stack.callback(self._close)
         stack.enter_context(self._app.app_context())
+        if self._is_atomic:
+            stack.callback(db.engine.dispose)
+            db.create_all()
 
     def report(self, proxy: Proxy | None, server: ServerProcess | None) -> Report:
         """Do all of it."""
@@ -133,7 +138,8 @@ class Run:
         return Report(self._plan, time.monotonic() - began, self._story.faults, findings)
 
     def _storm(self, faults: Faults) -> None:
-        plan, load = self._plan, Load(self._ledger, self._dice, with_rejected=self._plan.operator)
+        plan = self._plan
+        load = Load(self._ledger, self._dice, with_rejected=plan.operator, resumable=True, atomic=self._is_atomic)
         kinds, weights = list(plan.faults), list(plan.faults.values())
         began, strikes, pace = time.monotonic(), 0, self._pace()
         while (age := time.monotonic() - began) < plan.limit and (
@@ -162,6 +168,8 @@ class Run:
         self._stack.callback(app.extensions["chaos"].close)
         self._stack.callback(app.extensions["flask_jobs"].connections.close)
         self._stack.enter_context(app.app_context())
+        if self._is_atomic:
+            self._stack.callback(db.engine.dispose)
         self._ledger.note("fault", kind="rotate key", pids=[], computed=[])
 
     def _deploy_key(self) -> None:
@@ -212,13 +220,18 @@ class Run:
         while page := driver.failed(before=failed[-1].position if failed else None, limit=500):
             failed += page
         self._story = Story(self._lines)
-        findings = Check(self._story, failed).all()
+        findings = Check(self._story, failed, self._written_pages() if self._is_atomic else ()).all()
         while driver.flush() or driver.prune_batches(older_than=0):
             pass
         locks = {f"overlap/chaos.exclusive/{line['key']}" for line in self._lines if line.get("kind") == "exclusive"}
         findings.wrong += [f"still held: {key}" for key in held_locks(driver.store, locks)]
-        findings.wrong += [f"left in the store: {what}" for what in left_behind(self._connection)]
+        left = (what for what in left_behind(self._connection) if "record" not in what)  # records outlive their jobs
+        findings.wrong += [f"left in the store: {what}" for what in left]
         return findings
+
+    def _written_pages(self) -> list[tuple[str, int]]:
+        with db.engine.connect() as connection:
+            return [(label, page) for label, page in connection.execute(written_pages.select())]
 
     def _follow(self) -> None:
         for line in self._reader.new():

@@ -42,6 +42,8 @@ class Told:
     ends: list[Line] = field(default_factory=list)
     hooks: list[Line] = field(default_factory=list)
     cancels: list[Line] = field(default_factory=list)
+    pages: list[Line] = field(default_factory=list)
+    checkpoints: list[Line] = field(default_factory=list)
 
     @property
     def label(self) -> str:
@@ -67,6 +69,7 @@ class Story:
         self._last: dict[int, float] = {}
         self._struck: dict[int, list[Strike]] = defaultdict(list)
         self._lists = {"taken": "taken", "begin": "begins", "end": "ends", "hook": "hooks", "cancelled": "cancels"}
+        self._lists |= {"page": "pages", "checkpoint": "checkpoints"}
         for line in sorted(lines, key=lambda line: float(line["at"])):
             self._take(line)
 
