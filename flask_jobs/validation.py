@@ -18,6 +18,9 @@ from .errors import InvalidArgument
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,80}")
 _JOB_NAME = re.compile(r"[A-Za-z0-9_.:/-]{1,120}")
 
+_SHORT_ID = re.compile(r"([0-9a-f][0-9a-f-]{3,34})(?:(?:…|\.{3})([0-9a-f-]*))?")
+_CAUSE = re.compile(r"[0-9a-f]{4,16}")
+
 _DURATION_PART = re.compile(r"(\d+(?:\.\d+)?) *([a-z]+) *")
 _DURATION_UNITS = {
     **dict.fromkeys(("s", "sec", "second", "seconds"), 1),
@@ -103,7 +106,7 @@ def is_reload(known: Any, new: Any) -> bool:
 def job_id(value: object) -> str:
     """Return the id in its canonical form: any UUID, as text or as `uuid.UUID`; else raise `InvalidArgument`."""
     try:
-        return str(value if isinstance(value, uuid.UUID) else uuid.UUID(str(value)))
+        return str(value if isinstance(value, uuid.UUID) else uuid.UUID(str(value).strip()))
     except ValueError:
         raise InvalidArgument(
             f"{value!r} is no job id: an id is a whole UUID, such as 01a2a475-fcaf-7000-b01d-808350830df2."
@@ -172,3 +175,18 @@ def normalized_id(text: str) -> str | None:
         return job_id(text)
     except InvalidArgument:
         return None
+
+
+def split_short_id(text: str) -> tuple[str, str] | None:
+    """Return the start and end of a shortened id such as ``01A2A475`` or ``01a2a475…830df2``, or None."""
+    found = _SHORT_ID.fullmatch(text.strip().lower())
+    return None if found is None else (found[1], found[2] or "")
+
+
+def cause(text: str) -> str:
+    """Return a cause key, or a prefix of one, in its stored form; else raise `InvalidArgument`."""
+    if not _CAUSE.fullmatch(key := text.strip().lower()):
+        raise InvalidArgument(
+            f"{text!r} is not a cause. Expected 4 to 16 hexadecimal digits, as --by-cause lists them."
+        )
+    return key

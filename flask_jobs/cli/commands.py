@@ -17,6 +17,7 @@ _NAMES = {
     "log": ("log",),
     "push_again": ("push-again",),
     "queues": ("cancel", "clear", "pause", "resume", "run-now"),
+    "retries": ("retries",),
     "schedules": ("schedules",),
     "status": ("status",),
     "work": ("work",),

@@ -20,7 +20,7 @@ from ..errors import KeyHeld
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
-from ..operations.jobs.browsing import failed_jobs, read_causes, require_causes
+from ..operations.jobs.browsing import failed_jobs, read_causes, resolve_cause
 from ..operations.jobs.bulk import Selection, forget_selected, once, retry_selected, select_failed
 from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
@@ -57,7 +57,7 @@ IdPair = tuple[str, str]
 @jobs_cli.command()
 @click.option("--queue", type=parameters.queue, help="List only jobs of this queue.")
 @click.option("--name", help="List only jobs with this name.")
-@click.option("--cause", metavar="CAUSE", help="List only jobs with this cause.")
+@click.option("--cause", type=parameters.cause, metavar="CAUSE", help="List only jobs with this cause.")
 @click.option("--by-cause", is_flag=True, help="List the causes, each with the number of its jobs.")
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--before", type=parameters.POSITION, metavar="POSITION", help="List the jobs before this position.")
@@ -85,7 +85,7 @@ def failed(
     if by_cause:
         _show_causes(target, limit, as_json=as_json)
         return
-    require_causes(store, cause)
+    cause = resolve_cause(store, cause)
     target.warn_of_misspelling(queue)
     convert = documents.failed_job if as_json else partial(_row, now=clock.now())
     found = failed_jobs(store, queue=queue, name=name, cause=cause, before=before, limit=limit, convert=convert)
@@ -124,7 +124,7 @@ def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
 @click.option("--all", "everything", is_flag=True, help="Retry all failed jobs; the same as the argument 'all'.")
 @click.option("--queue", type=parameters.queue, help="Retry all failed jobs of this queue.")
 @click.option("--name", help="Retry all failed jobs with this name.")
-@click.option("--cause", metavar="CAUSE", help="Retry all failed jobs with this cause.")
+@click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Retry all failed jobs with this cause.")
 @click.option(
     "--spread",
     type=parameters.seconds,
@@ -175,6 +175,8 @@ def retry(
     target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
     target.warn_of_misspelling(queue)
+    if has_changes:
+        ids = [lookup.expand_one_id(target, ids[0], lookup.failed_ids)]
     ids = lookup.expand_ids(target, ids, lookup.failed_ids)
     with Interruption() as interruption, ExitStack() as stack:
         if from_start:
@@ -225,7 +227,7 @@ def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
 @click.option("--hours", type=parameters.hours, help="Delete only jobs that failed this long ago.")
 @click.option("--older-than", type=parameters.seconds, metavar="SECONDS", help="Like --hours, but in seconds.")
 @click.option("--queue", type=parameters.queue, help="Delete only jobs of this queue.")
-@click.option("--cause", metavar="CAUSE", help="Delete only jobs with this cause.")
+@click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Delete only jobs with this cause.")
 @force_option
 @connection_option
 @json_option

@@ -139,8 +139,7 @@ def explain_job(*, id_: str, connection: str | None, as_json: bool) -> None:
 
 def _expand_id(target: CommandTarget, given: str) -> str:
     sources = (lookup.stored_ids, lookup.failed_ids, lookup.batch_ids, lookup.finished_ids)
-    (id_,) = lookup.expand_ids(target, [given], *sources)
-    return id_
+    return lookup.expand_one_id(target, given, *sources)
 
 
 def _retried_id(given: str, job: AnyJob) -> str | None:

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import re
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice, takewhile
 from typing import NoReturn
 
 import click
 
 from .. import clock
-from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
-from ..operations.jobs.browsing import AnyJob, failed_jobs
+from ..driver import PORTION, Inspectable, RunsBatches, RunsChains, StoresFailedJobs
+from ..operations.jobs.browsing import AnyJob, failed_jobs, stored_jobs
 from ..operations.jobs.explain import explain_unknown
 from ..operations.jobs.lookup import find_record, find_stored_job, first_newer, id_of_retry, trace_job
 from ..operations.records.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
 from ..stored import State, StoredBatch, StoredChain, StoredRecord
-from ..validation import did_you_mean, normalized_id
+from ..validation import did_you_mean, normalized_id, split_short_id
 from . import output
 from .output import complain
 from .target import CommandTarget
@@ -27,8 +28,6 @@ IdSource = Callable[[CommandTarget, str], Iterable[str]]
 
 _SEARCHED_FAILED_JOBS = 10_000
 """Failed jobs that are searched for a shortened id. No store sorts failed jobs by id."""
-
-_SHORTENED_ID = re.compile(r"[0-9a-f][0-9a-f-]{3,34}", re.IGNORECASE)
 
 # The store keeps nothing of a dropped job, so that dropping a job a thousand times costs nothing.
 _DROPPED_HINT = (
@@ -76,20 +75,38 @@ def retry_note(target: CommandTarget, id_: str | None) -> str:
 
 
 def expand_ids(target: CommandTarget, given: Sequence[str], *sources: IdSource) -> list[str]:
-    """Replace each shortened id by the whole id that begins with it.
+    """Replace each shortened id by the whole id, and ``-`` by the ids on standard input.
 
     A text that begins no id of these sources is returned unchanged. A text that begins several ids is a usage error.
     """
-    return [_expand_id(target, text, sources) for text in given]
+    texts = [word for text in given for word in (sys.stdin.read().lstrip("\ufeff").split() if text == "-" else [text])]
+    return [_expand_id(target, text, sources) for text in texts]
+
+
+def expand_one_id(target: CommandTarget, given: str, *sources: IdSource) -> str:
+    """Like `expand_ids`, for a command that takes exactly one id."""
+    ids = expand_ids(target, [given], *sources)
+    if len(ids) != 1:
+        raise click.UsageError(f"Expected one id on standard input, but got {len(ids):,}.")
+    return ids[0]
 
 
 def stored_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Return ids of waiting and running jobs from `beginning` on, at most two of each queue."""
+    """Return ids of waiting and running jobs that start with `beginning`."""
     driver = target.driver
     if isinstance(driver, Inspectable):
         for queue in driver.queues():
             # In text order a shortened id comes before all ids that begin with it.
-            yield from (job.envelope.id for job in driver.jobs(queue, after=beginning, limit=2))
+            rows = stored_jobs(
+                driver,
+                [queue],
+                state=None,
+                after=beginning,
+                limit=sys.maxsize,
+                convert=lambda job: {"id": job.envelope.id},
+                page=100,
+            )
+            yield from takewhile(lambda id_: id_.startswith(beginning), (row["id"] for row in rows))
 
 
 def failed_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
@@ -112,10 +129,10 @@ def finished_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
 
 
 def batch_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Return ids of batches, at most two."""
+    """Return ids of batches, from the last one that starts with `beginning`."""
     if isinstance(target.driver, RunsBatches):
         # "g" comes after all hexadecimal digits, so this is the position behind all ids with the beginning.
-        yield from (batch.id for batch in target.driver.batches(before=f"{beginning}g", limit=2))
+        yield from (batch.id for batch in target.driver.batches(before=f"{beginning}g", limit=PORTION))
 
 
 def _find_chain(target: CommandTarget, id_: str) -> StoredChain | None:
@@ -149,10 +166,14 @@ def _is_catch_of(job: AnyJob, chain_id: str) -> bool:
 
 
 def _expand_id(target: CommandTarget, given: str, sources: Sequence[IdSource]) -> str:
-    if normalized_id(given) is not None or not _SHORTENED_ID.fullmatch(given):
+    if normalized_id(given) is not None or (parts := split_short_id(given)) is None:
         return given
-    beginning = given.lower()
-    found = sorted({id_ for source in sources for id_ in source(target, beginning) if id_.startswith(beginning)})
+    beginning, end = parts
+
+    def matches(id_: str) -> bool:
+        return id_.startswith(beginning) and id_.endswith(end)
+
+    found = sorted({id_ for source in sources for id_ in islice(filter(matches, source(target, beginning)), 2)})
     if len(found) > 1:
         raise click.BadParameter(f"{found[0]} and {found[1]} begin with {given!r}: give more of the id.")
     return found[0] if found else given

@@ -66,6 +66,11 @@ def job_id(text: str) -> str:
     return _validated(validation.job_id, text)
 
 
+def cause(text: str) -> str:
+    """Return a cause key, or a prefix of one, in its stored form."""
+    return _validated(validation.cause, text)
+
+
 def seconds(text: str) -> float:
     """Return a finite number of seconds, 0 or more, from text such as ``90``, ``10m`` or ``1h30m``."""
     duration = validation.parse_duration(str(text))  # a default is a number
@@ -74,11 +79,20 @@ def seconds(text: str) -> float:
     return _time(duration)
 
 
+def positive_seconds(text: str) -> float:
+    """Like `seconds`, but rejects 0."""
+    if not (duration := seconds(text)):
+        raise click.BadParameter("The duration must be greater than 0.")
+    return duration
+
+
 def hours(text: str) -> float:
-    """Return a finite number of hours, 0 or more."""
+    """Return a finite number of hours, 0 or more, from a number or a duration such as ``1w``."""
     try:
         return _time(float(text))
     except ValueError:
+        if (duration := validation.parse_duration(text)) is not None:
+            return _time(duration) / 3_600
         raise click.BadParameter(f"{text!r} is not a number of hours.") from None
 
 

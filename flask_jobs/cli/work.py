@@ -99,7 +99,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
 )
 @click.option(
     "--clear-in",
-    type=click.FloatRange(min=0, min_open=True),
+    type=parameters.positive_seconds,
     metavar="SECONDS",
     help="With a range: enough processes to start all due jobs within this time. Default: 30.",
 )

@@ -23,9 +23,9 @@ TOKEN_FIELD = "flask_jobs_token"
 _PROXY_HEADERS = {"forwarded", "via", "x-real-ip"}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Access:
-    """Permission to use the dashboard. `who` is the person's name in the audit log.
+    """Permission to use the dashboard. `who` is the user's name or id, stored as text in the audit log.
 
     With the role ``view`` the fields of jobs are hidden. With ``act`` the person may also retry, delete and pause.
     """
@@ -33,8 +33,9 @@ class Access:
     who: str
     role: Literal["view", "act"] = "view"
 
-    def __post_init__(self) -> None:
-        """Refuse a role that there is not."""
+    def __init__(self, who: object, role: Literal["view", "act"] = "view") -> None:
+        object.__setattr__(self, "who", "unknown" if who is None else str(who))
+        object.__setattr__(self, "role", role)
         if self.role not in ("view", "act"):
             raise InvalidArgument(f"The role of Access must be 'view' or 'act', not {self.role!r}.")
 
@@ -79,6 +80,11 @@ def form_token(browser: str) -> str:
     return "" if found is None else str(found.dumps(browser))
 
 
+def has_bearer_token() -> bool:
+    """Whether the request has a bearer token. Verifying it is up to `authorize`."""
+    return request.authorization is not None and request.authorization.type == "bearer"
+
+
 def is_forged() -> bool:
     """Whether another site may have sent this action.
 
@@ -86,7 +92,7 @@ def is_forged() -> bool:
     """
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         return True
-    if request.authorization is not None and request.authorization.type == "bearer":
+    if has_bearer_token():
         return False
     found, browser = signer("form"), request.cookies.get(BROWSER_COOKIE)
     if found is None or not browser:

@@ -11,6 +11,7 @@ from flask import Response, request
 
 from .. import log, validation
 from ..driver import Inspectable, KeepsNotes, RunsBatches, StoresFailedJobs
+from ..errors import InvalidArgument
 from ..operations import schedules
 from ..operations.formatting import duration, plain
 from ..operations.jobs import actions
@@ -24,13 +25,18 @@ from ..operations.jobs.actions import (
     retry_jobs,
     stop_jobs,
 )
-from ..operations.jobs.bulk import Selection, cancel_selected, forget_selected, retry_selected
+from ..operations.jobs.bulk import Selection, cancel_selected, forget_selected, promote_selected, retry_selected
 from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.locks import find_locks, free_locks
+from ..operations.records.audit_log import Action, record_action
+from ..operations.records.heartbeats import read_heartbeats
+from ..operations.records.notes import HEARTBEATS, store_time
 from ..operations.records.remote_control import ControlCommand, choose_workers, send_command
+from .access import has_bearer_token
 from .answers import Visit, page, wants_json
 from .commands import editable, edited
+from .rendering import browser_zone
 
 logger = logging.getLogger("flask_jobs.dashboard")
 
@@ -44,9 +50,9 @@ _FIELD = "field."
 _EDITED = "edited."
 
 _ORDERED = {
-    ControlCommand.PAUSE: "will take no jobs until they are resumed",
-    ControlCommand.RESUME: "will take jobs again",
-    ControlCommand.LEAVE: "will leave after the present job",
+    ControlCommand.PAUSE: "will stop fetching jobs until resumed",
+    ControlCommand.RESUME: "will resume fetching jobs",
+    ControlCommand.LEAVE: "will shut down after the current job",
 }
 
 
@@ -72,9 +78,7 @@ def retry_with_changes(visit: Visit) -> Response:
     store, job_id = visit.bound.require(StoresFailedJobs), request.form.get("id", "")
     job = store.find_failed(validation.job_id(job_id))
     if job is None:
-        return visit.done(
-            {"error": "No such failed job."}, "The job is not among the failed ones any more.", "failures"
-        )
+        return visit.done({"error": "No such failed job."}, "This job has already been retried or deleted.", "failures")
     load = partial(load_model, visit.state.registry, visit.state.sessions.current)
     shown = editable(visit.state.serializer.open_fields(job.envelope))
     fields: dict[str, object] = {
@@ -128,7 +132,7 @@ def cancel_batch(visit: Visit) -> Response:
     is_cancelled = actions.cancel_batch(visit.bound, batch_id, by=visit.access.who)
     if is_cancelled:
         _log(visit, f"cancelled batch {batch_id}")
-    message = "The batch is cancelled." if is_cancelled else "Nothing was cancelled: the batch is over."
+    message = "Batch cancelled." if is_cancelled else "The batch has already finished or been cancelled."
     return visit.done({"batch": batch_id, "cancelled": is_cancelled}, message, "batches")
 
 
@@ -140,7 +144,7 @@ def stop(visit: Visit) -> Response:
         return _question(visit, None, what="running", action="stop", verb="Stop", back="jobs")
     result = stop_jobs(visit.bound, ids, by=visit.access.who)
     document = {"stopping": result.done, "unknown": result.unknown, "not_running": result.kept}
-    message = _report(visit, "told to stop", result, kept="not stopped: no longer running")
+    message = _report(visit, "asked to stop", result, kept="not stopped: no longer running")
     return _back_to(visit, document, message, ids)
 
 
@@ -150,14 +154,23 @@ def promote(visit: Visit) -> Response:
         return _nothing_named(visit, "jobs")
     result = promote_jobs(visit.bound, ids, by=visit.access.who)
     document = {"due": result.done, "unknown": result.unknown, "running": result.kept}
-    return _back_to(visit, document, _report(visit, "made due", result, kept="already running"), ids)
+    return _back_to(visit, document, _report(visit, "queued to run now", result, kept="already running"), ids)
+
+
+def run_retries(visit: Visit) -> Response:
+    """Run all retries now that match the search and cause in the form."""
+    if (selection := _selection()) is None:
+        text, given = _search() or "", request.form.get("cause")
+        queue, cause = visit.search(text).queue, validation.cause(given) if given else None
+        selection = Selection(store_time(visit.driver), text, queue, cause=cause, zone=str(browser_zone()))
+    rest = promote_selected(visit.bound, selection, by=visit.access.who)
+    return _portion(visit, rest, "queued to run now", "run_retries", "retries")
 
 
 def pause(visit: Visit) -> Response:
     """Pause a queue, for some seconds or until it is resumed."""
     queue = validation.queue_name(request.form.get("queue"))
-    given = request.form.get("seconds")
-    seconds = validation.seconds(_number(given), what="seconds") if given else None
+    seconds = _duration("seconds") if request.form.get("seconds") else None
     why = request.form.get("why", "").strip()
     pause_queue(visit.bound, queue, seconds=seconds, by=visit.access.who, why=why)
     span = "until it is resumed" if seconds is None else f"for {duration(seconds)}"
@@ -172,7 +185,7 @@ def resume(visit: Visit) -> Response:
     was_paused = resume_queue(visit.bound, queue, by=visit.access.who)
     if was_paused:
         _log(visit, f"resumed queue {queue}")
-    message = f"Queue {queue} is resumed." if was_paused else f"Queue {queue} was not paused."
+    message = f"Queue {queue} resumed." if was_paused else f"Queue {queue} was not paused."
     return visit.done({"queue": queue, "resumed": was_paused}, message, "queues")
 
 
@@ -185,13 +198,13 @@ def free_lock(visit: Visit) -> Response:
     if holders := _ids():  # another job may have taken the lock since the confirmation page was shown
         named = [lock for lock in found if lock.hold.job_id in holders]
         if found and not named:
-            return visit.done({"key": key, "freed": []}, f"Nothing was freed: another job now holds {key}.", "locks")
+            return visit.done({"key": key, "freed": []}, f"Lock not released: another job now holds {key}.", "locks")
         found = named
     freed = free_locks(visit.bound, found, by=visit.access.who)
     if freed:
         _log(visit, f"freed lock {key}")
     document = {"key": key, "freed": [lock.hold.job_id for lock in freed]}
-    return visit.done(document, f"The lock {key} is free{'' if freed else ' already'}.", "locks")
+    return visit.done(document, f"Lock {key} {'released' if freed else 'is no longer held'}.", "locks")
 
 
 def pause_workers(visit: Visit) -> Response:
@@ -205,13 +218,28 @@ def resume_workers(visit: Visit) -> Response:
 
 
 def leave_workers(visit: Visit) -> Response:
-    """Let workers end after their present jobs."""
+    """Shut workers down after their current jobs. Asks for confirmation."""
     return _order(visit, ControlCommand.LEAVE)
+
+
+def dismiss_workers(visit: Visit) -> Response:
+    """Remove a supervisor that has stopped reporting. It reappears if it sends another heartbeat."""
+    driver, name = visit.bound.require(KeepsNotes), request.form.get("worker", "")
+    keys = [one.key for one in read_heartbeats(driver) if one.is_silent and name in (one.host, f"{one.host}:{one.pid}")]
+    if keys:
+        driver.delete_notes(HEARTBEATS.name, keys)
+        record_action(driver, Action(visit.access.who, "dismiss", f"workers on {name}"))
+        _log(visit, f"dismissed {name}")
+    message = f"Dismissed {name}." if keys else f"Nothing to dismiss: {name} is reporting again or already gone."
+    return visit.done({"worker": name, "dismissed": len(keys)}, message, "workers")
 
 
 def _order(visit: Visit, order: ControlCommand) -> Response:
     driver = visit.bound.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, request.form.get("worker", ""))
+    # Scripts with a bearer token are not asked, whatever response format they accept.
+    if order is ControlCommand.LEAVE and _has_to_ask() and not has_bearer_token():
+        return page("shut_down.html", {"targets": chosen, "worker": request.form["worker"]}, visit=visit)
     send_command(driver, chosen, order, by=visit.access.who)
     named = ", ".join(map(str, chosen))
     _log(visit, f"told {named}: {order.value}")
@@ -225,10 +253,10 @@ def run_schedule(visit: Visit) -> Response:
     pushed = schedules.run_schedule(visit.bound, name, by=visit.access.who)
     document = {"schedule": name, "id": pushed.id, "holder": pushed.holder}
     if pushed.holder is not None:
-        message = f"Nothing was dispatched: the job {pushed.holder} holds the unique key."
+        message = f"Not dispatched: job {pushed.holder} holds the unique key."
         return visit.done(document, message, "schedules")
     _log(visit, f"ran schedule {name} as {pushed.id}")
-    return visit.done(document, f"The job of {name} is dispatched.", "schedules")
+    return visit.done(document, f"Job dispatched for schedule {name}.", "schedules")
 
 
 def pause_schedule(visit: Visit) -> Response:
@@ -248,14 +276,14 @@ def _set_pause(visit: Visit, *, paused: bool) -> Response:
     if has_changed:
         _log(visit, f"{state} schedule {name}")
     document = {"schedule": name, "paused": paused, "changed": has_changed}
-    return visit.done(document, f"The schedule {name} is {state}.", "schedules")
+    return visit.done(document, f"Schedule {name} {state}.", "schedules")
 
 
-def _number(text: str) -> float | str:
-    try:
-        return float(text)
-    except ValueError:
-        return text  # refused with a message by the check of the value
+def _duration(field: str) -> float:
+    seconds = validation.parse_duration(request.form[field])
+    if seconds is None:
+        raise InvalidArgument(f"{field} must be a number of seconds or a duration such as 10m or 1h30m.")
+    return validation.seconds(seconds, what=field)
 
 
 def _ids() -> list[str]:
@@ -267,9 +295,9 @@ def _selection() -> Selection | None:
     if not {"all", "spread"} & {*request.form}:
         return None
     selection = Selection.parse(request.form.get("selection", ""))
-    if not (given := request.form.get("spread")):
+    if not request.form.get("spread"):
         return selection
-    return replace(selection, spread=validation.seconds(_number(given), what="spread"))
+    return replace(selection, spread=_duration("spread"))
 
 
 def _fields(prefix: str) -> dict[str, str]:
@@ -297,7 +325,7 @@ def _question(visit: Visit, selection: Selection | None, **words: str) -> Respon
 def _portion(visit: Visit, rest: Selection, past: str, action: str, back: str) -> Response:
     """Answer after a portion of all that match: with the result, or with a page that asks for the next portion."""
     document = {"done": rest.done, "total": rest.total, "selection": None if rest.is_over else str(rest)}
-    when = f" They start one by one within {duration(rest.spread)}." if rest.spread else ""
+    when = f" Start times are spread over {duration(rest.spread)}." if rest.spread else ""
     message = f"{_jobs(rest.done)} {past}.{when}"
     if rest.is_over:
         _log(visit, f"{past} {_jobs(rest.done)}")
@@ -313,7 +341,7 @@ def _back_to(visit: Visit, document: Mapping[str, object], message: str, ids: Se
 
 
 def _nothing_named(visit: Visit, back: str) -> Response:
-    return visit.done({"error": "Name jobs with id=."}, "No job was ticked.", back, q=_search())
+    return visit.done({"error": "At least one id is required."}, "No jobs selected.", back, q=_search())
 
 
 def _report(visit: Visit, verb: str, result: ActionResult, *, kept: str = "") -> str:
@@ -326,7 +354,7 @@ def _report(visit: Visit, verb: str, result: ActionResult, *, kept: str = "") ->
     if result.kept:
         parts.append(f"{_jobs(len(result.kept))} {kept}.")
     if result.unknown:
-        parts.append(f"{_jobs(len(result.unknown))} not found: retried, deleted or ended in the meantime.")
+        parts.append(f"{_jobs(len(result.unknown))} not found: already retried, deleted or finished.")
     return " ".join(parts)
 
 

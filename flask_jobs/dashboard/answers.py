@@ -29,6 +29,9 @@ from .commands import summary
 from .last_known import RETRY_AFTER, LastKnown
 from .rendering import COLOURS, COLOURS_COOKIE, browser_zone, here, link, render
 
+BACK_URL = "flask_jobs.back_url"
+"""The WSGI environment key of the link back to the app."""
+
 _MESSAGE_COOKIE = "flask_jobs_message"
 
 _A_YEAR = 31_536_000
@@ -100,7 +103,11 @@ class Visit:
     def search(self, text: str) -> Search:
         """Read a search. Only a person who may see fields can search by them."""
         search = Search.parse(text, now=clock.now(), zone=browser_zone())
-        return search if self.access.may_act else search.without_fields("Your role 'view' cannot search by fields.")
+        return (
+            search
+            if self.access.may_act
+            else search.without_fields("The 'view' role cannot search by argument or partition key.")
+        )
 
     def with_hint(self, search: Search) -> Search:
         """Add to a search that has found nothing what was probably meant."""
@@ -180,6 +187,7 @@ def page(template: str, context: Mapping[str, object], *, visit: Visit | None = 
         template,
         {
             "app_name": current_app.name,
+            "back_url": request.environ.get(BACK_URL),
             "visit": visit,
             "may_act": may_act,
             "tokens": {TOKEN_FIELD: form_token(browser), **_token_of_app()} if may_act else {},

@@ -15,9 +15,10 @@ from ..app_state import AppState
 from ..errors import ConfigurationError, InvalidArgument, JobsError, StoreError
 from ..operations.formatting import plain
 from ..operations.records.audit_log import Action, record_action
-from . import actions, failure_views, job_views, views
+from . import actions, failure_views, job_views, retry_views, search_views, views
 from .access import Access, Authorize, is_forged, is_local_request
 from .answers import (
+    BACK_URL,
     Refusal,
     Visit,
     colours_chosen,
@@ -46,6 +47,9 @@ PAGES: dict[str, View] = {
     "/": views.overview,
     "/jobs": job_views.jobs,
     "/jobs/<job_id>": job_views.job,
+    "/search": search_views.search,
+    "/counts": retry_views.counts,
+    "/retries": retry_views.retries,
     "/failures": failure_views.failures,
     "/queues": views.queues,
     "/queues/<queue>": views.queue,
@@ -65,6 +69,7 @@ ACTIONS: dict[str, View] = {
     "/jobs/cancel": actions.cancel,
     "/jobs/stop": actions.stop,
     "/jobs/promote": actions.promote,
+    "/retries/run": actions.run_retries,
     "/queues/pause": actions.pause,
     "/queues/resume": actions.resume,
     "/batches/cancel": actions.cancel_batch,
@@ -72,16 +77,20 @@ ACTIONS: dict[str, View] = {
     "/workers/pause": actions.pause_workers,
     "/workers/resume": actions.resume_workers,
     "/workers/leave": actions.leave_workers,
+    "/workers/dismiss": actions.dismiss_workers,
     "/schedules/run": actions.run_schedule,
     "/schedules/pause": actions.pause_schedule,
     "/schedules/resume": actions.resume_schedule,
 }
 
 
-def create_blueprint(find_state: Callable[[], AppState], authorize: Authorize | None) -> Blueprint:
+def create_blueprint(
+    find_state: Callable[[], AppState], authorize: Authorize | None, back_url: str | None = None
+) -> Blueprint:
     """Create the blueprint. `find_state` returns the state of the current app."""
     blueprint = Blueprint("jobs_dashboard", __name__, static_folder="static", static_url_path="/assets")
-    blueprint.before_request(partial(_admit, authorize))
+    blueprint.url_value_preprocessor(partial(_exempt_from_flask_wtf, blueprint))
+    blueprint.before_request(partial(_admit, authorize, back_url))
     blueprint.after_request(_secure)
     blueprint.register_error_handler(JobsError, _explain_error)
     last_known: LastKnownByApp = WeakKeyDictionary()
@@ -111,17 +120,26 @@ def _read(view: View, visit: Visit, **parts: str) -> Response:
     return Response(status=304) if is_known else view(visit, **parts)
 
 
-def _admit(authorize: Authorize | None) -> ResponseReturnValue | None:
+def _exempt_from_flask_wtf(blueprint: Blueprint, endpoint: str | None, values: object) -> None:
+    """Leave CSRF protection to `is_forged`: Flask-WTF rejects bearer tokens, and its tokens expire in open tabs.
+
+    URL value preprocessors run before Flask-WTF's check, regardless of which extension was set up first.
+    """
+    if callable(exempt := getattr(current_app.extensions.get("csrf"), "exempt", None)):
+        exempt(blueprint)
+
+
+def _admit(authorize: Authorize | None, back_url: str | None) -> ResponseReturnValue | None:
     """Answer the request here unless the person may see, and do, what it asks for. No store is asked before."""
     answer = _development_access() if authorize is None else authorize()
     if isinstance(answer, Access):
-        request.environ[_ACCESS] = answer
+        request.environ.update({_ACCESS: answer, BACK_URL: back_url})
         return colours_chosen()
     if answer is None or answer is False:
         return _closed(has_rule=authorize is not None)
     if answer is True:
         raise ConfigurationError(
-            "authorize of jobs.dashboard() returned True, which does not say who it is and what the person may do. "
+            "The dashboard's authorize function returned True, which identifies neither a user nor a role. "
             "Return flask_jobs.Access(name, 'view') or Access(name, 'act')."
         )
     return answer
@@ -133,15 +151,15 @@ def _development_access() -> Access | None:
 
 def _check_action(visit: Visit) -> None:
     if not visit.access.may_act:
-        sentence = "Your role is 'view'. This needs the role 'act'."
+        sentence = "This action requires the 'act' role. Your role is 'view'."
         what = (request.endpoint or "").rpartition(".")[2].replace("_", "-")
         record_action(visit.driver, Action(visit.access.who, what, refused=sentence))
         _refuse(visit, sentence)
     if is_forged():
         _refuse(
             visit,
-            "This form is out of date, or another site has sent it, and nothing was done. Go back, reload the page and "
-            "try again. If that does not help: the app needs a SECRET_KEY, and the browser has to accept cookies.",
+            "The CSRF token is missing or invalid, so nothing was changed. Go back, reload the page and "
+            "try again. If this persists, check that the app has a SECRET_KEY and that cookies are enabled.",
         )
 
 
@@ -152,13 +170,16 @@ def _refuse(visit: Visit, sentence: str) -> None:
 
 def _closed(*, has_rule: bool) -> Response:
     if wants_json():
-        return secured(json_answer({"error": "You may not see this dashboard."}, 403))
+        return secured(json_answer({"error": "You do not have access to this dashboard."}, 403))
     return secured(page("closed.html", {"has_rule": has_rule}, status=403))
 
 
 def _secure(answer: Response) -> Response:
     """Leave a response of the application, such as a login page, as it is."""
-    return secured(answer) if _ACCESS in request.environ else answer
+    if _ACCESS not in request.environ:
+        return answer
+    answer.headers["X-Jobs-Authorized"] = "true"  # its absence tells an open tab that the login has expired
+    return secured(answer)
 
 
 def _explain_error(error: JobsError) -> Response:

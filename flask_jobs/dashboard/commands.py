@@ -1,11 +1,10 @@
-"""The fields of a job in the words in which a person writes them: for commands, forms and lists."""
+"""The fields of a job in the words in which a person writes them: for forms and lists."""
 
 from __future__ import annotations
 
 import ast
 import json
 import re
-import shlex
 from collections.abc import Mapping
 
 from ..operations.formatting import plain
@@ -17,18 +16,6 @@ from ..serializer.describing import readable
 _LINE = 200
 
 _ROW = re.compile(r"([\w.:/-]+)#(\S+)")
-
-
-def dispatch_command(name: str, queue: str, fields: Mapping[str, str]) -> str | None:
-    """Return the command, or None if a field is hidden, shortened, or has a value that no command can give.
-
-    `fields` are those of `Serializer.describe`.
-    """
-    values = {field: as_given(text) for field, text in fields.items()}
-    if None in values.values():
-        return None
-    pairs = [part for field, value in values.items() for part in ("--field", f"{field}={value}")]
-    return shlex.join(["flask", "jobs", "dispatch", name, "--queue", queue, *pairs])
 
 
 def as_given(text: str) -> str | None:
@@ -59,11 +46,7 @@ def as_text(text: str) -> str:
 
 def summary(fields: Mapping[str, str]) -> str:
     """Return the fields of a job in one line, by which a person tells the jobs of a list apart."""
-    text = ", ".join(
-        text if text.startswith(f"{field}#") else f"{field} {as_text(text)}"  # a row that its field is named after
-        for field, text in fields.items()
-        if text != HIDDEN
-    )
+    text = ", ".join(f"{field}={as_text(text)}" for field, text in fields.items() if text != HIDDEN)
     return text if len(text) <= _LINE else f"{text[:_LINE]}…"
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import takewhile
 from typing import Any
 
@@ -12,8 +12,10 @@ from markupsafe import Markup
 from ..driver import StoresFailedJobs
 from ..execution.attempt_log import FAILED
 from ..operations import documents
-from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_wanted, read_causes, require_causes, with_cause
+from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_wanted, read_causes, resolve_cause, with_cause
 from ..operations.jobs.bulk import Selection
+from ..operations.jobs.retries import error_text
+from ..operations.jobs.search import Search
 from ..operations.records.deploys import read_deploys, version_since
 from ..operations.records.notes import store_time
 from ..operations.records.queue_sizes import count_failed
@@ -85,26 +87,12 @@ def _trend(
 def _jobs(visit: Visit, store: StoresFailedJobs) -> Response:
     text, cause = request.args.get("q", "").strip(), request.args.get("cause") or None
     search, before = visit.search(text), request.args.get("before", type=int)
-    require_causes(store, cause)
-    read_fields = visit.state.serializer.open_fields
-
-    def row(job: FailedJob) -> dict[str, Any]:
-        place = {"position": job.position, "failed_at": job.failed_at}
-        if not search.matches(job.envelope, job.error.type, at=job.failed_at, read_fields=read_fields):
-            return {**place, "is_wanted": False}
-        return {
-            **place,
-            "is_wanted": True,
-            "about": visit.summary(job.envelope),
-            "document": visit.permitted(documents.failed_job(job)),
-        }
-
+    cause = resolve_cause(store, cause)
     # Positions fit into 63 bits in every store.
     before = before if before is not None and 0 < before < 2**63 else None
     # One more than a page tells whether there is a next one.
     limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
-    rows = failed_jobs(store, queue=search.queue, name=None, cause=cause, before=before, limit=limit, convert=row)
-    found = first_wanted(takewhile(lambda row: not search.is_over(row["failed_at"]), rows), limit=PAGE_ROWS)
+    found = first_wanted(failed_rows(visit, search, limit=limit, cause=cause, before=before), limit=PAGE_ROWS)
     search = search if found.rows else visit.with_hint(search)
     document = {
         "failed": [row["document"] for row in found.rows],
@@ -124,3 +112,26 @@ def _jobs(visit: Visit, store: StoresFailedJobs) -> Response:
     shown = {"text": text, "search": search, "cause": cause, "total": total, "selection": selection}
     can_spread = isinstance(store, SpreadsRetries) and not search.reads_jobs and total > 1
     return visit.show("failures.html", document, found=found, can_spread=can_spread, **shown)
+
+
+def failed_rows(
+    visit: Visit, search: Search, *, limit: int, cause: str | None = None, before: int | None = None
+) -> Iterator[dict[str, Any]]:
+    """Scan up to `limit` failed jobs, newest first, and yield a row for each, as `first_wanted` expects."""
+    store = visit.bound.require(StoresFailedJobs)
+    read_fields = visit.state.serializer.open_fields
+
+    def row(job: FailedJob) -> dict[str, Any]:
+        place = {"position": job.position, "failed_at": job.failed_at}
+        if not search.matches(job.envelope, error_text(job.error), at=job.failed_at, read_fields=read_fields):
+            return {**place, "is_wanted": False}
+        return {
+            **place,
+            "is_wanted": True,
+            "error": documents.shortened(error_text(job.error)),
+            "about": visit.summary(job.envelope),
+            "document": visit.permitted(documents.failed_job(job)),
+        }
+
+    rows = failed_jobs(store, queue=search.queue, name=None, cause=cause, before=before, limit=limit, convert=row)
+    return takewhile(lambda row: not search.is_over(row["failed_at"]), rows)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cache
 from itertools import groupby, takewhile
 from typing import Any
 
@@ -21,6 +22,8 @@ from ..operations.jobs.bulk import Selection, select_failed_of_batch
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
 from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
+from ..operations.jobs.retries import latest_error
+from ..operations.jobs.search import Search
 from ..operations.records.audit_log import Action, actions_on
 from ..operations.records.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
 from ..operations.records.notes import store_time
@@ -30,12 +33,13 @@ from ..operator_capabilities import ListsInOrder, Promotable, RemembersEnds
 from ..redaction import HIDDEN
 from ..serializer.metadata import display_name
 from ..stored import FailedJob, State, StoredJob
-from ..validation import normalized_id
-from .answers import Refusal, Visit
-from .commands import dispatch_command, editable
+from ..validation import normalized_id, split_short_id
+from .answers import Refusal, Visit, wants_json
+from .commands import editable
+from .dispatch_command import dispatch_command
 from .rendering import PAGE_ROWS, browser_zone, link
 
-_KEEPS_NO_FIELDS = "Finished jobs are found by fields and tags only if the connection has the setting keep_fields."
+_KEEPS_NO_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
 
 # What people do to a job that is not stored afterwards.
 _REMOVED = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
@@ -46,39 +50,18 @@ _STATES = {name: state for state, name in documents.STATES.items()}
 def jobs(visit: Visit) -> Response:
     """List waiting and running jobs. A search for a whole id leads to what has this id."""
     driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
-    if (place := _place_of(visit, driver, text)) is not None:
+    if (place := page_of_id(visit, driver, text)) is not None:
         return Response(status=303, headers={"Location": place})
     if request.args.get("state") == documents.FINISHED:
         return _finished(visit, text)
     search, state = visit.search(text), _STATES.get(request.args.get("state", ""))
     queues = driver.queues() if search.queue is None else [search.queue]
-    now, orders, read_fields = clock.now(), read_commands(driver), visit.state.serializer.open_fields
-
-    def row(job: StoredJob) -> dict[str, Any]:
-        if not search.matches(job.envelope, at=job.pushed_at, read_fields=read_fields):
-            return {"id": job.envelope.id, "is_wanted": False}
-        return {
-            "id": job.envelope.id,
-            "is_wanted": True,
-            "about": visit.summary(job.envelope),
-            "document": visit.permitted(documents.stored_job(job)),
-            "state": documents.state_text(job, now, orders.stop_of(job)),
-            "is_running": job.state is State.RESERVED,
-        }
+    now = clock.now()
 
     def page(after: str | None) -> Page:
         # One more than a page tells whether there is a next one.
         limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
-        rows = listed_jobs(
-            driver,
-            queue=search.queue,
-            state=state,
-            after=after,
-            limit=limit,
-            convert=row,
-            from_end=from_end,
-            names=queues,
-        )
+        rows = queued_rows(visit, search, limit=limit, state=state, after=after, from_end=from_end, queues=queues)
         return first_wanted(rows, limit=PAGE_ROWS)
 
     from_end, after = search.queue is not None and request.args.get("from") == "end", request.args.get("after", "")
@@ -120,26 +103,66 @@ def _finished(visit: Visit, text: str) -> Response:
     search, driver = visit.search(text), visit.driver
     if search.reads_bodies and not visit.settings.keep_fields:
         search = replace(search, problem=_KEEPS_NO_FIELDS)
-    # Without a search every job that is read is also shown.
-    reads_bodies = visit.settings.keep_fields and (search.reads_bodies or not search.reads_jobs)
-    after, bodies = normalized_id(request.args.get("after", "")), FinishedBodies(driver)
+    after = normalized_id(request.args.get("after", ""))
     last = None if after is None else find_finished(driver, after)
-
-    def row(job: EndedJob) -> dict[str, Any]:
-        envelope = Envelope(job.id, job.name, job.queue, bodies.of(job) if reads_bodies else "")
-        is_wanted = search.matches(envelope, at=job.ended_at, read_fields=visit.state.serializer.open_fields)
-        about = visit.summary(envelope) if is_wanted and envelope.body else ""
-        return {"id": job.id, "is_wanted": is_wanted, "job": job, "about": about}
-
-    jobs = finished_jobs(driver, queue=search.queue, after=last)
-    found = first_wanted(map(row, takewhile(lambda job: not search.is_over(job.ended_at), jobs)), limit=PAGE_ROWS)
+    found = first_wanted(finished_rows(visit, search, after=last), limit=PAGE_ROWS)
     search = search if found.rows else visit.with_hint(search)
     document = {
-        "jobs": [documents.finished_job(row["job"]) for row in found.rows],
+        "jobs": [row["document"] for row in found.rows],
         "after": found.last and found.last["id"],
         "problem": search.problem or None,
     }
     return visit.show("finished.html", document, text=text, search=search, found=found)
+
+
+def queued_rows(
+    visit: Visit,
+    search: Search,
+    *,
+    limit: int,
+    state: State | None = None,
+    after: str | None = None,
+    from_end: bool = False,
+    queues: Sequence[str] | None = None,
+) -> Iterator[dict[str, Any]]:
+    """Scan up to `limit` queued and running jobs lazily, and yield a row for each, as `first_wanted` expects."""
+    driver, now, read_fields = visit.bound.require(Inspectable), clock.now(), visit.state.serializer.open_fields
+    commands = cache(lambda: read_commands(driver))
+
+    def row(job: StoredJob) -> dict[str, Any]:
+        error, is_running = latest_error(job), job.state is State.RESERVED
+        if not search.matches(job.envelope, error, at=job.pushed_at, read_fields=read_fields):
+            return {"id": job.envelope.id, "is_wanted": False}
+        return {
+            "id": job.envelope.id,
+            "is_wanted": True,
+            "about": visit.summary(job.envelope),
+            "document": visit.permitted(documents.stored_job(job)),
+            "state": documents.state_text(job, now, commands().stop_of(job) if is_running else None),
+            "is_running": is_running,
+            "error": error,
+        }
+
+    yield from listed_jobs(
+        driver, queue=search.queue, state=state, after=after, limit=limit, convert=row, from_end=from_end, names=queues
+    )
+
+
+def finished_rows(visit: Visit, search: Search, *, after: EndedJob | None = None) -> Iterator[dict[str, Any]]:
+    """Like `queued_rows`, for finished jobs, newest first."""
+    # Without a search every job that is read is also shown.
+    reads_bodies = visit.settings.keep_fields and (search.reads_bodies or not search.reads_jobs)
+    bodies = FinishedBodies(visit.driver)
+
+    def row(job: EndedJob) -> dict[str, Any]:
+        envelope = Envelope(job.id, job.name, job.queue, bodies.of(job) if reads_bodies else "")
+        if not search.matches(envelope, at=job.ended_at, read_fields=visit.state.serializer.open_fields):
+            return {"id": job.id, "is_wanted": False}
+        about = visit.summary(envelope) if envelope.body else ""
+        return {"id": job.id, "is_wanted": True, "job": job, "about": about, "document": documents.finished_job(job)}
+
+    jobs = finished_jobs(visit.driver, queue=search.queue, after=after)
+    return map(row, takewhile(lambda job: not search.is_over(job.ended_at), jobs))
 
 
 def job(visit: Visit, job_id: str) -> Response:
@@ -149,7 +172,7 @@ def job(visit: Visit, job_id: str) -> Response:
     if found is None:
         return _gone_job(visit, driver, job_id, id_)
     found = found if visit.access.may_act else _hide_partition_key(found)
-    report, queue = report_on(driver, found), found.envelope.queue
+    report = report_on(driver, found)
     details = documents.job_details(found, visit.state.serializer.describe(found.envelope))
     record = summarize_record(visit.bound, found, hide_values=not visit.access.may_act)
     document = visit.permitted({**details, **documents.job_report(report), **record.document()})
@@ -166,7 +189,7 @@ def job(visit: Visit, job_id: str) -> Response:
         cause=cause_of(found.name, found.error) if isinstance(found, FailedJob) else None,
         where=place_of(found.error) if isinstance(found, FailedJob) else "",
         editable=editable(visit.state.serializer.open_fields(found.envelope)) if visit.access.may_act else {},
-        command=dispatch_command(found.name, queue, document["fields"]) if visit.access.may_act else None,
+        command=dispatch_command(visit.bound, found.envelope) if visit.access.may_act else None,
         trace_url=visit.state.config.address_of_trace(details["trace"]) if details["trace"] else None,
         is_running=isinstance(found, StoredJob) and found.state is State.RESERVED,
         is_stopping=report.stop_request is not None,
@@ -186,7 +209,9 @@ def _hide_partition_key(job: AnyJob) -> AnyJob:
 
 def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) -> Response:
     """Show what is known of a job that is not stored. One that was retried leads to the new job."""
-    unknown = f"There is no job {given} on connection {visit.connection}: it has ended, or never existed."
+    unknown = f"Job {given} was not found on connection {visit.connection}. Its record may have expired."
+    if id_ is None and split_short_id(given) and not wants_json():
+        return Response(status=303, headers={"Location": link("search", q=given)})
     if id_ is None:
         raise Refusal(unknown, 404)
     match trace_job(driver, id_):
@@ -240,7 +265,7 @@ def batch(visit: Visit, batch_id: str) -> Response:
     driver, id_ = visit.driver, normalized_id(batch_id)
     found = driver.batch(id_) if isinstance(driver, RunsBatches) and id_ is not None else None
     if found is None:
-        raise Refusal(f"There is no batch {batch_id} on connection {visit.connection}.", 404)
+        raise Refusal(f"Batch {batch_id} was not found on connection {visit.connection}.", 404)
     now = clock.now()
     sentence = explain_batch_state(found, now)
     is_open, ended = found.finished_at is None and found.cancelled_at is None, found.total - found.pending
@@ -263,7 +288,7 @@ def _folded(history: Sequence[Entry]) -> list[tuple[float, str]]:
         entries = list(group)
         if event is Event.RELEASED and len(entries) > 2:
             why = f" ({reason.rstrip('.')})" if reason else ""
-            lines.append((entries[-1].at, f"put back {len(entries):,} times{why}"))
+            lines.append((entries[-1].at, f"released {len(entries):,} times{why}"))
         else:
             lines += [(entry.at, happened(entry)) for entry in entries]
     return lines
@@ -277,7 +302,7 @@ def _done(action: Action, job: AnyJob) -> tuple[float, str]:
     return at, f"{action.what} by {action.who}{why}{refused}"
 
 
-def _place_of(visit: Visit, driver: Inspectable, text: str) -> str | None:
+def page_of_id(visit: Visit, driver: Inspectable, text: str) -> str | None:
     """The page of the job, chain or batch with this id; None if the text is no id."""
     if (id_ := normalized_id(text)) is None:
         return None

@@ -7,6 +7,7 @@ import posixpath
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
+from urllib.parse import urlencode
 from zoneinfo import ZoneInfo
 
 from flask import request, url_for
@@ -53,6 +54,8 @@ def link(endpoint: str, **values: str | int | None) -> str:
         values.setdefault("connection", request.args.get("connection"))
     path, mark, query = url_for(f".{endpoint}", **values).partition("?")  # type: ignore[arg-type]  # for its own options
     here = url_for(request.endpoint or "", **(request.view_args or {})).partition("?")[0]
+    # With strict_slashes=False the browser's URL may differ from the canonical one.
+    here = here.rstrip("/") + ("/" if request.path.endswith("/") else "")
     folder, _, name = path.rpartition("/")
     way = posixpath.relpath(folder or "/", here.rpartition("/")[0] or "/")
     return f"{way}/{name}{mark}{query}"
@@ -69,7 +72,10 @@ def here(**changes: str | None) -> str:
     if request.method == "POST":
         return link("overview", **changes)
     endpoint = (request.endpoint or "").rpartition(".")[2]
-    return link(endpoint, **{**request.args.to_dict(), **(request.view_args or {}), **changes})
+    path = link(endpoint, **(request.view_args or {})).partition("?")[0]
+    # Not through url_for, which gives names such as "endpoint" and "_method" a meaning.
+    query = urlencode({name: value for name, value in (request.args.to_dict() | changes).items() if value is not None})
+    return f"{path}?{query}" if query else path
 
 
 def next_step(finding: Finding) -> tuple[str, str] | None:
@@ -77,15 +83,17 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
     subject = finding.subject
     match finding.kind:
         case "unserved-queue" | "late-queue" | "paused-queue" if subject:
-            return "Look at the queue", link("queue", queue=subject)
+            return "View queue", link("queue", queue=subject)
         case "new-failure" | "rising-failure":
-            return "Look at the failure", f"{link('failures')}#{subject}"
-        case "long-job" if subject:
-            return "Look at the job", link("job", job_id=subject)
+            return "View failure", f"{link('failures')}#{subject}"
+        case "failing-attempts":
+            return "View retries", link("retries", q=subject and f"name:{subject}")
+        case "long-job" | "stopped-partition" if subject:
+            return "View job", link("job", job_id=subject)
         case "silent-host" | "dying-workers" | "old-code":
-            return "Look at the workers", link("workers")
-        case "schedule":
-            return "Look at the schedules", link("schedules")
+            return "View workers", link("workers")
+        case "schedule" | "missed-runs":
+            return "View schedules", link("schedules")
     return None
 
 

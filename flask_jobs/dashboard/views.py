@@ -204,7 +204,7 @@ def _at_work(supervisors: Sequence[SupervisorReport]) -> str:
     """How many workers there are, in words."""
     live = [supervisor for supervisor in supervisors if not supervisor.is_silent]
     if not live:
-        return "No worker is there"
+        return "No workers running"
     count, hosts = sum(len(supervisor.workers) for supervisor in live), len({supervisor.host for supervisor in live})
     versions = {supervisor.version for supervisor in live if supervisor.version is not None}
     known = f", version {versions.pop()}" if len(versions) == 1 else ""

@@ -29,10 +29,10 @@ def test_pages_say_that_the_store_is_away_and_come_back_by_themselves(
             away.setattr(type(site.driver), read, fail)
         for page in (scripted, plain):
             page.goto(site.address)
-            expect(page.get_by_role("heading", level=1)).to_contain_text("does not answer as it should")
+            expect(page.get_by_role("heading", level=1)).to_contain_text("Store unavailable")
             expect(page.get_by_role("heading", level=2)).to_contain_text("Queues as of")
         watching.clock.run_for(RENEWED)
-        expect(watching.locator("#stale")).to_contain_text("what was known")
+        expect(watching.locator("#stale")).to_contain_text("out of date")
         expect(watching.locator("#stale time")).not_to_be_empty()
 
     for page in (watching, scripted):

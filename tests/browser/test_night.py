@@ -40,7 +40,7 @@ def test_a_person_finds_the_cause_retries_one_and_then_the_rest(
     page = open_page(site.address, **options)
     main, said = page.get_by_role("main"), page.get_by_role("status")
 
-    page.get_by_role("link", name="Look at the failure").click()
+    page.get_by_role("link", name="View failure").click()
     expect(main).to_contain_text("ProviderUnavailable in billing.charge-order payments.py, charge")
     provider_recovers(site)
     page.get_by_role("button", name="Retry one").click()
@@ -51,7 +51,7 @@ def test_a_person_finds_the_cause_retries_one_and_then_the_rest(
     expect(main).to_contain_text("It was done", timeout=_NEXT_RENEWAL)
     page.get_by_role("link", name="Failures").click()
     page.get_by_role("button", name=f"Retry {count - 1}, spread over 10 min").click()
-    expect(said).to_have_text(f"{count - 1} jobs retried. They start one by one within 10 min.")
+    expect(said).to_have_text(f"{count - 1} jobs retried. Start times are spread over 10 min.")
 
     assert failed_names(site) == ["UnknownCountry"]
     with site.app.app_context():
@@ -71,7 +71,7 @@ def test_the_same_works_by_keyboard(site: Site, open_page: Open) -> None:
                     return page.keyboard.press("Enter")
         pytest.fail(f"The tabulator does not lead to {text!r}.")
 
-    press("Look at the failure")
+    press("View failure")
     expect(page.get_by_role("heading", name="Failures")).to_be_visible()
     provider_recovers(site)
     press("Retry one")
@@ -97,7 +97,7 @@ def test_keys_lead_to_the_search_and_through_lists_until_they_are_switched_off(s
     page.keyboard.press("k")
     third = page.evaluate(focused)
     page.keyboard.press("?")
-    page.get_by_role("button", name="Switch the keys off").click()
+    page.get_by_role("button", name="Disable shortcuts").click()
     page.keyboard.press("/")
     fourth = page.evaluate(focused)
 

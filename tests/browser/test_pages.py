@@ -67,7 +67,7 @@ def test_each_page_is_legible_has_names_for_all_and_fits_on_a_phone(
 def test_the_log_shows_each_action_whole(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
 
-    page.get_by_role("link", name="Look at the failure").click()
+    page.get_by_role("link", name="View failure").click()
     page.get_by_role("button", name="Retry one").click()
     page.get_by_role("link", name="Audit log").click()
 

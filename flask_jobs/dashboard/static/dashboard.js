@@ -20,7 +20,7 @@ document.addEventListener("click", (event) => {
     const boxes = all("input[type=checkbox]:enabled", button.form);
     const ticked = boxes.some((box) => !box.checked);
     for (const box of boxes) box.checked = ticked;
-    button.textContent = ticked ? "Tick none" : "Tick all";
+    button.textContent = ticked ? "Deselect all" : "Select all";
   } else if ("copy" in button.dataset) {
     navigator.clipboard?.writeText(button.dataset.copy).then(() => (button.textContent = "Copied"));
   } else if ("keys" in button.dataset) {
@@ -36,7 +36,7 @@ if (portion) setTimeout(() => portion.requestSubmit(), 500);
 const keys = document.getElementById("keys");
 const switchKeys = keys?.querySelector("[value=switch]");
 const areOff = () => document.cookie.includes("flask_jobs_keys=off");
-const nameSwitch = () => (switchKeys.textContent = areOff() ? "Switch the keys on" : "Switch the keys off");
+const nameSwitch = () => (switchKeys.textContent = areOff() ? "Enable shortcuts" : "Disable shortcuts");
 if (keys) nameSwitch();
 keys?.addEventListener("close", () => {
   if (keys.returnValue !== "switch") return;
@@ -89,23 +89,45 @@ const stale = document.getElementById("stale");
 const noteAnswer = () => (stale.querySelector("time").dateTime = new Date().toISOString());
 if (stale) noteAnswer();
 
+// The previous page's counts are shown first, so that the navigation does not shift.
+const countsUrl = document.querySelector("[data-counts]")?.dataset.counts;
+const countsKey = new URL(countsUrl ?? "", location.href).href;
+const showCounts = (counts) => all("[data-count]").forEach((badge) => (badge.textContent = counts[badge.dataset.count] ?? ""));
+const loadCounts = async () => {
+  if (!countsUrl) return;
+  try {
+    showCounts(JSON.parse(sessionStorage.getItem(countsKey)) ?? {});
+    const counts = await (await fetch(countsUrl, { redirect: "error" })).json();
+    sessionStorage.setItem(countsKey, JSON.stringify(counts));
+    showCounts(counts);
+  } catch {
+    showCounts({});
+  }
+};
+loadCounts();
+
+const expired = document.getElementById("expired");
 let known = "";
 const renew = async () => {
   let pause = 5000;
   if (!isBusy()) {
     const began = performance.now();
     try {
-      const answer = await fetch(location.href, { headers: { "If-None-Match": known, Accept: "text/html" } });
+      // Only a job's page redirects, to its retry. Any other redirect leads to a login page, possibly on another site.
+      const redirect = document.getElementById("job") ? "follow" : "manual";
+      const answer = await fetch(location.href, { redirect, headers: { "If-None-Match": known, Accept: "text/html" } });
       if (answer.status !== 503) pause = Math.max(pause, 20 * (performance.now() - began));
-      stale.hidden = answer.status < 500 || document.getElementById("unavailable") !== null;
-      if (answer.status < 500) noteAnswer();
+      expired.hidden = answer.headers.has("X-Jobs-Authorized") || [304, 429].includes(answer.status) || answer.status >= 500;
+      if (!expired.hidden) [known, document.title] = ["", "Session expired"];
+      stale.hidden = answer.status < 400 || !expired.hidden || document.getElementById("unavailable") !== null;
+      if (answer.status < 400 && expired.hidden) noteAnswer();
       if (answer.status === 304) known = answer.headers.get("ETag") ?? known;
       const page = answer.status === 200 && new DOMParser().parseFromString(await answer.text(), "text/html");
-      // A job that somebody has retried leads to the new one; any other way leads to a login page.
-      if (page && (!answer.redirected || page.getElementById("job")) && !isBusy()) {
+      if (page && expired.hidden && !isBusy()) {
         if (answer.redirected) history.replaceState(null, "", answer.url);
         known = answer.headers.get("ETag") ?? "";
         document.title = page.title;
+        loadCounts();
         for (const part of all("[data-live]")) {
           const news = page.getElementById(part.id);
           if (!news) return location.reload(); // the store answers again, and this was the page that said it does not

@@ -11,7 +11,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from ... import clock
+from ... import clock, validation
 from ...driver import PORTION, Driver, Inspectable, StoresFailedJobs
 from ...errors import InvalidArgument, SchemaMissing, StoreRefused
 from ...operator_capabilities import GroupsFailedJobs, ListsAllJobs, ListsInOrder
@@ -33,6 +33,8 @@ _PAGE_BYTES, _GROWTH = 10_000_000, 8
 
 # The time budget for grouping failed jobs. The next call continues.
 _GROUP_SECONDS = 0.5
+
+_CAUSE_LENGTH = 16
 
 
 def stored_jobs(
@@ -182,10 +184,13 @@ class Page:
     read: int
 
 
-def first_wanted(rows: Iterable[dict[str, Any]], *, limit: int) -> Page:
+def first_wanted(
+    rows: Iterable[dict[str, Any]], *, limit: int, scan: int | None = None, seconds: float | None = None
+) -> Page:
     """Return up to `limit` rows whose "is_wanted" is true. Stops after `SEARCHED_JOBS` rows, and a search after 150 ms.
 
-    The first row may take longer, because some drivers need a page of every queue.
+    `scan` and `seconds` replace these limits. The first row may take longer, because some drivers need a page of every
+    queue.
     """
     wanted: list[dict[str, Any]] = []
     read, last, ends = 0, None, float("inf")
@@ -193,11 +198,11 @@ def first_wanted(rows: Iterable[dict[str, Any]], *, limit: int) -> Page:
         if len(wanted) == limit or (len(wanted) < read and clock.monotonic() > ends):
             return Page(wanted, last, read)
         if not read:
-            ends = clock.monotonic() + _SEARCH_SECONDS
+            ends = clock.monotonic() + (seconds or _SEARCH_SECONDS)
         read, last = read + 1, row
         if row["is_wanted"]:
             wanted.append(row)
-        if read == SEARCHED_JOBS:
+        if read == (scan or SEARCHED_JOBS):
             return Page(wanted, last, read)
     return Page(wanted, None, read)
 
@@ -225,12 +230,20 @@ def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> in
     return total
 
 
-def require_causes(driver: Driver, cause: str | None) -> None:
-    """If filtering by cause, group new failures first, or raise if the driver cannot group them."""
-    if cause is not None and not isinstance(driver, GroupsFailedJobs):
+def resolve_cause(driver: Driver, cause: str | None) -> str | None:
+    """Group new failures and return the full key of `cause`. Raises if a prefix does not identify one cause."""
+    if cause is None:
+        return None
+    if not isinstance(driver, GroupsFailedJobs):
         raise InvalidArgument("This driver does not group failed jobs by their cause.")
-    if cause is not None:
-        group_new_failures(driver)
+    prefix = validation.cause(cause)
+    group_new_failures(driver)
+    if len(prefix) == _CAUSE_LENGTH:
+        return prefix
+    keys = [found.key for found in driver.causes(limit=PORTION // 2) if found.key.startswith(prefix)]
+    if len(keys) != 1:
+        raise InvalidArgument(f"{len(keys)} causes start with {prefix!r}. See `flask jobs failed --by-cause`.")
+    return keys[0]
 
 
 def with_cause(method: Callable[..., T], cause: str | None) -> Callable[..., T]:

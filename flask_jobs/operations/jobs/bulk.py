@@ -19,14 +19,15 @@ from ...app_state import BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
 from ...errors import CapabilityMissing, InvalidArgument
 from ...ids import new_id
-from ...operator_capabilities import ListsAllJobs, ListsInOrder, SpreadsRetries
+from ...operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, SpreadsRetries
 from ...stored import State, StoredJob
 from ..formatting import duration
 from ..records.audit_log import Action, record_action
 from ..records.notes import store_time
 from .actions import forget_jobs, retry_jobs
-from .browsing import PAGE, failed_jobs, require_causes, stored_jobs, with_cause
+from .browsing import PAGE, failed_jobs, resolve_cause, stored_jobs, with_cause
 from .lookup import record_retries
+from .retries import error_text, latest_error, scan_retries
 from .search import ReadFields, Search
 
 # The minimum number of jobs scanned per chunk, and the maximum bytes per page.
@@ -178,7 +179,7 @@ def select_failed(
     if spread and not isinstance(driver, SpreadsRetries):
         raise CapabilityMissing("The driver of this connection cannot spread retried jobs over a time.")
     queue = queue or search.queue
-    require_causes(driver, cause)
+    cause = resolve_cause(driver, cause)
     is_counted = not search.reads_jobs and not age
     total = with_cause(driver.count_failed, cause)(queue=queue, name=name) if is_counted else None
     upto = driver.newest_failed()
@@ -307,6 +308,31 @@ def cancel_selected(
     return _run(driver, selection, cancel, should_continue, action)
 
 
+def promote_selected(
+    bound: BoundConnection, selection: Selection, *, by: str, should_continue: ShouldContinue | None = None
+) -> Selection:
+    """Make the selected retries due now, and return the remaining selection. Jobs that fail again are left alone."""
+    driver, promotable = bound.require(Inspectable), bound.require(Promotable, "run delayed jobs at once")
+    search, read_fields = replace(selection.search, queue=selection.queue), bound.state.serializer.open_fields
+
+    def step(now: Selection) -> Selection:
+        after, ids, read = now.after, list[str](), 0
+        for row in scan_retries(
+            driver, search, read_fields=read_fields, limit=_READ, name=now.name, cause=now.cause, after=after or None
+        ):
+            read += 1
+            if row["is_wanted"] and row["retry"].failed_at <= now.asked_at:
+                ids.append(row["id"])
+            else:
+                after = row["after"]  # a promoted job moves, so it cannot serve as the cursor
+        for job_id in filter(promotable.promote, ids):
+            bound.events.of_connection.promoted(job_id)
+            now = replace(now, done=now.done + 1)
+        return replace(now, after=after, is_over=read < _READ)
+
+    return _run(driver, selection, step, should_continue, Action(by, "run-now", selection.in_words("retrying")))
+
+
 def _run(
     driver: Driver,
     selection: Selection,
@@ -365,7 +391,7 @@ def _next_failed(
             job.failed_at,
             job.failed_at <= since
             and not (skip_stopping and job.envelope.stops_partition)
-            and search.matches(job.envelope, job.error.type, at=job.failed_at, read_fields=read_fields),
+            and search.matches(job.envelope, error_text(job.error), at=job.failed_at, read_fields=read_fields),
         ),
     )
     read = list(rows)
@@ -382,7 +408,7 @@ def _next_waiting(
 
     def row(job: StoredJob) -> dict[str, Any]:
         is_old = job.state is not State.RESERVED and job.pushed_at <= selection.asked_at
-        matches = is_old and search.matches(job.envelope, at=job.pushed_at, read_fields=read_fields)
+        matches = is_old and search.matches(job.envelope, latest_error(job), at=job.pushed_at, read_fields=read_fields)
         size = len(job.envelope.body)
         if matches and size > _LARGE:  # a hundred of them would take too much memory
             job = replace(job, envelope=replace(job.envelope, body=""))

@@ -22,7 +22,7 @@ from ..records.heartbeats import read_heartbeats
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
 
-QUALIFIERS = ("name", "queue", "error", "tag", "since", "until")
+QUALIFIERS = ("name", "queue", "error", "tag", "partition", "since", "until")
 """The prefixes that may precede a colon."""
 
 _LONGEST = 200
@@ -55,8 +55,9 @@ _STATES = ("ready", "delayed", "running", "waiting", "finished", "failed")
 class Search:
     """A parsed search query.
 
-    Each word is part of a name, or the beginning of the id of a job, its chain or its batch. ``queue:mail`` is a queue,
-    and ``tag:customer:7`` a whole tag. ``name:invoice`` looks only at names, and ``error:timeout`` only at the types of
+    Each word is part of a name, an error or a partition key, or the shortened id of a job, its chain or its batch.
+    ``partition:account:7`` is a whole partition key, ``queue:mail`` a queue,
+    and ``tag:customer:7`` a whole tag. ``name:invoice`` looks only at names, and ``error:timeout`` only at
     errors. ``order=4711`` is a field with its value, and ``address.city=Rome`` a value within a field. ``since:2h`` and
     ``until:14:30`` are when a job was dispatched, failed or finished.
 
@@ -71,6 +72,7 @@ class Search:
     since: float | None = None
     until: float | None = None
     shown: str = ""
+    covers_partitions: bool = True
 
     @classmethod
     def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
@@ -96,14 +98,16 @@ class Search:
         return self.since is not None and at < self.since - _CLOCK_STEP
 
     def without_fields(self, problem: str) -> Search:
-        """Drop any field filters, giving `problem` as the reason."""
-        return replace(self, fields=(), problem=problem) if self.fields else self
+        """Drop any field filters and ignore partition keys, giving `problem` as the reason."""
+        is_affected = self.fields or any(word.startswith("partition:") for word in self.words)
+        return replace(self, fields=(), covers_partitions=False, problem=problem if is_affected else self.problem)
 
     def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
-        """Whether the job matches. `error` is its error type; `at` is when it was dispatched, failed or finished."""
+        """Whether the job matches. `error` is its error text; `at` is when it was dispatched, failed or finished."""
         if (self.since is not None and at < self.since) or (self.until is not None and at > self.until):
             return False
-        if not all(_is_in(word, envelope, error.lower()) for word in self.words):
+        partition = envelope.partition.said.lower() if envelope.partition and self.covers_partitions else ""
+        if not all(_is_in(word, envelope, error=error.lower(), partition=partition) for word in self.words):
             return False
         if not self.fields:
             return True
@@ -122,6 +126,8 @@ class Search:
             if at is None:
                 return replace(self, problem=_TIME_ADVICE)
             return replace(self, since=at, shown=shown) if kind == "since" else replace(self, until=at, shown=shown)
+        if colon and kind == "partition":
+            return replace(self, words=(*self.words, word.lower()), shown=f"{self.shown} partition:…".strip())
         if "=" not in word or (colon and kind in ("name", "error", "tag")):
             return replace(self, words=(*self.words, word.lower()), shown=shown)
         field, _, value = word.partition("=")
@@ -131,20 +137,23 @@ class Search:
         return replace(self, fields=(*self.fields, (path, value.lower())), shown=f"{self.shown} {field}=…".strip())
 
 
-def _is_in(word: str, envelope: Envelope, error: str) -> bool:
+def _is_in(word: str, envelope: Envelope, *, error: str, partition: str) -> bool:
     kind, _, value = word.partition(":")
     name = envelope.name.lower()
     if kind == "name" and value:
         return value in name
     if kind == "error" and value:
         return value in error
+    if kind == "partition" and value:
+        return value == partition
     if kind == "tag" and value:
         tags = read_metadata(envelope.body).get("tags")
         return type(tags) is list and value in [str(tag).lower() for tag in tags]
     ties = envelope.ties
     ids = [envelope.id] if ties is None else [envelope.id, ties.chain or "", ties.batch or ""]
-    texts = (name, (display_name(envelope) or "").lower(), error)
-    return any(id_.startswith(word) for id_ in ids) or any(word in text for text in texts)
+    texts = (name, (display_name(envelope) or "").lower(), error, partition)
+    start, end = validation.split_short_id(word) or (word, "")
+    return any(id_.startswith(start) and id_.endswith(end) for id_ in ids) or any(word in text for text in texts)
 
 
 def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float | None:

@@ -179,7 +179,7 @@ def test_a_retry_without_the_secret_key_says_what_is_missing(open_shop: Callable
         browser = Browser(shop.app, "/")
         page = browser.open("failures?by=job")
 
-        answer = browser.press(page, "Retry those ticked", ticked=page.boxes)
+        answer = browser.press(page, "Retry selected", ticked=page.boxes)
 
     assert answer.status == 403
     assert "the app needs a SECRET_KEY" in answer.text

@@ -29,7 +29,7 @@ def test_one_failed_job_is_retried_and_shown(ops: Shop, browser: Browser, caplog
     caplog.set_level("INFO")
     failures = browser.open("failures?by=job")
 
-    job = browser.press(failures, "Retry those ticked", ticked=failures.boxes[:1])
+    job = browser.press(failures, "Retry selected", ticked=failures.boxes[:1])
 
     assert "1 job retried." in job.text
     assert "It had failed and was retried" in job.text
@@ -44,8 +44,8 @@ def test_a_retry_that_is_sent_twice_happens_once(ops: Shop, browser: Browser) ->
     failures = browser.open("failures?by=job")
     before = len(ops.driver().jobs("default"))
 
-    first = browser.press(failures, "Retry those ticked", ticked=failures.boxes)
-    second = browser.press(failures, "Retry those ticked", ticked=failures.boxes)
+    first = browser.press(failures, "Retry selected", ticked=failures.boxes)
+    second = browser.press(failures, "Retry selected", ticked=failures.boxes)
 
     assert "2 jobs retried." in first.text
     assert "2 jobs not found" in second.text
@@ -65,7 +65,7 @@ def test_a_retry_is_told_before_what_came_of_it(ops: Shop, browser: Browser) -> 
 def test_failed_jobs_are_deleted_after_a_question(ops: Shop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
 
-    question = browser.press(failures, "Delete those ticked", ticked=failures.boxes)
+    question = browser.press(failures, "Delete selected", ticked=failures.boxes)
     kept = len(ops.driver().failed())
     after = browser.press(question, "Delete 2 jobs")
 
@@ -79,7 +79,7 @@ def test_a_waiting_job_is_cancelled_and_a_running_one_is_not(ops: Shop, browser:
     jobs = browser.open("jobs")
     (reserved,) = ops.driver().pop(["default"], "a worker", Room()).reservations
 
-    question = browser.press(jobs, "Cancel those ticked", ticked=jobs.boxes[:2])
+    question = browser.press(jobs, "Cancel selected", ticked=jobs.boxes[:2])
     after = browser.press(question, "Cancel 2 jobs")
 
     assert "1 job cancelled. 1 job not cancelled: already running." in after.text
@@ -87,7 +87,7 @@ def test_a_waiting_job_is_cancelled_and_a_running_one_is_not(ops: Shop, browser:
 
 
 def test_nothing_ticked_is_said(browser: Browser) -> None:
-    assert "No job was ticked." in browser.press(browser.open("failures?by=job"), "Retry those ticked").text
+    assert "No jobs selected." in browser.press(browser.open("failures?by=job"), "Retry selected").text
 
 
 def test_a_queue_is_paused_for_a_while_and_resumed(ops: Shop, browser: Browser) -> None:
@@ -132,7 +132,7 @@ def test_the_command_serves_it_to_those_who_have_the_address(ops: Shop) -> None:
     browser = Browser(app, "/")
     opened = browser.open("?key=the%20key")
     failures = browser.open("failures?by=job")
-    retried = browser.press(failures, "Retry those ticked", ticked=failures.boxes)
+    retried = browser.press(failures, "Retry selected", ticked=failures.boxes)
 
     assert (without.status, wrong.status, opened.status) == (403, 403, 200)
     assert "Open the whole address" in without.html
@@ -150,8 +150,8 @@ def test_all_that_match_are_retried_in_portions(ops: Shop, browser: Browser, mon
 
     first = browser.press(failures, "Retry all 2")
     after = first
-    while "Go on" in after.buttons:
-        after = browser.press(after, "Go on")
+    while "Continue" in after.buttons:
+        after = browser.press(after, "Continue")
 
     assert "2 jobs retried The rest follows" in first.text
     assert "2 jobs retried." in after.text
@@ -175,7 +175,7 @@ def test_a_running_job_is_told_to_stop(ops: Shop, browser: Browser) -> None:
 
     after = browser.press(browser.press(job, "Stop"), "Stop the job")
 
-    assert "1 job told to stop." in after.text
+    assert "1 job asked to stop." in after.text
     assert "it is stopping, as ada@shop has ordered" in after.text
     assert "Stop" not in after.buttons
 
@@ -185,7 +185,7 @@ def test_a_delayed_job_runs_now(ops: Shop, browser: Browser) -> None:
 
     after = browser.press(browser.open(f"jobs/{delayed.envelope.id}"), "Run now")
 
-    assert "1 job made due." in after.text
+    assert "1 job queued to run now." in after.text
     assert ops.driver().jobs("default", state=State.DELAYED) == []
 
 
@@ -193,7 +193,7 @@ def test_workers_are_told_to_leave(ops: Shop, browser: Browser) -> None:
     report = SupervisorReport("web-1", 4711, ("default",), 60, workers=(WorkerReport(1, 4712),))
     ops.driver().write_notes([pushes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
-    after = browser.press(browser.open("workers"), "Let them leave")
+    after = browser.press(browser.open("workers"), "Shut down")
 
     assert "The workers of supervisor 4711 on web-1 will leave after the present job." in after.text
     (order,) = read_commands(ops.driver()).workers
@@ -202,7 +202,7 @@ def test_workers_are_told_to_leave(ops: Shop, browser: Browser) -> None:
 
 def test_the_log_tells_who_did_what(ops: Shop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
-    browser.press(failures, "Retry those ticked", ticked=failures.boxes[:1])
+    browser.press(failures, "Retry selected", ticked=failures.boxes[:1])
     browser.press(browser.open("queues"), "for an hour")
 
     log = browser.open("log")
@@ -277,10 +277,10 @@ def test_a_job_is_shown_as_the_command_that_dispatches_one_like_it(ops: Shop, br
 def test_a_lock_is_freed_after_a_question(ops: Shop, browser: Browser) -> None:
     ops.driver().store.acquire("printer", Holder(new_id(), "a run"), seconds=60)
 
-    question = browser.press(browser.open("locks"), "Free")
-    after = browser.press(question, "Free the lock")
+    question = browser.press(browser.open("locks"), "Release")
+    after = browser.press(question, "Release lock")
 
-    assert "Free the lock printer?" in question.text
+    assert "Release lock printer?" in question.text
     assert "The lock printer is free." in after.text
     assert "No job holds a lock." in after.text
 
@@ -292,7 +292,7 @@ def test_a_batch_is_cancelled_after_a_question(ops: Shop, browser: Browser) -> N
     after = browser.press(question, "Cancel the batch")
 
     assert "Its 2 jobs that have not ended will end without running." in question.text
-    assert "The batch is cancelled." in after.text
+    assert "Batch cancelled." in after.text
     assert ops.driver().batch(batch.id).cancelled_at is not None
 
 
@@ -300,7 +300,7 @@ def test_what_failed_of_a_batch_is_retried(ops: Shop, browser: Browser) -> None:
     batch = ops.jobs.batch([Burst("member"), Note("other")], name="mixed", allow_failures=True)
     ops.work()
 
-    after = browser.press(browser.open(f"batches/{batch.id}"), "Retry what failed")
+    after = browser.press(browser.open(f"batches/{batch.id}"), "Retry failed jobs")
 
     assert "1 job retried." in after.text
     assert len(ops.driver().failed()) == 2
@@ -308,7 +308,7 @@ def test_what_failed_of_a_batch_is_retried(ops: Shop, browser: Browser) -> None:
 
 def test_colours_can_be_chosen_on_the_page_of_a_question(ops: Shop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
-    question = browser.press(failures, "Delete those ticked", ticked=failures.boxes)
+    question = browser.press(failures, "Delete selected", ticked=failures.boxes)
 
     dark = browser.open(urljoin(question.address, re.findall(r'href="([^"]*colours=dark)"', question.html)[0]))
 
@@ -319,16 +319,16 @@ def test_colours_can_be_chosen_on_the_page_of_a_question(ops: Shop, browser: Bro
 def test_delayed_jobs_that_are_ticked_run_now_and_tell_by_whom(ops: Shop, browser: Browser) -> None:
     page = browser.open("jobs?state=delayed")
 
-    after = browser.press(page, "Run those ticked now", ticked=page.boxes)
+    after = browser.press(page, "Run selected now", ticked=page.boxes)
 
-    assert "1 job made due." in after.text
+    assert "1 job queued to run now." in after.text
     assert "run-now by ada@shop" in after.text
 
 
 def test_all_jobs_that_wait_in_a_queue_are_cancelled_on_its_page(ops: Shop, browser: Browser) -> None:
     for delay in (0, 60):
         ops.jobs.dispatch(Note("elsewhere"), queue="mail", delay=delay)
-    question = browser.press(browser.open("queues/mail"), "Cancel all 2 that wait")
+    question = browser.press(browser.open("queues/mail"), "Cancel all 2 queued")
 
     after = browser.press(question, "Cancel 2 jobs")
 
@@ -374,5 +374,5 @@ def test_all_failed_jobs_of_a_list_are_retried_over_ten_minutes(ops: Shop, brows
 
     after = browser.press(browser.open(cause), "Retry all 2, spread over 10 min")
 
-    assert "2 jobs retried. They start one by one within 10 min." in after.text
+    assert "2 jobs retried. Start times are spread over 10 min." in after.text
     assert ops.driver().size("default").delayed == 2  # one that was there, and the second of these

@@ -46,7 +46,7 @@ def test_a_queue_that_was_short_at_the_last_count_is_counted_again(
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=3, added=20)
 
-    assert "Cancel all 23 that wait" in browser.open("queues/mail").buttons
+    assert "Cancel all 23 queued" in browser.open("queues/mail").buttons
 
 
 def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
@@ -54,7 +54,7 @@ def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=6, added=20)
 
-    question = browser.press(browser.open("queues/mail"), "Cancel all 6 that wait")
+    question = browser.press(browser.open("queues/mail"), "Cancel all 6 queued")
     browser.press(question, "Cancel 6 jobs")
 
     assert ops.driver().size("mail").ready == 20
@@ -77,11 +77,11 @@ def test_an_outdated_count_limits_how_many_failed_jobs_are_deleted(
 def test_a_lock_that_another_job_has_taken_since_the_question_is_not_freed(ops: Shop, browser: Browser) -> None:
     store, first, second = ops.driver().store, Holder(new_id(), "first"), Holder(new_id(), "second")
     store.acquire("printer", first, seconds=60)
-    question = browser.press(browser.open("locks"), "Free")
+    question = browser.press(browser.open("locks"), "Release")
     store.release("printer", first)
     store.acquire("printer", second, seconds=60)
 
-    after = browser.press(question, "Free the lock")
+    after = browser.press(question, "Release lock")
 
     assert "another job now holds printer" in after.text
     assert [hold.job_id for hold in store.holds()] == [second.job_id]

@@ -140,8 +140,8 @@ def test_a_retry_of_all_that_another_browser_continues_moves_each_job_once(
 
     second = desk.browser()
     page = second.press(second.open("failures?by=job"), f"Retry all {closed_at:,}")
-    while "Go on" in page.buttons:
-        page = second.press(page, "Go on")
+    while "Continue" in page.buttons:
+        page = second.press(page, "Continue")
 
     assert 0 < closed_at < total
     assert f"{closed_at:,} jobs retried." in page.text

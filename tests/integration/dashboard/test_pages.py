@@ -166,7 +166,7 @@ def test_a_job_that_has_just_ended_is_not_called_unknown(ops: Shop, browser: Bro
 def test_the_first_page_says_what_needs_attention_and_what_to_do(
     ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "The queues are in order 2 failed jobs are kept" in browser.open().text
+    assert "All queues are healthy 2 failed jobs are kept" in browser.open().text
     monkeypatch.setattr("flask_jobs.operations.queues.UNSERVED_AFTER", 0.0)
 
     page = browser.open()
@@ -187,7 +187,7 @@ def test_the_first_page_names_the_jobs_that_have_failed_although_nothing_is_unus
     assert "in order" not in page.text
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)
-    assert "All is in order" in browser.open().text
+    assert "All queues are healthy" in browser.open().text
 
 
 def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: Shop, browser: Browser) -> None:
@@ -207,7 +207,7 @@ def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: Shop, b
 
     page = browser.open()
 
-    assert "All is in order" not in page.text
+    assert "All queues are healthy" not in page.text
     assert "failed 0 retried after an error 3" in page.text
 
 

@@ -57,16 +57,16 @@ def test_a_person_who_may_not_see_fields_cannot_search_by_them(ops: Shop) -> Non
     browser = Browser(ops.app, "/ops/")
 
     assert found(browser, "word=now") == found(browser, "word=other") == found(browser, "")
-    assert "Your role 'view' cannot search by fields." in browser.open("jobs?q=word=now").text
+    assert "The 'view' role cannot search by argument or partition key." in browser.open("jobs?q=word=now").text
 
 
 def test_all_that_match_are_those_with_the_field_and_the_time(ops: Shop, browser: Browser) -> None:
-    retried = browser.press(browser.open("failures?q=since:2h+word=one"), "Retry all that match")
+    retried = browser.press(browser.open("failures?q=since:2h+word=one"), "Retry all matching")
     assert "1 job retried." in retried.text
     assert len(ops.driver().failed()) == 1
 
     page = browser.open("jobs?q=word=now+since:1h")
-    browser.press(browser.press(page, "Cancel all that match"), "Cancel all")
+    browser.press(browser.press(page, "Cancel all matching"), "Cancel all")
 
     assert found(browser, "word=now") == 0
     assert found(browser, "word=later") == 1
@@ -105,8 +105,8 @@ def test_a_misspelt_word_gets_a_hint(browser: Browser, page: str, text: str, hin
 def test_a_search_since_a_time_reads_no_older_failures(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing.SEARCHED_JOBS", 1)
 
-    assert "Look further" in browser.open("failures?q=since:1h+nothing").text
-    assert "Look further" not in browser.open("failures?q=since:9998-01-01").text
+    assert "Search further" in browser.open("failures?q=since:1h+nothing").text
+    assert "Search further" not in browser.open("failures?q=since:9998-01-01").text
 
 
 def test_prometheus_gets_the_metrics_of_all_hosts(browser: Browser) -> None:
@@ -136,4 +136,4 @@ def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Ca
         page = browser.open("jobs?state=finished&q=number=7")
 
     assert counts == [1, 1, 0, 0]
-    assert "number 7" in page.text
+    assert "number=7" in page.text

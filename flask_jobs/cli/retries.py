@@ -1,0 +1,83 @@
+"""The `retries` command, for jobs that are waiting for another attempt."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from itertools import islice
+
+import click
+
+from .. import clock
+from ..driver import Inspectable
+from ..operations.documents import shortened
+from ..operations.formatting import relative
+from ..operations.jobs.bulk import Selection, promote_selected
+from ..operations.jobs.retries import Retry, RetryCause, error_text, group_retries, scan_retries
+from ..operations.jobs.search import Search
+from ..operations.records.notes import store_time
+from . import output, parameters
+from .group import jobs_cli
+from .output import Interruption, counted_jobs, end_with, json_option, progress, say, show_json, show_table
+from .target import CommandTarget, connection_option
+
+
+@jobs_cli.command()
+@click.option("--queue", type=parameters.queue, help="Only jobs in this queue.")
+@click.option("--name", help="Only jobs with this name.")
+@click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Only jobs with this cause.")
+@click.option("--by-cause", is_flag=True, help="Group the jobs by cause.")
+@click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many rows.")
+@click.option("--run-now", is_flag=True, help="Run all matching jobs now instead of listing them.")
+@connection_option
+@json_option
+def retries(
+    *,
+    queue: str | None,
+    name: str | None,
+    cause: str | None,
+    by_cause: bool,
+    limit: int,
+    run_now: bool,
+    connection: str | None,
+    as_json: bool,
+) -> None:
+    """List jobs that are waiting to retry after a failed attempt, or run them now."""
+    if run_now and (by_cause or parameters.is_given("limit")):
+        raise click.UsageError("--run-now runs all matching jobs. It cannot be combined with --by-cause or --limit.")
+    target = CommandTarget.of(connection)
+    driver = target.require(Inspectable)
+    target.warn_of_misspelling(queue)
+    if run_now:
+        _run_now(target, Selection(store_time(driver), queue=queue, name=name, cause=cause), as_json=as_json)
+        return
+    read_fields = target.state.serializer.open_fields
+    rows = scan_retries(driver, Search(queue=queue), read_fields=read_fields, limit=sys.maxsize, name=name, cause=cause)
+    matching = (row["retry"] for row in rows if row["is_wanted"])
+    found: Sequence[Retry | RetryCause] = group_retries(matching)[:limit] if by_cause else [*islice(matching, limit)]
+    if as_json:
+        show_json({"connection": target.name, "causes" if by_cause else "retries": [one.document() for one in found]})
+    elif found:
+        first = ("Cause", "Job", "Jobs") if by_cause else ("ID", "Job", "Attempts")
+        show_table((*first, "Next run", "Error"), [_row(one) for one in found])
+    else:
+        say("No matching jobs are waiting to retry.")
+
+
+def _row(one: Retry | RetryCause) -> tuple[str, ...]:
+    retry, key, count = (one, one.id, one.attempts) if isinstance(one, Retry) else (one.next, one.next.cause, one.count)
+    return key, retry.name, f"{count:,}", relative(retry.due, clock.now()), shortened(error_text(retry.error), 200)
+
+
+def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> None:
+    def should_continue(done: int) -> bool:
+        progress(f"{counted_jobs(done)} queued to run now")
+        return interruption.allows_next_step()
+
+    with Interruption() as interruption:
+        done = promote_selected(target, selection, should_continue=should_continue, by=target.operator).done
+    if as_json:
+        show_json({"connection": target.name, "promoted": done, "interrupted": interruption.requested})
+    else:
+        say(f"{counted_jobs(done)} queued to run now.")
+    end_with(output.INTERRUPTED if interruption.requested else output.OK)

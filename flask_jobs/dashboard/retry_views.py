@@ -1,0 +1,86 @@
+"""The Retries page, and the counts in the navigation. Both scan a bounded number of delayed jobs."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Any
+
+from flask import Response, request
+
+from .. import clock, validation
+from ..driver import PORTION, Inspectable, StoresFailedJobs
+from ..execution.attempt_log import RETRIED
+from ..operations.jobs.browsing import SEARCHED_JOBS, first_wanted
+from ..operations.jobs.retries import Retry, group_retries, scan_retries
+from ..operations.jobs.search import Search
+from ..operations.records.heartbeats import read_heartbeats
+from ..operations.records.queue_sizes import count_failed, measure_queues, recent_queue_sizes
+from ..operations.records.stats import HOUR, read_stats, sum_stats
+from ..operator_capabilities import Promotable
+from .answers import Visit, json_answer
+from .rendering import PAGE_ROWS
+
+_JOBS_PER_CAUSE = 5
+
+
+def retries(visit: Visit) -> Response:
+    """Show the jobs that are waiting to retry, grouped by cause, or list those of one cause."""
+    driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
+    cause = validation.cause(given) if (given := request.args.get("cause")) else None
+    search, after = visit.search(text), request.args.get("after") or None
+    listed: dict[str, list[tuple[Retry, str]]] = defaultdict(list)
+
+    def summarize(row: dict[str, Any]) -> dict[str, Any]:
+        envelope, retry = row.pop("envelope"), row["retry"]
+        if row["is_wanted"] and len(listed[retry.cause]) < (PAGE_ROWS if cause else _JOBS_PER_CAUSE):
+            listed[retry.cause].append((retry, visit.summary(envelope)))
+        return row
+
+    read_fields = visit.state.serializer.open_fields
+    rows = scan_retries(driver, search, read_fields=read_fields, limit=SEARCHED_JOBS, cause=cause, after=after)
+    found = first_wanted(map(summarize, rows), limit=PAGE_ROWS if cause else PORTION)
+    causes = group_retries(row["retry"] for row in found.rows)
+    document = {
+        "retries": [row["retry"].document() for row in found.rows],
+        "causes": [group.document() for group in causes],
+        "after": found.last and found.last["after"],
+        "problem": search.problem or None,
+    }
+    return visit.show(
+        "retries.html",
+        document,
+        text=text,
+        search=search,
+        cause=cause,
+        causes=causes[:PAGE_ROWS],
+        listed=listed,
+        found=found,
+        is_partial=bool(found.last or after),
+        queues=_queues_with_retries(driver) if found.last and search.queue is None else [],
+        can_promote=isinstance(driver, Promotable) and not search.problem,
+    )
+
+
+def counts(visit: Visit) -> Response:
+    """Return the labels for the navigation. The script loads them separately, so that they delay no page."""
+    driver, now = visit.driver, clock.now()
+    recorded = recent_queue_sizes(driver, now=now)
+    numbers = {"workers": sum(len(report.workers) for report in read_heartbeats(driver) if not report.is_silent)}
+    is_capped = False
+    if isinstance(driver, StoresFailedJobs):
+        numbers["failures"] = count_failed(driver, recorded)
+    if isinstance(driver, Inspectable):
+        levels = measure_queues(driver, driver.queues(), recorded)
+        sizes = [driver.size(queue) if level is None else level.sizes for queue, level in levels.items()]
+        numbers["jobs"] = sum(size.ready + size.delayed + size.reserved + size.waiting for size in sizes)
+        rows = scan_retries(driver, Search(), read_fields=visit.state.serializer.open_fields, limit=PORTION)
+        scanned = Counter(row["is_wanted"] for row in rows)
+        numbers["retries"], is_capped = scanned[True], scanned.total() == PORTION
+    suffixes = {"retries": "+"} if is_capped else {}
+    return json_answer({page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number})
+
+
+def _queues_with_retries(driver: Inspectable) -> list[str]:
+    """Return where to look when other queues' delayed jobs have used up the scan."""
+    recent = sum_stats(read_stats(driver, since=clock.now() - HOUR).values())
+    return sorted({queue for queue, _, stats in recent if stats.outcomes[RETRIED]})

@@ -1,0 +1,50 @@
+"""The search across queued, failed and finished jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import Any
+
+from flask import Response, request
+
+from ..driver import PORTION, Inspectable, StoresFailedJobs
+from ..operations.jobs.browsing import first_wanted
+from ..operator_capabilities import ListsAllJobs
+from ..validation import split_short_id
+from .answers import Visit
+from .failure_views import failed_rows
+from .job_views import finished_rows, page_of_id, queued_rows
+
+# Limits for each of the three sections. Together they cost about as much as searching one list.
+_ROWS, _SECONDS = 20, 0.05
+
+# Shorter text, such as "feed" or "4711", is more likely a word than an id.
+_ID_PREFIX = 8
+
+
+def search(visit: Visit) -> Response:
+    """Show the first matches in each state. A full id opens its job, chain or batch."""
+    driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
+    if (address := page_of_id(visit, driver, text)) is not None:
+        return Response(status=303, headers={"Location": address})
+    query = visit.search(text)
+    prefix, _ = split_short_id(text) or ("", "")
+    sources: dict[str, Iterator[dict[str, Any]]] = {"jobs": queued_rows(visit, query, limit=PORTION)}
+    if len(prefix) >= _ID_PREFIX and isinstance(driver, ListsAllJobs):
+        first = driver.all_jobs(after=prefix, limit=1)
+        if first and first[0].envelope.id.startswith(prefix):
+            by_id = queued_rows(visit, query, limit=PORTION, after=prefix)
+            sources["jobs"] = takewhile(lambda row: row["id"].startswith(prefix), by_id)
+    if isinstance(driver, StoresFailedJobs):
+        sources["failed"] = failed_rows(visit, query, limit=PORTION)
+    if visit.settings.keep_fields or not query.reads_bodies:
+        sources["finished"] = finished_rows(visit, query)
+    found = {state: first_wanted(rows, limit=_ROWS, scan=PORTION, seconds=_SECONDS) for state, rows in sources.items()}
+    query = query if any(page.rows for page in found.values()) else visit.with_hint(query)
+    document = {
+        **{state: [row["document"] for row in page.rows] for state, page in found.items()},
+        "incomplete": [state for state, page in found.items() if page.last],
+        "problem": query.problem or None,
+    }
+    return visit.show("search.html", document, text=text, search=query, found=found)

@@ -1,0 +1,138 @@
+"""Finds delayed jobs that are waiting for another attempt, and groups them by cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ...causes import cause_of, place_of
+from ...driver import Inspectable
+from ...envelope import ErrorRecord, Event
+from ...stored import State, StoredJob
+from ..formatting import iso
+from .browsing import listed_jobs
+from .search import ReadFields, Search
+
+# These history entries do not name an exception.
+_ERROR_TYPES = {Event.TIMED_OUT: "Timeout", Event.WORKER_DIED: "Worker crash"}
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """A job whose latest attempt failed and that will run again at `due`."""
+
+    id: str
+    name: str
+    queue: str
+    attempts: int
+    due: float
+    failed_at: float
+    error: ErrorRecord
+    place: str
+    cause: str
+
+    @classmethod
+    def of(cls, job: StoredJob) -> Retry | None:
+        """Return the job's pending retry, or None if no attempt has failed since it was dispatched."""
+        if (failure := _latest_failure(job)) is None:
+            return None
+        at, error = failure
+        return cls(
+            id=job.envelope.id,
+            name=job.name,
+            queue=job.envelope.queue,
+            attempts=job.counters.attempts,
+            due=job.due or at,
+            failed_at=at,
+            error=replace(error, traceback=""),
+            place=place_of(error),
+            cause=cause_of(job.name, error),
+        )
+
+    def document(self) -> dict[str, Any]:
+        """Return the retry as JSON."""
+        return {
+            "id": self.id,
+            "name": self.name,
+            "queue": self.queue,
+            "attempts": self.attempts,
+            "due": iso(self.due),
+            "cause": self.cause,
+            "place": self.place,
+            "error": {"type": self.error.type, "message": self.error.message},
+        }
+
+
+@dataclass(slots=True)
+class RetryCause:
+    """The number of retries with one cause, and the one that is due first."""
+
+    next: Retry
+    count: int = 0
+
+    def document(self) -> dict[str, Any]:
+        """Return the cause as JSON."""
+        return {"cause": self.next.cause, "count": self.count, "next": self.next.document()}
+
+
+def latest_error(job: StoredJob) -> str:
+    """Return the type and message of the job's latest failed attempt, or an empty string."""
+    failure = _latest_failure(job)
+    return "" if failure is None else error_text(failure[1])
+
+
+def error_text(error: ErrorRecord) -> str:
+    """Return the part of an error that a search covers."""
+    return f"{error.type}: {error.message}"
+
+
+def scan_retries(
+    driver: Inspectable,
+    search: Search,
+    *,
+    read_fields: ReadFields,
+    limit: int,
+    name: str | None = None,
+    cause: str | None = None,
+    after: str | None = None,
+) -> Iterator[dict[str, Any]]:
+    """Scan up to `limit` delayed jobs, and yield a row for each, as `first_wanted` expects.
+
+    Matching rows have a "retry" and an "envelope". `cause` may be a prefix. No store has an index of retries, because
+    maintaining one would slow down every failed attempt.
+    """
+
+    def row(job: StoredJob) -> dict[str, Any]:
+        retry = Retry.of(job) if name in (None, job.name) else None
+        is_wanted = (
+            retry is not None
+            and retry.cause.startswith(cause or "")
+            and search.matches(job.envelope, error_text(retry.error), at=retry.failed_at, read_fields=read_fields)
+        )
+        return {"id": job.envelope.id, "is_wanted": is_wanted, "retry": retry, "envelope": job.envelope}
+
+    return listed_jobs(driver, queue=search.queue, state=State.DELAYED, after=after, limit=limit, convert=row)
+
+
+def group_retries(retries: Iterable[Retry]) -> list[RetryCause]:
+    """Group retries by cause, largest group first."""
+    causes: dict[str, RetryCause] = {}
+    for retry in retries:
+        group = causes.setdefault(retry.cause, RetryCause(retry))
+        group.count += 1
+        if retry.due < group.next.due:
+            group.next = retry
+    return sorted(causes.values(), key=lambda group: -group.count)
+
+
+def _latest_failure(job: StoredJob) -> tuple[float, ErrorRecord] | None:
+    for entry in reversed(job.history):
+        if entry.event is Event.RETRIED:  # earlier entries belong to the failed job that this one replaces
+            return None
+        if entry.event is Event.ERROR:
+            kind, _, message = entry.reason.partition(":")
+            return entry.at, ErrorRecord(kind, message.strip(), entry.traceback)
+        if entry.event in _ERROR_TYPES:
+            return entry.at, ErrorRecord(_ERROR_TYPES[entry.event], entry.reason, entry.traceback)
+    return None
