@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database.store import DatabaseStore
-from flask_jobs.envelope import Ack, Partition, Room, Ties
+from flask_jobs.envelope import Ack, After, Partition, Room, Ties
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Push
 from flask_jobs.store import Granted, Held, Turn
@@ -128,20 +128,20 @@ def reads(driver, counter):
 
 @pytest.mark.parametrize("kind", ["batch", "partition"])
 def test_stale_statistics_do_not_make_a_job_read_its_whole_queue(driver, kind):
-    push(driver, 20, queue="other")
+    push(driver, 20, due=After(AGES))
     with driver.engine.connect() as connection:
         connection.exec_driver_sql("VACUUM ANALYZE flask_jobs")
     if kind == "batch":
-        driver.push_batch(batch(1_000))
+        driver.push_batch(batch(3_000))
     else:
-        driver.push([partitioned() for _ in range(1_000)])
+        driver.push([partitioned() for _ in range(3_000)])
     before = reads(driver, "idx_tup_read")
 
     job = pop_one(driver)
     for _ in range(10):
         (job,) = driver.exchange([Ack(job)], ["default"], new_id(), Room(1)).popped.reservations
 
-    assert reads(driver, "idx_tup_read") - before < 1_000
+    assert reads(driver, "idx_tup_read") - before < 3_000
 
 
 def test_a_pop_does_not_search_empty_queues(driver):
