@@ -129,6 +129,8 @@ def addresses(driver: Any, queue: str) -> Mapping[str, str]:
         "workers": "workers",
         "locks": "locks",
         "log": "log",
+        "job metrics": "job-metrics",
+        "job metrics, two weeks": "job-metrics?period=2w",
         "metrics": "metrics",
     }
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
@@ -16,7 +16,7 @@ from .. import clock
 from ..causes import place_of
 from ..driver import StoresFailedJobs
 from ..envelope import ErrorRecord
-from ..errors import KeyHeld
+from ..errors import KeyHeld, SchemaMissing
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
@@ -25,6 +25,7 @@ from ..operations.jobs.bulk import Selection, forget_selected, once, retry_selec
 from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
 from ..operations.jobs.fields import load_model
+from ..operator_capabilities import FindsStoppedPartitions
 from ..serializer.metadata import named
 from ..stored import FailedJob, FailureCause
 from ..validation import normalized_id
@@ -269,7 +270,23 @@ def flush_failed(target: CommandTarget, selection: Selection, interruption: Inte
         progress(f"{counted_jobs(done, 'failed')} deleted")
         return interruption.allows_next_step()
 
-    return forget_selected(target, selection, should_continue=go_on, by=target.operator).done
+    count = forget_selected(target, selection, should_continue=go_on, by=target.operator).done
+    if (
+        selection.older_than is not None
+        and selection.cause is None
+        and isinstance(target.driver, FindsStoppedPartitions)
+    ):
+        _report_kept(target.driver, selection.queue, before=selection.asked_at - selection.older_than)
+    return count
+
+
+def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: float) -> None:
+    """Say on stderr that old failed jobs were kept because other jobs wait behind them."""
+    with suppress(SchemaMissing):  # the tables predate partitions
+        old = (one for one in driver.stopped_partitions() if one.failed_at <= before)
+        if waiting := [one.waiting for one in old if queue in (None, one.queue)]:
+            blocked = f"{counted_jobs(len(waiting), 'failed')} blocking {counted_jobs(sum(waiting), 'waiting')}"
+            click.echo(f"Kept {blocked}. See `flask jobs status` for the stopped partitions.", err=True)
 
 
 @dataclass(slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import click
 
@@ -11,12 +11,12 @@ from ..operations.health.checks import check_declared_schedules, check_store
 from ..operations.schedules import (
     ScheduleStatus,
     check_schedules,
-    outcome,
     pause_schedule,
+    read_outcomes,
     read_schedules,
     run_schedule,
 )
-from ..scheduling.state import KEPT_TICKS
+from ..scheduling.state import KEPT_TICKS, Tick
 from ..validation import normalized_id
 from .group import jobs_cli, without_command
 from .output import json_option, say, show_json, show_lines, why_option
@@ -37,6 +37,7 @@ def schedules(*, connection: str | None, as_json: bool) -> None:
     """
     target = CommandTarget.of(connection)
     found = read_schedules(target)
+    outcomes = read_outcomes(target.driver, found, last=_LAST)
     findings = [
         *check_schedules(found),
         *check_declared_schedules(target.state),
@@ -44,11 +45,11 @@ def schedules(*, connection: str | None, as_json: bool) -> None:
     ]
     if as_json:
         document = {"connection": target.name, "findings": [documents.finding(finding) for finding in findings]}
-        show_json({**document, "schedules": [documents.schedule(target.driver, status) for status in found]})
+        show_json({**document, "schedules": [documents.schedule(status, outcomes) for status in found]})
         return
     show_lines(f"! {finding}" for finding in findings)
     for status in found:
-        show_lines(_lines(target, status))
+        show_lines(_lines(status, outcomes))
     if not found:
         say(f"There are no schedules on connection {target.name}.")
 
@@ -106,17 +107,18 @@ def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool
     found = next((each for each in read_schedules(target) if each.name == name), None)
     if found is None:
         return False
+    outcomes = read_outcomes(target.driver, [found], last=KEPT_TICKS)
     if as_json:
-        show_json({"connection": target.name, **documents.schedule(target.driver, found, last=KEPT_TICKS)})
+        show_json({"connection": target.name, **documents.schedule(found, outcomes, last=KEPT_TICKS)})
         return True
     show_lines(f"! {finding}" for finding in check_schedules([found]))
-    show_lines(_lines(target, found, last=0))
+    show_lines(_lines(found, outcomes, last=0))
     for tick in found.last:
-        show_lines([f"- {found.local(tick.at)}: {outcome(target.driver, tick)} {tick.job_id or ''}".rstrip()])
+        show_lines([f"- {found.local(tick.at)}: {outcomes[tick]} {tick.job_id or ''}".rstrip()])
     return True
 
 
-def _lines(target: CommandTarget, status: ScheduleStatus, *, last: int = _LAST) -> Iterator[str]:
+def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = _LAST) -> Iterator[str]:
     """Return the schedule in words, with its next ticks and what came of the last ones."""
     yield f"{status.name}: {status.words}"
     if status.schedule is None:
@@ -127,5 +129,5 @@ def _lines(target: CommandTarget, status: ScheduleStatus, *, last: int = _LAST) 
         if status.due_since is not None:
             yield f"  due since {status.local(status.due_since)}"
         yield f"  next: {', '.join(map(status.local, status.coming))}"
-    if ticks := [f"{status.local(tick.at)} {outcome(target.driver, tick)}" for tick in status.last[:last]]:
+    if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.last[:last]]:
         yield f"  last: {', '.join(ticks)}"

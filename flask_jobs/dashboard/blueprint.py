@@ -15,7 +15,7 @@ from ..app_state import AppState
 from ..errors import ConfigurationError, InvalidArgument, JobsError, StoreError
 from ..operations.formatting import plain
 from ..operations.records.audit_log import Action, record_action
-from . import actions, failure_views, job_views, retry_views, search_views, views
+from . import actions, failure_views, job_views, metric_views, retry_views, search_views, views
 from .access import Access, Authorize, is_forged, is_local_request
 from .answers import (
     BACK_URL,
@@ -59,6 +59,7 @@ PAGES: dict[str, View] = {
     "/workers": views.workers,
     "/locks": views.locks,
     "/log": views.log,
+    "/job-metrics": metric_views.job_metrics,
     "/metrics": views.metrics,
 }
 

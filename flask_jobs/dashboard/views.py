@@ -20,14 +20,14 @@ from ..operations.health.status import STATUS_NOTES, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.bulk import Selection
 from ..operations.locks import read_locks, read_turns
-from ..operations.queues import QueueStatus, check_queues, read_queue, read_queues
+from ..operations.queues import QueueStatus, active_queues, check_queues, read_queue, read_queues
 from ..operations.records.audit_log import read_actions
 from ..operations.records.deploys import READ_DEPLOYS, read_deploys
 from ..operations.records.heartbeats import SupervisorReport, read_heartbeats
 from ..operations.records.notes import DEPLOYS, NoteStore, store_time
 from ..operations.records.queue_sizes import last_counted, read_rates
 from ..operations.records.stats import HOUR, read_stats, sum_stats
-from ..operations.schedules import outcome, read_schedules
+from ..operations.schedules import read_outcomes, read_schedules
 from ..store import BookedTurn, Hold
 from ..stored import State, StoredJob
 from .answers import Visit
@@ -75,11 +75,11 @@ def queues(visit: Visit) -> Response:
     """Show the queues, with buttons that pause and resume them."""
     driver = visit.bound.require(Inspectable)
     supervisors = read_heartbeats(driver)
-    found = read_queues(driver, also=[visit.settings.queue], supervisors=supervisors)
-    visit.last_known.keep(found)
-    document = {"queues": [documents.queue(queue) for queue in found]}
     now = clock.now()
     minutes = read_stats(driver, since=now - HOUR)
+    found = read_queues(driver, also=[visit.settings.queue, *active_queues(minutes)], supervisors=supervisors)
+    visit.last_known.keep(found)
+    document = {"queues": [documents.queue(queue) for queue in found]}
     return visit.show(
         "queues.html",
         document,
@@ -150,8 +150,9 @@ def schedules(visit: Visit) -> Response:
     """List the schedules, with their next ticks and what came of the last ones."""
     driver = visit.driver
     found = read_schedules(visit.bound, now=store_time(driver))
-    document = {"schedules": [documents.schedule(driver, status) for status in found]}
-    rows = [(status, [(tick, outcome(driver, tick)) for tick in status.last[:_TICKS]]) for status in found]
+    outcomes = read_outcomes(driver, found, last=_TICKS)
+    document = {"schedules": [documents.schedule(status, outcomes) for status in found]}
+    rows = [(status, [(tick, outcomes[tick]) for tick in status.last[:_TICKS]]) for status in found]
     return visit.show("schedules.html", document, schedules=rows)
 
 

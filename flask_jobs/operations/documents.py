@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from ..causes import place_of
-from ..driver import Driver
 from ..envelope import Counters, Entry, Envelope, Event, Progress, Ties
 from ..execution.attempt_log import OUTCOMES
 from ..scheduling.state import Tick
@@ -21,7 +21,7 @@ from .records.finished import EndedJob
 from .records.queue_sizes import QueueRates
 from .records.remote_control import StopRequest
 from .records.stats import JobStats
-from .schedules import ScheduleStatus, outcome
+from .schedules import ScheduleStatus
 
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}
 """The names of the states in commands. A job that is reserved for a worker counts as running."""
@@ -200,6 +200,7 @@ def finding(found: Finding) -> dict[str, Any]:
         "kind": found.kind,
         "subject": found.subject,
         "connection": found.connection,
+        "title": found.title,
         "problem": found.problem,
         "advice": found.advice,
     }
@@ -225,7 +226,7 @@ def action(done: Action) -> dict[str, Any]:
     }
 
 
-def schedule(driver: Driver, status: ScheduleStatus, *, last: int = 3) -> dict[str, Any]:
+def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 3) -> dict[str, Any]:
     """A schedule with its next ticks, and what came of the last ones."""
     stored = status.stored
     return {
@@ -237,7 +238,7 @@ def schedule(driver: Driver, status: ScheduleStatus, *, last: int = 3) -> dict[s
         "next": [iso(tick) for tick in status.coming],
         "paused_since": None if stored is None else iso(stored.paused_since),
         "problem": None if stored is None else stored.problem or None,
-        "last": [_tick(driver, tick) for tick in status.last[:last]],
+        "last": [_tick(tick, outcomes[tick]) for tick in status.last[:last]],
     }
 
 
@@ -336,10 +337,10 @@ def _entry(entry: Entry) -> dict[str, Any]:
     }
 
 
-def _tick(driver: Driver, tick: Tick) -> dict[str, Any]:
+def _tick(tick: Tick, outcome: str) -> dict[str, Any]:
     return {
         "at": iso(tick.at),
         "result": tick.result.value,
         "id": tick.job_id,
-        "outcome": outcome(driver, tick),
+        "outcome": outcome,
     }

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import islice, pairwise
 
 from .. import clock
 from ..app_state import AppState, BoundConnection
 from ..driver import Driver, Inspectable, KeepsSchedules, StoresFailedJobs
 from ..errors import InvalidArgument, SchemaMissing
 from ..ids import new_id
+from ..operator_capabilities import ReportsJobStates
 from ..pushes import Push, Pushed
 from ..registry.schedules import Schedule
 from ..scheduling.scheduler import CONSTRUCTOR_HANGS, change_schedule, read_notes, report_tick
@@ -22,9 +23,19 @@ from ..validation import did_you_mean
 from .findings import Finding
 from .formatting import duration
 from .records.audit_log import Action, record_action
+from .records.notes import FAILED_RUNS, NoteStore
 
 # How many coming ticks are shown.
 _COMING = 3
+
+# Seconds for which missed runs are reported after the schedule has resumed.
+_REPORT_GAPS_FOR = 3_600.0
+
+_WITHOUT_JOB = {
+    TickResult.PAUSED: "paused",
+    TickResult.MISSED: "missed",
+    TickResult.DROPPED: "dropped, because another job held its unique key",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,17 +111,33 @@ def _read_notes(driver: Driver, now: float | None) -> tuple[float, Mapping[str, 
 def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = False) -> Iterator[Finding]:
     """Return which schedules of this code are not kept. `has_workers`: there are some, of this or of older code."""
     for status in statuses:
-        stored, name = status.stored, status.name
+        stored, name, title = status.stored, status.name, f"Schedule {status.name} did not run"
         if status.schedule is None or status.is_paused:
             continue
         if stored is None:
             if has_workers:
-                problem = f"No worker knows the schedule {name}, because all run older code."
-                yield Finding("schedule", problem, "Let them start again with `flask jobs restart`.", name)
+                problem = f"No worker knows the schedule {name}, because they all run older code."
+                yield Finding("schedule", problem, "Restart them with `flask jobs restart`.", name, title=title)
             continue
         if (found := _diagnose(status, stored)) is not None:
             problem, advice = found
-            yield Finding("schedule", f"The schedule {name} {problem}.", advice, name)
+            yield Finding("schedule", f"The schedule {name} {problem}.", advice, name, title=title)
+        elif (gap := _find_recent_gap(stored.ticks, status.now)) is not None:
+            first, resumed = map(status.local, gap)
+            problem = f"The schedule {name} missed its runs from {first}, and resumed with the run of {resumed}."
+            advice = f"Check why no worker was running. To catch up, use `flask jobs schedules run {name}`."
+            yield Finding("missed-runs", problem, advice, name, title=f"Schedule {name} missed runs")
+
+
+def _find_recent_gap(ticks: Sequence[Tick], now: float) -> tuple[int, int] | None:
+    """Return the first missed tick and the one at which runs resumed, unless an operator has caught up since."""
+    for later, tick in pairwise(reversed(ticks)):
+        if later.result is TickResult.RUN_NOW or (later is not ticks[-1] and now - later.at > _REPORT_GAPS_FOR):
+            break
+        # A shorter gap is an ordinary restart.
+        if tick.result is TickResult.MISSED and later.at - tick.at > ON_TIME:
+            return tick.at, later.at
+    return None
 
 
 def _diagnose(status: ScheduleStatus, stored: StoredSchedule) -> tuple[str, str] | None:
@@ -124,15 +151,18 @@ def _diagnose(status: ScheduleStatus, stored: StoredSchedule) -> tuple[str, str]
         return f"has been due for {duration(late)}, but its job's constructor has not returned", advice
     if stored.problem:
         advice = f"The constructor raised {stored.problem}."
-        return f"has been due for {duration(late)}, but its job cannot be made", advice
+        return f"has been due for {duration(late)}, but its job cannot be created", advice
     if late > ON_TIME:
-        return f"has been due for {duration(late)}, and no worker fires it", "Start one with `flask jobs work`."
+        return (
+            f"has been due for {duration(late)}, but no worker has dispatched it",
+            "Start one with `flask jobs work`.",
+        )
     if not stored.ticks or (last := stored.ticks[-1]).result is not TickResult.MISSED or last.at > status.now:
         return None
     missed, command = f"has missed {status.local(last.at)}", f"`flask jobs schedules run {status.name}`"
     if stored.replaced is None:
-        return f"{missed}: no worker was there", f"Make up for it with {command}."
-    problem = f"{missed}: its time was changed, and the next tick is {status.local(stored.next)}"
+        return f"{missed}: no worker was running", f"Run it now with {command}."
+    problem = f"{missed}: its time was changed, and the next run is {status.local(stored.next)}"
     return problem, f"If you need an additional run, use {command}."
 
 
@@ -146,17 +176,20 @@ def check_cron_steps(state: AppState) -> Iterator[Finding]:
             yield Finding("cron-step", problem, "For a longer interval, use every=timedelta(...).", name)
 
 
-def outcome(driver: Driver, tick: Tick) -> str:
-    """What came of a tick, in a few words."""
-    match tick.result:
-        case TickResult.PAUSED:
-            return "paused"
-        case TickResult.MISSED:
-            return "missed"
-        case TickResult.DROPPED:
-            return "dropped, for another job held its unique key"
-        case TickResult.PUSHED | TickResult.RUN_NOW:
-            return _state_of_job(driver, tick.job_id or "")
+def read_outcomes(driver: Driver, statuses: Iterable[ScheduleStatus], *, last: int) -> Mapping[Tick, str]:
+    """Return the outcome of each schedule's `last` ticks, in a few words."""
+    ticks = [tick for status in statuses for tick in status.last[:last]]
+    states = _read_states(driver, {tick.job_id for tick in ticks if tick.job_id and tick.result not in _WITHOUT_JOB})
+    return {tick: _WITHOUT_JOB.get(tick.result) or states.get(tick.job_id or "", "ended") for tick in ticks}
+
+
+def record_failed_runs(driver: Driver, failed_ids: Collection[str]) -> None:
+    """Remember which of these failed jobs were scheduled runs, because the jobs themselves may be deleted."""
+    _, notes = _read_notes(driver, clock.now())
+    schedules = filter(None, (StoredSchedule.load(note.text) for note in notes.values()))
+    runs = {tick.job_id for stored in schedules for tick in stored.ticks if tick.job_id}.intersection(failed_ids)
+    if runs:
+        NoteStore(driver).write_if_possible(FAILED_RUNS, dict.fromkeys(islice(runs, FAILED_RUNS.keep), "{}"))
 
 
 def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) -> Pushed:
@@ -236,11 +269,16 @@ def _declared(state: AppState, connection: str, name: str) -> Schedule:
     raise InvalidArgument(f"There is no schedule {name!r} on connection {connection!r}.{hint}")
 
 
-def _state_of_job(driver: Driver, job_id: str) -> str:
-    if not isinstance(driver, Inspectable):
-        return "dispatched"
-    job = driver.find(job_id)
-    if job is not None:
-        return "running" if job.state is State.RESERVED else "waiting"
-    has_failed = isinstance(driver, StoresFailedJobs) and driver.find_failed(job_id) is not None
-    return "failed" if has_failed else "ended"
+def _read_states(driver: Driver, job_ids: Collection[str]) -> Mapping[str, str]:
+    """Return the states of those jobs that are stored or have failed."""
+    if not job_ids or not isinstance(driver, Inspectable):
+        return dict.fromkeys(job_ids, "dispatched")
+    states = {note.key: "failed" for note in NoteStore(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)}
+    if isinstance(driver, ReportsJobStates):
+        return {**states, **driver.job_states(job_ids)}
+    for job_id in job_ids:
+        if (job := driver.find(job_id)) is not None:
+            states[job_id] = "running" if job.state is State.RESERVED else "waiting"
+        elif isinstance(driver, StoresFailedJobs) and driver.find_failed(job_id) is not None:
+            states[job_id] = "failed"
+    return states

@@ -15,6 +15,7 @@ from ..ids import new_id
 from ..operations.records.finished import MAX_FINISHED, FinishedNotes
 from ..operations.records.heartbeats import read_heartbeats
 from ..operations.records.stats import MINUTE, Stats, raw_note
+from ..operations.schedules import record_failed_runs
 from ..pushes import Note
 
 logger = logging.getLogger(__name__)
@@ -26,6 +27,8 @@ _FAILURES_EVERY = 2.0
 
 # The number of worker messages buffered while the store is slow.
 _MOST_MESSAGES = 2_000
+
+_MOST_FAILED_IDS = 10_000
 
 
 class Recorder(RunsPeriodically):
@@ -50,6 +53,7 @@ class Recorder(RunsPeriodically):
         self._messages: deque[bytes] = deque()
         self._minutes: defaultdict[float, Stats] = defaultdict(Stats)
         self._unwritten: list[Note] = []
+        self._failed_ids: deque[str] = deque(maxlen=_MOST_FAILED_IDS)
         self._number = 0
         self._stats_at = float("-inf")
         self._count_due = clock.monotonic()
@@ -80,6 +84,9 @@ class Recorder(RunsPeriodically):
             if clock.monotonic() >= self._stats_at + (_FAILURES_EVERY if has_failures else _STATS_EVERY):
                 self._add_stats()
         self._write()
+        if self._failed_ids:
+            record_failed_runs(self._driver, self._failed_ids)
+            self._failed_ids.clear()
 
     def _record_last(self) -> None:
         self._stats_at = float("-inf")
@@ -97,6 +104,8 @@ class Recorder(RunsPeriodically):
             stats.add(attempts)
             stats.lost += lost
             all_attempts += attempts
+            if stats.causes:
+                self._failed_ids.extend(attempt.id for attempt in attempts if attempt.cause)
         for minute, stats in added.items():
             self._minutes[minute].merge(stats)
             self.totals.merge(stats)

@@ -237,7 +237,7 @@ def test_a_run_that_an_edit_skips_is_reported(
     new = start(edited)
 
     assert new.waiting == 0
-    assert "has missed Mon 2 Mar 07:00: its time was changed, and the next tick is Tue 3 Mar 07:00" in new.command()
+    assert "has missed Mon 2 Mar 07:00: its time was changed, and the next run is Tue 3 Mar 07:00" in new.command()
     assert caplog.text.count("report missed its tick at 2026-03-02 07:00") == 1
 
 

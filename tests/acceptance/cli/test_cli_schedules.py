@@ -94,7 +94,7 @@ def test_status_tells_of_a_schedule_that_no_worker_fires(scheduled: Any, clock: 
     status = scheduled.invoke("status", "--check")
 
     assert status.exit_code == 1
-    assert "! The schedule daily has been due for 90 min, and no worker fires it." in status.stdout
+    assert "The schedule daily has been due for 90 min, but no worker has dispatched it." in status.stdout
 
 
 def test_options_before_the_command_of_a_group_hold_for_the_command(scheduled: Any) -> None:
@@ -148,3 +148,15 @@ def test_a_worker_that_ends_with_its_queue_fires_first(shop: Any) -> None:
     shop.flask("work", "--in-process", "--stop-when-empty")
 
     assert "scheduled" in shop.notes
+
+
+def test_a_failed_run_stays_failed_after_its_job_is_deleted(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shop.module.jobs.registry.schedules, "by_name", {})
+    for name, job in (("bad", shop.module.Boom()), ("good", shop.module.Note("x"))):
+        shop.module.jobs.schedule("@yearly", job=job, name=name)
+        shop.invoke("schedules", "run", name)
+    shop.work("--tries", "1")
+
+    shop.invoke("flush", "--force")
+
+    assert [each["last"][0]["outcome"] for each in shop.json("schedules")["schedules"]] == ["failed", "ended"]

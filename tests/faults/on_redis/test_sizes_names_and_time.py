@@ -17,7 +17,8 @@ from flask_jobs.errors import InvalidArgument
 from flask_jobs.ids import new_id
 from flask_jobs.pushes import Note, Push
 from flask_jobs.stored import Sizes
-from flask_jobs.testing.contract.support import BAD_NAMES, envelope, pop, pop_ids, pop_one, push, room_for
+from flask_jobs.testing.contract.partitions import partitioned
+from flask_jobs.testing.contract.support import BAD_NAMES, envelope, fail, pop, pop_ids, pop_one, push, room_for
 
 
 def sized(size):
@@ -181,7 +182,9 @@ def test_instants_do_not_depend_on_the_zone_of_any_process(driver, redis_url, pr
         import sys, datetime as dt
         from flask_jobs.drivers.redis.driver import RedisDriver
         from flask_jobs.envelope import *
-        from flask_jobs.pushes import *
+        from flask_jobs.testing.contract.partitions import partitioned
+from flask_jobs.testing.contract.support import fail, pop_one
+from flask_jobs.pushes import *
         from flask_jobs.ids import new_id
         url, prefix, queue = sys.argv[1:]
         driver = RedisDriver(url, prefix=prefix, connection="redis")
@@ -234,3 +237,11 @@ def test_the_history_of_leases_that_run_out_again_and_again_stays_bounded(open_d
         history = pop_one(driver).history
 
     assert [entry.attempt for entry in history] == list(range(6, 26))
+
+
+def test_a_stopped_partition_is_found_beyond_the_first_chunk(driver):
+    first, _ = driver.push([partitioned(1_001, stops=True) for _ in range(2)])
+    driver.settle([fail(pop_one(driver))])
+    driver.push([partitioned(customer) for customer in range(1_001) for _ in range(2)])
+
+    assert [found.job_id for found in driver.stopped_partitions()] == [first.id]
