@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class ReleaseJob(BaseException):
-    """Puts the job back into its queue, due again in `delay` seconds.
+    """Releases the job back to its queue, due again in `delay` seconds.
 
     A release before the body has started costs an attempt only if `spend_attempt` is true. If `spend_attempt` is None,
     JOBS_RELEASES_SPEND_ATTEMPTS decides.
@@ -50,7 +50,7 @@ class DiscardJob(BaseException):
 
 
 class FailJob(BaseException):
-    """Fails the job for good, even if it has attempts left."""
+    """Fails the job permanently, even if it has attempts left."""
 
     def __init__(self, error: BaseException | str) -> None:
         super().__init__(str(error))
@@ -66,9 +66,9 @@ class JobTimeout(BaseException):
 
 
 class JobStopped(JobTimeout):
-    """An operator has stopped the job. It fails for good.
+    """An operator has stopped the job. It fails permanently.
 
-    The job is interrupted as at its time limit, so code that cleans up after a `JobTimeout` does so here, too.
+    The job is interrupted as if it had timed out, so `JobTimeout` cleanup code also runs.
     """
 
 

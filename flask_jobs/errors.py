@@ -46,7 +46,7 @@ class JobsError(Exception):
 
 
 class ConfigurationError(JobsError):
-    """A setting, a name or the way objects are connected cannot work; the message names the key."""
+    """The configuration is invalid; the message names the setting."""
 
 
 class SchemaMissing(ConfigurationError):
@@ -54,7 +54,7 @@ class SchemaMissing(ConfigurationError):
 
 
 class InvalidArgument(JobsError, ValueError):
-    """A call got an argument that it cannot use. Nothing was sent."""
+    """An argument is invalid. Nothing was sent."""
 
 
 class NotRegistered(JobsError):
@@ -74,7 +74,7 @@ class NewerVersion(UnrebuildableJob):
 
 
 class ModelNotFound(JobsError):
-    """A database row that the job refers to does not exist any more. A retry would not help.
+    """A database row that the job refers to no longer exists. A retry would not help.
 
     `quietly`: the model is registered with ``delete_when_missing``, so the job ends without failing.
     """
@@ -89,7 +89,8 @@ class UnknownJob(JobsError):
 
 
 class MalformedEnvelope(JobsError):
-    """The stored body is no valid envelope: cut off, not JSON, of a newer format, or not signed with the app's key.
+    """The stored body is not a valid envelope: truncated, not JSON, of a newer format, or not signed with the app's
+    key.
 
     `has_unknown_key`: the signature is complete but matches no key of this process. Another worker may have the key.
     """
@@ -132,11 +133,11 @@ class KeyHeld(JobsError):
 
 
 class StoreError(JobsError):
-    """A store did not do what it was asked for.
+    """A store operation failed.
 
     If a dispatch raises the error, `packages` are the jobs, chains and batches that are not (or possibly not) stored,
-    and `Jobs.push_again` pushes them again. `ids` are their ids, for a chain the id of its first job. `connections`
-    has the name of the connection for each id.
+    and `Jobs.push_again` pushes them again. `ids` are their ids, for a chain the id of its first job. `connections` has
+    the name of the connection for each id.
     """
 
     packages: tuple[Package, ...] = ()
@@ -146,7 +147,7 @@ class StoreError(JobsError):
 
 
 class StoreRefused(StoreError):
-    """The store answered, and refused (disk full, locked, read-only). Nothing was written."""
+    """The store rejected the operation (disk full, locked, read-only). Nothing was written."""
 
 
 class Stored(Enum):
@@ -158,7 +159,7 @@ class Stored(Enum):
 
 
 class ConnectionLost(StoreError):
-    """The store did not answer in time.
+    """The store did not respond in time.
 
     `stored` says whether a push was stored. If `stored` is `Stored.UNKNOWN`, repeat it with `Jobs.push_again`, or with
     the same id: then each job is stored once.
@@ -170,7 +171,7 @@ class ConnectionLost(StoreError):
 
 
 class PushFailed(StoreError):
-    """Jobs that waited for a commit could not be stored after it. The commit itself is done.
+    """Jobs that waited for a commit could not be stored after it. The commit itself succeeded.
 
     `causes` has the error of each connection. `not_cancelled` are the ids of jobs that should have been cancelled with
     the commit and are still stored. `Jobs.push_again` pushes the first and cancels the second.

@@ -38,7 +38,7 @@ job_dispatched = _signals.signal("job-dispatched", "A job is stored, and a worke
 job_discarded = _signals.signal(
     "job-discarded", "A job was dropped: by a rollback, as a duplicate, or because it was cancelled or forgotten."
 )
-job_retried = _signals.signal("job-retried", "A failed job was put back into its queue under a new id.")
+job_retried = _signals.signal("job-retried", "A failed job was requeued under a new id.")
 job_promoted = _signals.signal("job-promoted", "A delayed job was made due at once.")
 jobs_discarded = _signals.signal(
     "jobs-discarded", "Many jobs were deleted at once: a queue was cleared, or failed jobs were flushed."
@@ -46,8 +46,8 @@ jobs_discarded = _signals.signal(
 batch_cancelled = _signals.signal("batch-cancelled", "A batch was cancelled: members that have not started do not run.")
 job_processing = _signals.signal("job-processing", "An attempt begins; sent within its app context.")
 job_processed = _signals.signal("job-processed", "A job has ended and left the store.")
-job_released = _signals.signal("job-released", "A job was put back.")
-job_failed = _signals.signal("job-failed", "A job has failed for good, and its record is stored.")
+job_released = _signals.signal("job-released", "A job was released.")
+job_failed = _signals.signal("job-failed", "A job has failed permanently, and its record is stored.")
 job_timed_out = _signals.signal("job-timed-out", "An attempt reached its time limit; released or failed follows.")
 job_interrupted = _signals.signal("job-interrupted", "A stop interrupted an attempt; released or failed follows.")
 settlement_lost = _signals.signal("settlement-lost", "A settlement came too late or never reached the store.")
@@ -57,12 +57,12 @@ lease_expired = _signals.signal(
 worker_process_started = _signals.signal("worker-process-started", "A worker process is about to start its threads.")
 worker_started = _signals.signal("worker-started", "A worker starts to fetch jobs.")
 worker_interrupted = _signals.signal("worker-interrupted", "A signal has told the workers of a command to stop.")
-worker_paused = _signals.signal("worker-paused", "Workers pause: they fetch no jobs for now.")
+worker_paused = _signals.signal("worker-paused", "Workers have paused and are not fetching jobs.")
 worker_resumed = _signals.signal("worker-resumed", "Workers fetch jobs again after a pause.")
-worker_stopping = _signals.signal("worker-stopping", "A worker fetches no more jobs.")
-worker_idle = _signals.signal("worker-idle", "A worker found no job, after it had some.")
-finding_opened = _signals.signal("finding-opened", "Something needs an operator, as `flask jobs status` says.")
-finding_closed = _signals.signal("finding-closed", "What needed an operator is in order again.")
+worker_stopping = _signals.signal("worker-stopping", "A worker has stopped fetching jobs.")
+worker_idle = _signals.signal("worker-idle", "A worker has become idle.")
+finding_opened = _signals.signal("finding-opened", "A problem needs attention, as reported by `flask jobs status`.")
+finding_closed = _signals.signal("finding-closed", "A reported problem has been resolved.")
 queue_paused = _signals.signal("queue-paused", "A queue is paused.")
 queue_resumed = _signals.signal("queue-resumed", "A queue is resumed.")
 
@@ -182,8 +182,8 @@ class JobEvents:
         message = "released, due in %.12g s: %s"
         first: object = round(delay, 2)
         if is_dropped:
-            message, first = "dropped, because the connection %s cannot put it back: %s", self.connection
-        why = f"{reason}; it was put back {times:,} times without having run" if is_circling else reason
+            message, first = "dropped, because the connection %s cannot requeue it: %s", self.connection
+        why = f"{reason}; it was released {times:,} times without having run" if is_circling else reason
         self._report(job_released, level, reservation.envelope, reservation.attempt, details, message, first, why)
 
     def failed(self, reservation: Reservation, *, job: Job | None, error: BaseException) -> None:
@@ -227,7 +227,7 @@ class JobEvents:
         """Report a job that is back in its queue because its lease expired after `retry_after` seconds."""
         details = {"charged": reclaimed.charged, "retry_after": retry_after}
         message = (
-            "reclaimed: its lease ran out after %g s (retry_after), and its attempt is %s. Either its worker died "
+            "reclaimed: its lease expired after %g s (retry_after), and its attempt is %s. Either its worker died "
             "together with its supervisor, or it was frozen or cut off from the store, and may still run the job. If "
             "no process has died, raise retry_after"
         )
@@ -312,7 +312,7 @@ class ConnectionEvents:
     def stopping(self, queues: Sequence[str], *, reason: str) -> None:
         """Report that a worker fetches no more jobs."""
         details = {"queues": tuple(queues), "reason": reason}
-        self._report(worker_stopping, details, "worker stops on %s: %s", self.connection, reason)
+        self._report(worker_stopping, details, "worker stopping on %s: %s", self.connection, reason)
 
     def finding_opened(self, kind: str, subject: str | None, problem: str, advice: str) -> None:
         """Report that something needs an operator."""

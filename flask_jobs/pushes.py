@@ -73,7 +73,8 @@ class Note:
         for what, name in (("kind", self.kind), ("key", self.key)):
             if not _NAME.fullmatch(name):
                 raise InvalidArgument(
-                    f"{name!r} is no {what} of a note: use 1 to 150 ASCII characters without blanks, such as a hash."
+                    f"{name!r} is not a valid note {what}: use 1 to 150 ASCII characters without spaces, such as a "
+                    "hash."
                 )
         if not self.text.isascii() or len(self.text) > LONGEST_NOTE:
             raise InvalidArgument(

@@ -28,7 +28,7 @@ _AS_IT_IS = re.compile(rf"[!-\"$-~][!-~]{{0,{READABLE - 1}}}")
 def stored_key(key: str) -> str:
     """Return what a store saves for the key: the same text for the same key, and different texts for different keys."""
     if not isinstance(key, str) or not key:
-        raise InvalidArgument(f"A key is text of one character or more, not {key!r}.")
+        raise InvalidArgument(f"A key must be a non-empty string, not {key!r}.")
     if _AS_IT_IS.fullmatch(key):
         return key
     return f"#{hashlib.sha256(key.encode('utf-8', 'surrogatepass')).hexdigest()}"

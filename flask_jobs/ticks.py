@@ -210,9 +210,9 @@ def cron_text(text: str) -> str:
     """Return the cron text in its stored form, or raise `InvalidArgument`, which names the nearest right one."""
     parts = _MACROS.get(text.strip().lower(), text).lower().split()
     if len(parts) == 1 and (macro := get_close_matches(f"@{parts[0].lstrip('@')}", _MACROS, n=1)):
-        raise InvalidArgument(f"{text!r} is no cron text. Did you mean {macro[0]!r}?")
+        raise InvalidArgument(f"{text!r} is not a valid cron expression. Did you mean {macro[0]!r}?")
     if len(parts) != 5:
-        raise InvalidArgument(f"{text!r} is no cron text: {_on_the_number_of_fields(parts)}")
+        raise InvalidArgument(f"{text!r} is not a valid cron expression: {_on_the_number_of_fields(parts)}")
     # A range that ends on Sunday is stored with 7, which cronsim accepts, so earlier releases can read it too.
     parts[4] = re.sub(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(?:sun|0)\b", r"\1-7", parts[4])
     wrong = next((place for place, part in enumerate(parts) if not _is_field(place, part)), None)
@@ -220,8 +220,8 @@ def cron_text(text: str) -> str:
         near = [_nearest(place, part) for place, part in enumerate(parts)]
         hint = f" Did you mean {' '.join(near)!r}?" if all(_is_field(*each) for each in enumerate(near)) else ""
         raise InvalidArgument(
-            f"{text!r} is no cron text: {parts[wrong]!r} is no {_FIELDS[wrong]} ({_LOWEST[wrong]} to "
-            f"{_HIGHEST[wrong]}).{hint}"
+            f"{text!r} is not a valid cron expression: {parts[wrong]!r} is not a valid {_FIELDS[wrong]} "
+            f"({_LOWEST[wrong]} to {_HIGHEST[wrong]}).{hint}"
         )
     cron = " ".join(parts)
     try:
@@ -229,7 +229,7 @@ def cron_text(text: str) -> str:
     except (CronSimError, StopIteration):
         last_day = " ".join([*parts[:2], "L", *parts[3:]])
         raise InvalidArgument(
-            f"The cron text {text!r} matches no date. For the last day of the month write {last_day!r}."
+            f"The cron expression {text!r} matches no date. For the last day of the month write {last_day!r}."
         ) from None
     return cron
 
@@ -244,7 +244,7 @@ def oversized_steps(cron: str) -> Iterator[tuple[str, str, str]]:
 
 def _on_the_number_of_fields(parts: list[str]) -> str:
     if len(parts) == 6:
-        return "it has six fields, and cron knows no seconds. Leave the first one out, or use every=timedelta(...)."
+        return "it has six fields, and seconds are not supported. Remove the first field, or use every=timedelta(...)."
     return f"it has {len(parts)} of the five fields minute, hour, day, month, weekday, as in '0 7 * * mon-fri'."
 
 

@@ -39,7 +39,8 @@ def queue_name(name: object) -> str:
     if is_queue_name(name):
         return name
     raise InvalidArgument(
-        f"{name!r} is no queue name: use 1 to 80 letters, digits, dots, dashes or underscores (A-Z a-z 0-9 . - _)."
+        f"{name!r} is not a valid queue name: use 1 to 80 letters, digits, dots, dashes or underscores (A-Z a-z 0-9 . "
+        "- _)."
     )
 
 
@@ -72,7 +73,7 @@ def job_name(name: object) -> str:
     if isinstance(name, str) and _JOB_NAME.fullmatch(name):
         return name
     raise InvalidArgument(
-        f"{name!r} is no name to register: use 1 to 120 of A-Z a-z 0-9 . _ : / -, such as 'billing.send-invoice'."
+        f"{name!r} is not a valid name: use 1 to 120 of A-Z a-z 0-9 . _ : / -, such as 'billing.send-invoice'."
     )
 
 
@@ -90,8 +91,8 @@ def require_called(name: object, decorator: str) -> None:
     """Raise `InvalidArgument` if the decorator was written without a name: the class or function came in its place."""
     if isinstance(name, type) or inspect.isroutine(name):
         raise InvalidArgument(
-            f"{decorator} above {name.__qualname__} needs the name to store it under: "
-            f"write {decorator}('billing.send-invoice'), with a name of yours."
+            f"{decorator} above {name.__qualname__} needs the name to store it under: write "
+            f"{decorator}('billing.send-invoice'), with a name of your choice."
         )
 
 
@@ -109,7 +110,7 @@ def job_id(value: object) -> str:
         return str(value if isinstance(value, uuid.UUID) else uuid.UUID(str(value).strip()))
     except ValueError:
         raise InvalidArgument(
-            f"{value!r} is no job id: an id is a whole UUID, such as 01a2a475-fcaf-7000-b01d-808350830df2."
+            f"{value!r} is not a valid job id: use a full UUID, such as 01a2a475-fcaf-7000-b01d-808350830df2."
         ) from None
 
 
@@ -144,8 +145,8 @@ def when(value: object, *, what: str) -> When:
         return After(seconds(value, what=what))
     if value.utcoffset() is None:
         raise InvalidArgument(
-            f"{what} is a datetime without a time zone, which means another instant on another host. "
-            "Give it one, e.g. datetime.now(timezone.utc), or pass seconds."
+            f"{what} is a datetime without a time zone, which is ambiguous across hosts. Give it one, e.g. "
+            "datetime.now(timezone.utc), or pass seconds."
         )
     return At(value.timestamp())
 

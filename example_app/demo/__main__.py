@@ -31,7 +31,7 @@ def main() -> int:
         print(f"\nThe demo failed. {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        print("\nStopped; everything that was started has ended.", file=sys.stderr)
+        print("\nStopped; all demo processes have exited.", file=sys.stderr)
         return 130
 
 
@@ -50,7 +50,7 @@ def play(stage: Stage) -> int:
 
 def open_shop(stage: Stage) -> Shopper:
     """Start the web server."""
-    act("A shop opens", f"The app is example_app; its data, and its jobs, are in one SQLite file in {stage.folder}.")
+    act("A shop opens", f"The app is example_app; its data and jobs are in one SQLite file in {stage.folder}.")
     shop = address_of(stage, stage.start("web", "run", "--port", "0", shown=False))
     dashboard = address_of(stage, stage.start("dashboard", "jobs", "dashboard", shown=False))
     say(f"The shop is open at {shop}")
@@ -71,13 +71,13 @@ def order(stage: Stage, shopper: Shopper) -> None:
     """Place the first order."""
     act(
         "Ada orders tea over HTTP",
-        "The route stores the order, and with it a chain of jobs, in one transaction:\n"
-        "ChargeOrder, then SendInvoice, then ShipOrder, each when the one before it has succeeded.",
+        "The route stores the order, and with it a chain of jobs, in one transaction:\nChargeOrder, then SendInvoice, "
+        "then ShipOrder, each after the previous one succeeds.",
     )
     placed = shopper.place_order("Ada Holm", "SE", {"tea": 2, "pot": 1})
     print()
     say(f"POST /orders: {json.dumps(placed)}")
-    say("Nothing is charged yet. The first job waits for a worker, and the others for it:")
+    say("Nothing is charged yet. The first job is waiting for a worker, with the rest of the chain behind it:")
     stage.flask("jobs", "list")
 
 
@@ -85,8 +85,8 @@ def start_to_work(stage: Stage) -> Process:
     """Start the workers, and wait until one is writing an invoice."""
     act(
         "The workers start",
-        "`flask jobs work` starts a worker process and watches over it. The card is charged first.\n"
-        "The printer that writes the invoice is slow on purpose.",
+        "`flask jobs work` starts a worker process and supervises it. The card is charged first.\nThe printer that "
+        "writes the invoice is slow on purpose.",
     )
     slow: dict[str, Any] = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}
     workers = stage.start("workers", "jobs", "work", "--queue", "default,low", "--backoff", "1", **slow)
@@ -104,8 +104,8 @@ def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
     """Kill the worker while it writes the invoice, and wait until another worker has finished the order."""
     act(
         "The worker is killed in the middle of the invoice",
-        "Its supervisor sees that at once: the attempt counts, the job is tried again, and a fresh worker takes over.\n"
-        "SendInvoice may run twice without harm. ChargeOrder has ended, and does not run again.",
+        "Its supervisor notices immediately: the attempt counts, the job is retried, and a fresh worker takes "
+        "over.\nSendInvoice is idempotent. ChargeOrder has already succeeded and does not run again.",
     )
     (pid,) = workers.children()
     print(f"\n  $ kill -9 {pid}")
@@ -141,14 +141,14 @@ def put_right(stage: Stage, shopper: Shopper) -> None:
     """Correct the data and retry the failed job."""
     act(
         "An employee corrects the country and retries the job",
-        "The job sees DE, as it holds a reference; the rest follows.",
+        "The job sees DE because it reloads the order. The chain continues.",
     )
     print("\n    POST /customers/2 country=DE")
     shopper.correct_country(2, "DE")
     stage.flask("jobs", "retry", failed_jobs(stage)[0]["id"])
     stage.wait_for(lambda: shopper.is_shipped(2), what="the chain of the retried job ends")
     print()
-    say(f"Bo's order is {shopper.order(2)['status']}: the chain went on from where it had stopped.")
+    say(f"Bo's order is {shopper.order(2)['status']}: the chain resumed where it had stopped.")
 
 
 def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
@@ -175,7 +175,7 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
 
 def close(stage: Stage, workers: Process) -> int:
     """Stop the workers with SIGTERM, and return their exit code."""
-    act("Closing time", "What is left are two letters, due in 14 days, that ask how it was.")
+    act("Closing time", "Only two follow-up emails remain, due in 14 days.")
     stage.flask("jobs", "status")
     print(f"\n  $ kill -TERM {workers.pid}")
     return workers.end(signal.SIGTERM)
@@ -183,29 +183,29 @@ def close(stage: Stage, workers: Process) -> int:
 
 def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) -> int:
     """Compare the results with the promises, and return the exit code."""
-    act("What came of it", "")
+    act("Results", "")
     documents = invoice_files(stage.folder)
     customers = ["ada@mail.example", "bo@mail.example"]
     sizes = stage.ask("jobs", "status", "--json")
     promises = {
-        "One charge for each order, no card twice": charges(stage.folder) == ["order-1", "order-2"],
+        "One charge for each order, no double charges": charges(stage.folder) == ["order-1", "order-2"],
         "One invoice in the database for each order": invoice_rows(stage.folder) == [1, 2],
         "One document for each order, nothing half-written": documents == ["INV-00001.html", "INV-00002.html"],
-        "Both documents are whole": all(_is_whole(stage.folder / "invoices" / name) for name in documents),
+        "Both documents are complete": all(_is_whole(stage.folder / "invoices" / name) for name in documents),
         "One invoice mail for each order, none twice": mails(stage.folder, "invoice") == customers,
         "Bo was told once that his order is on hold": mails(stage.folder, "hold") == ["bo@mail.example"],
         "Both orders are shipped": all(shopper.order(number)["status"] == "shipped" for number in (1, 2)),
         "The export resumed instead of starting over": "resumed" in shopper.export(export_id)["status"],
         "It lists each order exactly once": shopper.exported_orders(export_id) == [*range(1, EXPORTED_ORDERS + 1)],
         "No failed job is left": failed_jobs(stage) == [],
-        "No job is held or waiting, but the two letters": _sizes(sizes) == (0, 2, 0),
-        "The workers stopped politely, with exit code 0": worker_code == 0,
+        "No job is running or waiting, except the two follow-ups": _sizes(sizes) == (0, 2, 0),
+        "The workers shut down gracefully, with exit code 0": worker_code == 0,
     }
     for promise, kept in promises.items():
         say(f"{'✓' if kept else '✗'} {promise}")
     print()
     say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in three terminals:\n")
-    print("  $ . .venv/bin/activate    # in each: `make demo` has put flask there")
+    print("  $ . .venv/bin/activate    # in each terminal; `make demo` installed flask there")
     print("  $ flask --app example_app run")
     print("  $ flask --app example_app jobs work --queue default,low")
     print("  $ flask --app example_app jobs dashboard")
@@ -216,7 +216,7 @@ def stay_open(stage: Stage) -> None:
     """Leave the shop and its dashboard running, with workers, until Ctrl-C."""
     workers = stage.start("workers", "jobs", "work", "--queue", "default,low", shown=False)
     print()
-    say("The shop and its dashboard stay open at the addresses above. Ctrl-C ends them.")
+    say("The shop and its dashboard stay open at the addresses above. Press Ctrl-C to quit.")
     with suppress(KeyboardInterrupt):
         while not workers.has_ended:
             time.sleep(0.5)

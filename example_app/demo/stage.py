@@ -144,7 +144,7 @@ class Stage:
         latest = time.monotonic() + limit
         while not condition():
             if time.monotonic() > latest:
-                raise DemoFailed(f"Not within {limit:g} seconds: {what}.")
+                raise DemoFailed(f"Timed out after {limit:g} seconds: {what}.")
             time.sleep(0.05)
 
     def _begin(self, title: str, command: tuple[str, ...], settings: dict[str, str], *, shown: bool) -> Process:

@@ -82,7 +82,7 @@ def restart(*, connection: str | None, as_json: bool) -> None:
     """Ask all workers to stop after their current job.
 
     Their process manager then starts them again, with the new code and settings. The command does not wait for that. It
-    asks the workers of all connections that the app's settings or its jobs name, or those of --connection.
+    applies to every connection named in the app's settings or jobs, unless you pass --connection.
     """
     state = current_state()
     names = [connection] if connection is not None else state.stored_connections() or [state.config.default]
@@ -128,7 +128,7 @@ def _ask_to_restart(names: Sequence[str]) -> dict[str, bool]:
 @connection_option
 @json_option
 def init_db(*, sql: bool, connection: str | None, as_json: bool) -> None:
-    """Create the missing tables of a connection, and add to existing ones what this release needs."""
+    """Create a connection's missing tables and upgrade its existing ones."""
     target = CommandTarget.of(connection)
     driver = target.driver if isinstance(target.driver, KeepsTables) else None
     if sql:

@@ -18,7 +18,7 @@ from .output import say
 
 
 @jobs_cli.command()
-@click.option("--port", type=click.IntRange(0, 65_535), default=0, help="The port; by default a free one.")
+@click.option("--port", type=click.IntRange(0, 65_535), default=0, help="Port to listen on. Default: any free port.")
 def dashboard(*, port: int) -> None:
     """Serve the dashboard on this machine until Ctrl-C.
 
@@ -28,7 +28,7 @@ def dashboard(*, port: int) -> None:
     app = private_app(current_state(), key)
     server = make_server("127.0.0.1", port, app, threaded=True, request_handler=_SilentHandler)
     say(f"http://127.0.0.1:{server.port}/?key={key}")
-    say(f"Ctrl-C ends it. From another machine: ssh -L {server.port}:127.0.0.1:{server.port} THIS-HOST")
+    say(f"Press Ctrl-C to quit. From another machine: ssh -L {server.port}:127.0.0.1:{server.port} THIS-HOST")
     server.serve_forever()
 
 

@@ -59,7 +59,7 @@ IdPair = tuple[str, str]
 @click.option("--queue", type=parameters.queue, help="List only jobs of this queue.")
 @click.option("--name", help="List only jobs with this name.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="List only jobs with this cause.")
-@click.option("--by-cause", is_flag=True, help="List the causes, each with the number of its jobs.")
+@click.option("--by-cause", is_flag=True, help="List the causes with their job counts.")
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--before", type=parameters.POSITION, metavar="POSITION", help="List the jobs before this position.")
 @connection_option
@@ -77,10 +77,10 @@ def failed(
 ) -> None:
     """List the failed jobs, newest first.
 
-    Jobs have the same cause if they have the same name, and the same type of error at the same place of the code.
+    Jobs have the same cause if they have the same name, and the same type of error at the same code location.
     """
     if by_cause and (queue, name, cause, before) != (None, None, None, None):
-        raise click.UsageError("--by-cause lists the causes of all failed jobs: give only --limit with it.")
+        raise click.UsageError("--by-cause lists the causes of all failed jobs: it can only be combined with --limit.")
     target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
     if by_cause:
@@ -130,7 +130,7 @@ def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
     "--spread",
     type=parameters.seconds,
     metavar="TIME",
-    help="Let the jobs run one after the other over this time, such as 10m, and not all at once.",
+    help="Spread the retries over this duration, such as 10m.",
 )
 @click.option("--field", "pairs", multiple=True, metavar="KEY=VALUE", help="Change this field of the job.")
 @click.option("--json-fields", metavar="JSON", help="Change fields of the job from one JSON object.")
@@ -153,24 +153,24 @@ def retry(
     connection: str | None,
     as_json: bool,
 ) -> None:
-    """Push failed jobs to their queues again, under new ids.
+    """Requeue failed jobs under new ids.
 
-    Give the ids of the jobs, --all, or --queue, --name and --cause. `failed --by-cause` lists the causes. Jobs that
-    fail while the command runs are not retried. Ctrl-C stops the command after the current portion; run the command
-    again to retry the rest.
+    Pass job ids, --all, or --queue, --name and --cause. `failed --by-cause` lists the causes. Jobs that fail while the
+    command runs are not retried. Ctrl-C stops the command after the current chunk; run the command again to retry the
+    rest.
 
-    A single job can be retried with other values in some of its fields. A job with steps or cursors resumes at its
-    last checkpoint; --from-start repeats all of its work, including writes that it has committed.
+    A single job can be retried with different field values. A job with steps or cursors resumes at its last checkpoint;
+    --from-start repeats all of its work, including writes that it has committed.
     """
     if everything:
         ids = (*ids, "all") if "all" not in ids else ids
     _check_selection(ids, queue, name, cause)
     is_bulk = not ids or list(ids) == ["all"]
     if spread is not None and not is_bulk:
-        raise click.UsageError("--spread is for many jobs: give it with --all, --queue, --name or --cause.")
+        raise click.UsageError("--spread applies to bulk retries: use it with --all, --queue, --name or --cause.")
     has_changes = bool(pairs) or json_fields is not None
     if has_changes and (is_bulk or len(ids) != 1):
-        raise click.UsageError("--field changes one job: give a single id with it.")
+        raise click.UsageError("--field changes one job: pass a single id.")
     if from_start and is_bulk:
         raise click.UsageError("--from-start repeats committed work, so it requires job ids.")
     target = CommandTarget.of(connection)
@@ -225,7 +225,7 @@ def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
 
 
 @jobs_cli.command()
-@click.option("--hours", type=parameters.hours, help="Delete only jobs that failed this long ago.")
+@click.option("--hours", type=parameters.hours, help="Delete only jobs that failed at least this many hours ago.")
 @click.option("--older-than", type=parameters.seconds, metavar="SECONDS", help="Like --hours, but in seconds.")
 @click.option("--queue", type=parameters.queue, help="Delete only jobs of this queue.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Delete only jobs with this cause.")
@@ -249,7 +249,7 @@ def flush(
     target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
     if hours is not None and older_than is not None:
-        raise click.UsageError("--hours and --older-than mean the same: give only one of them.")
+        raise click.UsageError("--hours and --older-than are equivalent: pass only one of them.")
     target.warn_of_misspelling(queue)
     age = older_than if hours is None else hours * 3600
     selection = select_failed(store, queue=queue, cause=cause, age=age)

@@ -22,7 +22,7 @@ def list_finished(target: CommandTarget, *, queue: str | None, limit: int, after
     """Print finished jobs, the latest first."""
     last = None if after is None else find_finished(target.driver, after)
     if after is not None and last is None:
-        raise click.BadParameter(f"The job {after} is not among the finished jobs any more.", param_hint="--after")
+        raise click.BadParameter(f"The job {after} is no longer in the list of finished jobs.", param_hint="--after")
     found = islice(finished_jobs(target.driver, queue=queue, after=last), limit)
     if as_json:
         show_json_with({"connection": target.name}, "jobs", map(documents.finished_job, found))

@@ -38,7 +38,7 @@ class _StateChoice(click.Choice):  # type: ignore[type-arg]  # click 8.1 has no 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the state as it is written in the list."""
         if value == "failed":
-            self.fail("Failed jobs are in no queue: list them with `flask jobs failed`.", param, ctx)
+            self.fail("Failed jobs are not queued: list them with `flask jobs failed`.", param, ctx)
         return super().convert(value, param, ctx)
 
 
@@ -61,7 +61,7 @@ def _state(word: str | None) -> State | None:
 def list_jobs(
     *, queue: str | None, state: str | None, limit: int, after: str | None, connection: str | None, as_json: bool
 ) -> None:
-    """List waiting and running jobs, sorted by id, oldest first; with --state finished those that ended last."""
+    """List waiting and running jobs, sorted by id, oldest first. --state finished lists recently finished jobs."""
     target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
     target.warn_of_misspelling(queue)
@@ -92,8 +92,7 @@ def show(*, id_: str, connection: str | None, as_json: bool) -> None:
 
     Sensitive fields are hidden.
 
-    For the id of a chain the command shows the links, for the id of a batch the counts. For a failed job that was
-    retried, it shows the new job.
+    Shows the links of a chain, or the counts of a batch. For a failed job that was retried, it shows the new job.
     """
     target = CommandTarget.of(connection)
     id_ = _expand_id(target, id_)
@@ -115,7 +114,7 @@ def show(*, id_: str, connection: str | None, as_json: bool) -> None:
 @connection_option
 @json_option
 def explain_job(*, id_: str, connection: str | None, as_json: bool) -> None:
-    """Explain why a job, a chain or a batch waits, runs or has failed, and list what happened before.
+    """Explain why a job, a chain or a batch is waiting, running or failed, and show its history.
 
     For a failed job that was retried, the command explains the new job. For the name of a schedule it shows the next
     ticks and the results of the last ones.

@@ -30,14 +30,14 @@ from .target import CommandTarget, connection_option
 
 
 @jobs_cli.group(invoke_without_command=True)
-@click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most so many of each.")
+@click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many of each.")
 @connection_option
 @json_option
 @without_command
 def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
-    """Show which locks are held by which jobs, and which jobs wait for a rate limit.
+    """Show which locks are held by which jobs, and which jobs are waiting for a rate limit.
 
-    Without --connection it shows those of JOBS_STORE. The command below frees a lock.
+    Without --connection it shows those of JOBS_STORE. The subcommand releases a lock.
     """
     target = _target(connection)
     held = read_locks(target, limit=limit)
@@ -67,16 +67,16 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
 @connection_option
 @json_option
 def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bool) -> None:
-    """Free a lock. Another job may then run beside the one that holds it.
+    """Release a lock. Another job may then run concurrently with its holder.
 
-    A lock ends by itself when its job ends, or soon after its worker was killed.
+    A lock is released automatically when its job ends, or soon after its worker is killed.
     """
     target = _target(connection)
     found = find_locks(target, key)
     if not found:
         complain(f"No job holds the lock {key!r} on connection {target.name!r}.")
         end_with(output.ERROR)
-    if not confirm(f"free the lock {key!r} of {_holders(found)}", force=force):
+    if not confirm(f"release the lock {key!r} of {_holders(found)}", force=force):
         found = []
     freed = free_locks(target, found, by=target.operator, why=why)
     if as_json:

@@ -21,7 +21,7 @@ from .target import CommandTarget, connection_option
 @connection_option
 @json_option
 def show_log(*, limit: int, before: str | None, connection: str | None, as_json: bool) -> None:
-    """Show what operators have done in commands and on the dashboard, the latest first."""
+    """Show the audit log of command-line and dashboard actions, newest first."""
     target = CommandTarget.of(connection)
     actions = read_actions(target.require(KeepsNotes, "keep an audit log"), before=before, limit=limit)
     if as_json:

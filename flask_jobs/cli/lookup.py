@@ -71,7 +71,7 @@ def retry_note(target: CommandTarget, id_: str | None) -> str:
         return f": it had failed and was retried as {new_id}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED
-    return f": it is still to run, and `flask jobs run-now {id_}` runs it at once" if is_delayed else ""
+    return f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately" if is_delayed else ""
 
 
 def expand_ids(target: CommandTarget, given: Sequence[str], *sources: IdSource) -> list[str]:
@@ -120,7 +120,7 @@ def failed_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
     for count, job_id in enumerate(ids, start=1):
         yield job_id
         if count == _SEARCHED_FAILED_JOBS:
-            raise click.BadParameter(f"There are too many failed jobs to search for {beginning!r}: give the whole id.")
+            raise click.BadParameter(f"There are too many failed jobs to search for {beginning!r}: use the full id.")
 
 
 def finished_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
@@ -146,7 +146,7 @@ def _find_batch(target: CommandTarget, id_: str) -> StoredBatch | None:
 def _end_with_unknown(target: CommandTarget, given: str, id_: str | None) -> NoReturn:
     if id_ is None:
         near = _nearest_schedule(target, given)
-        complain(f"{given!r} is no id, and no schedule on connection {target.name!r}.{near}")
+        complain(f"{given!r} is neither an id nor a schedule on connection {target.name!r}.{near}")
     else:
         ended = ended_at(target.driver, id_)
         hint = "" if ended is not None else _DROPPED_HINT.format(id_)
@@ -175,5 +175,5 @@ def _expand_id(target: CommandTarget, given: str, sources: Sequence[IdSource]) -
 
     found = sorted({id_ for source in sources for id_ in islice(filter(matches, source(target, beginning)), 2)})
     if len(found) > 1:
-        raise click.BadParameter(f"{found[0]} and {found[1]} begin with {given!r}: give more of the id.")
+        raise click.BadParameter(f"{found[0]} and {found[1]} begin with {given!r}: use a longer prefix.")
     return found[0] if found else given

@@ -86,11 +86,11 @@ def confirm(what: str, *, force: bool) -> bool:
     if force:
         return True
     if not sys.stdin.isatty():
-        complain(f"This would {what}. There is no terminal to ask on: add --force to skip the question.")
+        complain(f"This would {what}. Cannot prompt without a terminal: add --force to skip confirmation.")
         raise click.exceptions.Exit(ERROR)
     # The question goes to stderr, so that stdout holds only the result of the command.
     try:
-        return click.confirm(f"This will {what}. Go on?", err=True)
+        return click.confirm(f"This will {what}. Continue?", err=True)
     except click.Abort:
         raise KeyboardInterrupt from None  # click raises Abort for Ctrl-C
 

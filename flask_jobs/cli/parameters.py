@@ -52,8 +52,8 @@ def queue_shares(text: str) -> dict[str, int]:
         name = queue(name.strip())
         if colon and not (share.strip().isdecimal() and 1 <= int(share) <= MAX_SHARE):
             raise click.BadParameter(
-                f"{part.strip()!r} is no queue name. A queue with a share is written QUEUE:SHARE, "
-                f"with a whole number from 1 to {MAX_SHARE:,}."
+                f"{part.strip()!r} is not a valid queue name. A queue with a share is written QUEUE:SHARE, with a "
+                f"whole number from 1 to {MAX_SHARE:,}."
             )
         if colon and shares.get(name):
             raise click.BadParameter(f"The queue {name!r} has two shares.")
@@ -104,13 +104,15 @@ def process_range(text: str) -> tuple[int, int]:
     """Return a number of processes such as ``4``, or the least and the most such as ``1-10``."""
     least, dash, most = text.partition("-")
     if not (least.isdecimal() and (most.isdecimal() if dash else True)):
-        raise click.BadParameter(f"{text!r} is no number of processes. Write a number such as 4, or a range as 1-10.")
+        raise click.BadParameter(
+            f"{text!r} is not a valid process count. Use a number such as 4, or a range such as 1-10."
+        )
     first, last = int(least), int(most or least)
     if last < max(first, 1):
         raise click.BadParameter(
-            f"{text!r} is no range: the least comes first, as in 1-10, and the most is at least 1."
+            f"{text!r} is not a valid range: the minimum comes first, as in 1-10, and the maximum must be at least 1."
             if dash
-            else f"{text!r} is too few: a command has at least 1 process, or a range such as 0-4."
+            else f"{text!r} is too few: use at least 1 process, or a range such as 0-4."
         )
     return first, last
 
@@ -131,7 +133,9 @@ def port_address(text: str) -> tuple[str, int]:
     """Return a port of this host, such as ``9090``, or an address with a port, such as ``0.0.0.0:9090``."""
     host, _, port = text.rpartition(":")
     if not (port.isascii() and port.isdigit() and 0 < int(port) < 65_536):
-        raise click.BadParameter(f"{text!r} is no port. Write one from 1 to 65535, such as 9090 or 0.0.0.0:9090.")
+        raise click.BadParameter(
+            f"{text!r} is not a valid port. Use a number from 1 to 65535, such as 9090 or 0.0.0.0:9090."
+        )
     return host.removeprefix("[").removesuffix("]") or "127.0.0.1", int(port)
 
 

@@ -31,9 +31,9 @@ _LAST = 3
 @json_option
 @without_command
 def schedules(*, connection: str | None, as_json: bool) -> None:
-    """List schedules with their next ticks and the results of the last ones.
+    """List schedules with their upcoming runs and recent results.
 
-    The commands below run a schedule now, and pause and resume it.
+    Use the subcommands to run, pause or resume a schedule.
     """
     target = CommandTarget.of(connection)
     found = read_schedules(target)
@@ -59,7 +59,7 @@ def schedules(*, connection: str | None, as_json: bool) -> None:
 @connection_option
 @json_option
 def run(*, name: str, connection: str | None, as_json: bool) -> None:
-    """Dispatch the job of a schedule now. Its next tick stays."""
+    """Dispatch a schedule's job now, without changing its next run."""
     target = CommandTarget.of(connection)
     pushed = run_schedule(target, name, by=target.operator)
     if as_json:
@@ -76,7 +76,7 @@ def run(*, name: str, connection: str | None, as_json: bool) -> None:
 @connection_option
 @json_option
 def pause(*, name: str, why: str, connection: str | None, as_json: bool) -> None:
-    """Pause a schedule: its ticks dispatch no jobs, also not later."""
+    """Pause a schedule. Runs that fall due while it is paused are skipped."""
     _pause(name, connection, as_json=as_json, paused=True, why=why)
 
 
@@ -85,7 +85,7 @@ def pause(*, name: str, why: str, connection: str | None, as_json: bool) -> None
 @connection_option
 @json_option
 def resume(*, name: str, connection: str | None, as_json: bool) -> None:
-    """Resume a paused schedule with its next tick."""
+    """Resume a paused schedule from its next run."""
     _pause(name, connection, as_json=as_json, paused=False)
 
 
@@ -122,7 +122,7 @@ def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 
     """Return the schedule in words, with its next ticks and what came of the last ones."""
     yield f"{status.name}: {status.words}"
     if status.schedule is None:
-        yield "  The code of this app does not have it."
+        yield "  Not defined in this app's code."
     elif status.is_paused:
         yield "  paused until it is resumed"
     else:

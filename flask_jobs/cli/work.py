@@ -76,7 +76,7 @@ def _import_driver_early(connection: str | None) -> None:
 def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
     """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
     if is_wanted and not can_fork_workers():
-        raise click.BadParameter("Workers can be forked on Linux only. Leave out --preload.", context, parameter)
+        raise click.BadParameter("Workers can be forked on Linux only. Remove --preload.", context, parameter)
     return is_wanted
 
 
@@ -87,7 +87,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     "queues",
     type=parameters.queue_shares,
     metavar="A,B",
-    help="Queues, the most urgent first. With A:3,B:1 workers look three times in A first, then once in B first.",
+    help="Queues in priority order. With weights A:3,B:1, workers check A first three times out of four.",
 )
 @click.option(
     "--processes",
@@ -95,7 +95,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     default="1",
     show_default=True,
     metavar="N or MIN-MAX",
-    help="Number of worker processes, or a range that follows the load.",
+    help="Number of worker processes, or a range for autoscaling.",
 )
 @click.option(
     "--clear-in",
@@ -107,16 +107,16 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     "--jobs-each",
     type=click.IntRange(min=1),
     metavar="JOBS",
-    help="With a range: one process, or thread, for this number of due jobs.",
+    help="With a range: one process, or thread, per this many due jobs.",
 )
 @click.option(
     "--total",
     type=click.IntRange(min=1),
     metavar="N",
-    help="With a range: the maximum of processes on all hosts together.",
+    help="With a range: the maximum number of processes across all hosts.",
 )
 @click.option(
-    "--threads", type=click.IntRange(1, 64), default=1, show_default=True, help="Jobs at a time in each process."
+    "--threads", type=click.IntRange(1, 64), default=1, show_default=True, help="Concurrent jobs per process."
 )
 @click.option(
     "--preload",
@@ -124,37 +124,40 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     callback=_check_preload,
     help="Load the app once, and fork the worker processes (Linux).",
 )
-@click.option("--once", is_flag=True, help="Fetch jobs once, run them, and end.")
-@click.option("--stop-when-empty", is_flag=True, help="End when no job is due.")
+@click.option("--once", is_flag=True, help="Fetch jobs once, run them, and exit.")
+@click.option("--stop-when-empty", is_flag=True, help="Exit when no job is due.")
 @click.option(
-    "--max-jobs", type=click.IntRange(min=0), default=0, help="End each process after so many jobs; 0: no limit."
+    "--max-jobs", type=click.IntRange(min=0), default=0, help="Stop each process after this many jobs; 0: no limit."
 )
-@click.option("--max-time", type=parameters.seconds, default=0, help="End after so many seconds; 0: no limit.")
+@click.option("--max-time", type=parameters.seconds, default=0, help="Exit after this many seconds; 0: no limit.")
 @click.option(
     "--give-up-after",
     type=parameters.seconds,
     default=0,
-    help="End when the store has been unavailable for so many seconds; 0: no limit.",
+    help="Exit when the store has been unavailable for this many seconds; 0: no limit.",
 )
 @click.option(
     "--recycle",
     type=click.IntRange(min=0),
     default=0,
     metavar="JOBS",
-    help="Replace each process after so many jobs; 0: never.",
+    help="Replace each process after this many jobs; 0: never.",
 )
 @click.option(
     "--memory",
     type=click.FloatRange(min=0),
     metavar="MB",
-    help="Replace a process that takes more memory; 0: no limit. Default: before its container runs out of memory.",
+    help=(
+        "Replace a process that uses more memory than this; 0: no limit. Default: before its container runs out of "
+        "memory."
+    ),
 )
 @click.option(
     "--grace",
     type=parameters.seconds,
     default=30,
     show_default=True,
-    help="Seconds that running jobs have to finish after a stop.",
+    help="Seconds that running jobs have to finish during shutdown.",
 )
 @click.option(
     "--start-timeout",
@@ -163,10 +166,8 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     show_default=True,
     help="Seconds that a worker process may take to start; 0: no limit.",
 )
-@click.option(
-    "--sleep", type=parameters.seconds, default=3, show_default=True, help="Longest wait between two looks for jobs."
-)
-@click.option("--tries", type=click.IntRange(min=0), help="Attempts of jobs that set none; 0: no limit.")
+@click.option("--sleep", type=parameters.seconds, default=3, show_default=True, help="Maximum polling interval.")
+@click.option("--tries", type=click.IntRange(min=0), help="Default maximum attempts per job; 0: no limit.")
 @click.option(
     "--timeout", type=parameters.seconds, default=60, show_default=True, help="Seconds per attempt; 0: no limit."
 )
@@ -180,7 +181,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     "--health-port",
     type=parameters.port_address,
     metavar="PORT",
-    help="Answer health probes at this port of this host; 0.0.0.0:PORT for probes from outside.",
+    help="Serve health probes on this local port; use 0.0.0.0:PORT for remote probes.",
 )
 @click.option(
     "--heartbeat",
@@ -188,10 +189,10 @@ def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted
     metavar="FILE",
     help="Touch this file while each worker fetches or runs jobs.",
 )
-@click.option("--force", is_flag=True, help="Run jobs also while the app is in maintenance.")
+@click.option("--force", is_flag=True, help="Run jobs even in maintenance mode.")
 @click.option("--in-process", is_flag=True, help="Run jobs in this process, without a supervisor, for a debugger.")
 @click.option("--name", metavar="NAME", help="Name of the worker in the log, instead of worker-1.")
-@click.option("--verbose", "-v", is_flag=True, help="Log more, if the app has set up no logging.")
+@click.option("--verbose", "-v", is_flag=True, help="Log more detail, unless the app configures logging.")
 @click.option("--json", "as_json", is_flag=True, help="Write each event to stdout as a line of JSON.")
 def work(
     *,
@@ -227,17 +228,17 @@ def work(
 ) -> None:
     """Run jobs until told to stop.
 
-    Starts worker processes and supervises them: when one dies, its jobs are settled at once, and another process takes
-    its place.
+    Starts worker processes and supervises them: when one dies, its jobs are recovered immediately and the process is
+    replaced.
 
     SIGTERM, Ctrl-C or a closed terminal stops the command when the running jobs are done, or after --grace; a second
-    signal interrupts them at once. An interrupted job returns to its queue and loses no attempt. SIGUSR2 pauses the
-    workers, SIGCONT continues them.
+    signal interrupts them immediately. An interrupted job returns to its queue without using an attempt. SIGUSR2 pauses
+    the workers, SIGCONT resumes them.
 
-    --tries, --timeout and --backoff are for jobs that set none themselves.
+    --tries, --timeout and --backoff are defaults for jobs that do not set their own.
 
     Exit codes: 0 after a stop, a limit or an empty queue; 1 after an error, or if a job was interrupted; 2 if the
-    command line cannot be used; 3 if the store was unavailable for longer than --give-up-after.
+    command line is invalid; 3 if the store was unavailable for longer than --give-up-after.
     """
     handle = SupervisorHandle.take()
     reload = current_state().app.debug if reload is None else reload
@@ -338,18 +339,18 @@ def _check(target: CommandTarget, settings: WorkSettings) -> None:
     """Raise if workers of this connection would get no jobs, or could run a job twice at a time."""
     if target.driver.runs_inline:
         raise ConfigurationError(
-            f"The connection {target.name!r} runs each job where it is dispatched, so there is nothing for a worker. "
-            "Name another one with --connection."
+            f"The connection {target.name!r} runs each job where it is dispatched, so it needs no worker. Choose "
+            "another one with --connection."
         )
     if target.settings.driver == "fake" and not target.driver.durable:
         raise ConfigurationError(
-            f"The connection {target.name!r} only records jobs, so there is nothing for a worker. Name another one "
-            "with --connection."
+            f"The connection {target.name!r} only records jobs, so it needs no worker. Choose another one with "
+            "--connection."
         )
     if settings.pool is not None and settings.pool.total is not None and not isinstance(target.driver, KeepsNotes):
         raise ConfigurationError(
-            f"The connection {target.name!r} cannot tell the hosts of each other, so that they could share --total. "
-            "Give each host its own range with --processes."
+            f"The connection {target.name!r} cannot coordinate hosts to share --total. Give each host its own range "
+            "with --processes."
         )
     target.state.serializer_for(target.driver)
     worker = settings.worker
@@ -410,15 +411,14 @@ def _supervise(
 def _refuse_supervisor_options(options: Mapping[str, Any]) -> None:
     """Raise a usage error for options that a standalone worker cannot honor."""
     if options["health_port"] or options["heartbeat"]:
-        raise click.UsageError("--health-port and --heartbeat need a supervisor: leave out --in-process.")
+        raise click.UsageError("--health-port and --heartbeat need a supervisor: remove --in-process.")
     if options["in_process"] and parameters.is_given("preload"):
-        raise click.UsageError("--preload needs a supervisor, which forks workers: leave out --in-process.")
+        raise click.UsageError("--preload needs a supervisor, which forks workers: remove --in-process.")
     if options["in_process"] and options["reload"] and parameters.is_given("reload"):
-        raise click.UsageError("--reload needs a supervisor, which replaces workers: leave out --in-process.")
+        raise click.UsageError("--reload needs a supervisor, which replaces workers: remove --in-process.")
     if options["processes"][1] > 1:
         raise click.UsageError(
-            "More than one of --processes needs a supervisor: leave out --in-process, and start the command from a "
-            "command line."
+            "--processes above 1 needs a supervisor: remove --in-process, and start the command from a command line."
         )
 
 

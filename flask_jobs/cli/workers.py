@@ -41,9 +41,9 @@ _ORDERED = {
 @json_option
 @without_command
 def workers(*, connection: str | None, as_json: bool) -> None:
-    """Show the workers of all hosts, and the jobs that they run.
+    """Show workers on all hosts and their current jobs.
 
-    The commands below pause, resume and end them. ID is a host, the --name of a worker, or a pid.
+    Use the subcommands to pause, resume or shut them down. ID is a host, the --name of a worker, or a pid.
     """
     target = CommandTarget.of(connection)
     supervisors = read_heartbeats(target.require(KeepsNotes, "list workers"))
@@ -85,7 +85,7 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
 @connection_option
 @json_option
 def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
-    """Let workers take no new jobs. Running jobs continue."""
+    """Pause workers so that they fetch no new jobs. Running jobs continue."""
     _order(id_, ControlCommand.PAUSE, connection, why=why, as_json=as_json)
 
 
@@ -94,7 +94,7 @@ def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
 @connection_option
 @json_option
 def resume(*, id_: str, connection: str | None, as_json: bool) -> None:
-    """Let paused workers take jobs again."""
+    """Resume paused workers."""
     _order(id_, ControlCommand.RESUME, connection, as_json=as_json)
 
 
@@ -104,9 +104,10 @@ def resume(*, id_: str, connection: str | None, as_json: bool) -> None:
 @connection_option
 @json_option
 def leave(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
-    """End workers after their current job.
+    """Shut down workers after their current job.
 
-    For a host or a supervisor the whole `flask jobs work` ends. A single worker process is replaced by a new one.
+    For a host or a supervisor the whole `flask jobs work` command exits. A single worker process is replaced by a new
+    one.
     """
     _order(id_, ControlCommand.LEAVE, connection, why=why, as_json=as_json)
 
@@ -130,9 +131,9 @@ def _order(id_: str, order: ControlCommand, connection: str | None, *, as_json: 
 @connection_option
 @json_option
 def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool) -> None:
-    """Stop running jobs. Each is interrupted as at its time limit, and fails for good.
+    """Stop running jobs. Each is interrupted as if it had timed out, and fails permanently.
 
-    The command waits until the jobs have ended, which takes some seconds. A stopped job can be retried.
+    The command waits until the jobs have ended, which takes a few seconds. A stopped job can be retried.
     """
     target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
@@ -151,9 +152,9 @@ def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool)
     for job_id in by_outcome["stopped"] if not as_json else ():
         say(f"{job_id} stopped")
     for job_id in by_outcome["ended"]:
-        complain(f"{job_id} has ended by itself: nothing was stopped.")
+        complain(f"{job_id} ended on its own: nothing was stopped.")
     for job_id in by_outcome["running"]:
-        complain(f"{job_id} still runs: its worker has no supervisor that could stop it, or that does not respond.")
+        complain(f"{job_id} is still running: its worker has no supervisor, or the supervisor is not responding.")
     for job_id in asked.kept:
         complain(f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`.")
     for given in asked.unknown:

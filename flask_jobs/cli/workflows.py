@@ -50,7 +50,7 @@ from .target import CommandTarget, connection_option
 def batches(*, limit: int, before: str | None, connection: str | None, as_json: bool) -> None:
     """List the batches, newest first.
 
-    The commands below cancel a batch, and retry its failed jobs.
+    Use the subcommands to cancel a batch or retry its failed jobs.
     """
     target = CommandTarget.of(connection)
     found = target.require(RunsBatches).batches(before=before, limit=limit)
@@ -74,7 +74,7 @@ def batches(*, limit: int, before: str | None, connection: str | None, as_json: 
 @connection_option
 @json_option
 def cancel_one(*, id_: str, why: str, force: bool, connection: str | None, as_json: bool) -> None:
-    """Cancel a batch: members that have not started end without running."""
+    """Cancel a batch: members that have not started are skipped."""
     target = CommandTarget.of(connection)
     driver = target.require(RunsBatches)
     batch = driver.batch(id_)
@@ -89,7 +89,7 @@ def cancel_one(*, id_: str, why: str, force: bool, connection: str | None, as_js
     elif is_cancelled:
         say(f"The batch {id_} is cancelled.")
     if not is_cancelled:
-        complain(f"The batch {id_} is not cancelled: it is over, was cancelled before, or never existed.")
+        complain(f"The batch {id_} was not cancelled: it has finished, was already cancelled, or never existed.")
     end_with(output.OK if is_cancelled else output.ERROR)
 
 

@@ -33,14 +33,16 @@ class NamedConnection:
     def require_keys(self) -> None:
         """Raise `CapabilityMissing` if the driver cannot hold unique keys."""
         if not isinstance(self.driver, HoldsKeys):
-            raise CapabilityMissing(f"The driver of the connection {self.settings.name!r} holds no unique keys.")
+            raise CapabilityMissing(
+                f"The driver of the connection {self.settings.name!r} does not support unique jobs."
+            )
 
     def require_partitions(self) -> None:
         """Raise `CapabilityMissing` if the driver cannot run jobs of one partition in order."""
         if not isinstance(self.driver, RunsPartitions):
             raise CapabilityMissing(
-                f"The driver of the connection {self.settings.name!r} has no partitions: it cannot run jobs with a "
-                "partition_key() in order."
+                f"The driver of the connection {self.settings.name!r} does not support partitions: it cannot run jobs "
+                "with a partition_key() in order."
             )
 
 
@@ -148,8 +150,9 @@ class EnvelopeBuilder:
         if job.connection is not None and job.connection != connection.settings.name:
             raise InvalidArgument(
                 f"{type(job).__name__} is for the connection {job.connection!r}, but its chain or batch is on "
-                f"{connection.settings.name!r}: all of it must be on one. To move all of it, add "
-                f"connection={job.connection!r} to the call; else dispatch that job from the handle() of another one."
+                f"{connection.settings.name!r}: a workflow must use a single connection. To move the whole workflow, "
+                f"add connection={job.connection!r} to the call; otherwise dispatch that job from the handle() of "
+                "another one."
             )
         if (expires := _own_expiry(job)) and (ties.chain is not None or ties.is_callback):
             raise InvalidArgument(
@@ -194,8 +197,8 @@ def _require_order(push: Push) -> Push:
     if partition is None or (not push.front and isinstance(push.due, After) and push.due.seconds <= 0):
         return push
     raise InvalidArgument(
-        f"{push.envelope.name} has the partition {partition.said!r}, whose jobs run in the order of their dispatch: "
-        f"leave out {'front=True' if push.front else 'the delay'}, or let partition_key() return None for this job."
+        f"{push.envelope.name} has the partition {partition.said!r}, whose jobs run in dispatch order: remove "
+        f"{'front=True' if push.front else 'the delay'}, or let partition_key() return None for this job."
     )
 
 

@@ -198,9 +198,9 @@ class Dispatcher:
             return
         if transactions.holds_write_lock(session, driver.shares):
             raise StoreRefused(
-                "The current transaction has written to the SQLite database that has the jobs of the connection "
-                f"{connection.settings.name!r}, and one transaction writes at a time: commit it first, or let the job "
-                "wait for the commit (after_commit=True). Nothing was changed."
+                "The current transaction has written to the SQLite database that stores the jobs of the connection "
+                f"{connection.settings.name!r}, and SQLite allows only one writer at a time: commit it first, or let "
+                "the job wait for the commit (after_commit=True). Nothing was changed."
             )
 
     def session_for(self, options: Options) -> Session | None:

@@ -47,13 +47,12 @@ class Listeners:
         """Make a task of a function, and dispatch it whenever the signal is sent."""
         if not isinstance(signal, Signal):
             raise InvalidArgument(
-                f"jobs.listen takes a blinker signal and a name, as jobs.listen(user_logged_in, {name!r}); the first "
-                f"one given is of type {type(signal).__name__}."
+                f"jobs.listen takes a blinker signal and a name, as in jobs.listen(user_logged_in, {name!r}); the "
+                f"first argument is of type {type(signal).__name__}."
             )
         if signal is worker_idle:
             raise InvalidArgument(
-                "A job cannot listen to worker_idle: it would end the idleness, and the worker would then send the "
-                "signal again, without end. "
+                "A job cannot listen to worker_idle: running it would trigger the signal again, in an infinite loop. "
                 "Connect a plain receiver: worker_idle.connect(...)."
             )
         become_task = self._registry.task(name, aliases=aliases, **options)

@@ -208,7 +208,7 @@ def read_record(text: str) -> Record:
         row, _ = _decode(text)
     except (ValueError, RecursionError):
         raise InvalidArgument(
-            "the record is cut off or was changed: take the line from a log that keeps it whole."
+            "the record is truncated or modified: use a log that contains the complete line."
         ) from None
     try:
         return _record(row)
@@ -226,7 +226,8 @@ def package_of(records: Sequence[Record]) -> Package:
         return first.push
     if first.part is None:
         raise InvalidArgument(
-            "an earlier release wrote this record and left out how its chain or batch is made up: dispatch that again."
+            "an earlier release wrote this record without the structure of its chain or batch: dispatch the workflow "
+            "again."
         )
     places = {record.part.place: record for record in records if record.part is not None}
     if set(places) != set(range(first.part.of)):

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Status(Enum):
-    """What has happened to a dispatched job so far."""
+    """The current status of a dispatch."""
 
     PUSHED = "pushed"
     DEFERRED = "deferred"
@@ -32,10 +32,10 @@ class Status(Enum):
 
 @dataclass(slots=True)
 class Dispatched:
-    """The answer to a dispatch: the job's id and status. False for `DUPLICATE`, `CANCELLED` and `DROPPED`.
+    """The result of a dispatch: the job's id and status. False for `DUPLICATE`, `CANCELLED` and `DROPPED`.
 
     `PUSHED`: the job is stored. `DUPLICATE`: it is not, because the job with the id `holder` has its unique key. On a
-    `sync` connection a job has run (`RAN`), or was put back without a queue to wait in (`DROPPED`).
+    `sync` connection a job has run (`RAN`), or was released without a queue to wait in (`DROPPED`).
 
     A dispatch that repeats an id stores nothing. Its status is `PUSHED` if the first job is still stored or has run,
     and `CANCELLED` if that job was cancelled or cleared.
@@ -58,7 +58,7 @@ class Dispatched:
 
 
 class CancelStatus(Enum):
-    """What has happened to a cancellation so far."""
+    """The current status of a cancellation."""
 
     CANCELLED = "cancelled"
     DEFERRED = "deferred"
@@ -70,13 +70,13 @@ class CancelStatus(Enum):
 
 @dataclass(slots=True)
 class Cancellation:
-    """The answer to `Jobs.cancel`: true if the job is cancelled, or will be with the commit.
+    """The result of `Jobs.cancel`: true if the job is cancelled, or will be with the commit.
 
     `CANCELLED`: the job is removed and will not run. `RUNNING`: a worker has the job and continues. `UNKNOWN`: no job
-    with this id waits. It has ended, has failed, or was never stored.
+    with this id is waiting. It has ended, has failed, or was never stored.
 
-    `DEFERRED`: the job was still waiting, and will be removed with the commit. A worker may take it before, so the
-    status is final only after the commit: one of those above, or `FAILED` if the store did not answer. After a
+    `DEFERRED`: the job was still waiting, and will be removed with the commit. A worker may reserve it first, so the
+    status is final only after the commit: one of those above, or `FAILED` if the store did not respond. After a
     rollback it is `DISCARDED`, and the job stays.
     """
 
@@ -107,7 +107,7 @@ class Options:
 
 
 class Batch:
-    """Jobs that are counted together. Each property reads the store.
+    """A group of jobs tracked together. Each property reads the store.
 
     `add_jobs` stores more members and returns how many were stored. `require_room` raises if the caller's own
     transaction blocks writes to the store. `report_cancelled` is called with the id of the batch.
@@ -134,7 +134,7 @@ class Batch:
 
     @property
     def status(self) -> Status:
-        """What has happened to the dispatch of the batch."""
+        """The status of the batch's dispatch."""
         return self._answer.status
 
     def state(self) -> StoredBatch:
@@ -152,7 +152,7 @@ class Batch:
 
     @property
     def progress(self) -> float:
-        """The share of its members that have ended, from 0 to 1."""
+        """The fraction of its members that have ended, from 0 to 1."""
         state = self.state()
         return (state.total - state.pending) / state.total if state.total else 1.0
 
@@ -167,9 +167,9 @@ class Batch:
         return self.state().cancelled_at is not None
 
     def cancel(self) -> bool:
-        """Cancel the batch: members that have not started end without running. False if it had ended already.
+        """Cancel the batch: members that have not started are skipped. False if it had ended already.
 
-        This happens at once, not with a commit. Raises `BatchNotFound` if the batch itself waits for a commit, and
+        This happens immediately, not with a commit. Raises `BatchNotFound` if the batch itself waits for a commit, and
         `StoreRefused` on SQLite if the current transaction has written to the same file.
         """
         self._require_writable()
@@ -179,7 +179,7 @@ class Batch:
         return is_cancelled
 
     def add(self, jobs: Iterable[Job]) -> int:
-        """Store more members at once, and return how many were stored.
+        """Store more members immediately, and return how many were stored.
 
         Raises `InvalidArgument` if the batch has finished, and the same errors as `cancel`.
         """

@@ -82,7 +82,7 @@ class FactorySessions(ScopedSessions):
     def to_wait_for(self) -> Session:
         """Raise `InvalidArgument`, because only the app knows which of its sessions it will commit."""
         raise InvalidArgument(
-            "Which session is this job to wait for? Jobs knows only your sessionmaker, so name it: "
+            "Cannot tell which session this job should wait for. Jobs only has a sessionmaker, so pass the session: "
             "dispatch(job, session=session)."
         )
 

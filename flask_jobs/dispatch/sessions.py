@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from .session_events import SessionSource
 
 HOW_TO_GIVE_ONE = (
-    "Initialise Flask-SQLAlchemy or Flask-SQLAlchemy-Lite on the app, or give a session: "
-    "Jobs(session=scoped_session(...)). A dispatch can name one, too: dispatch(job, session=session)."
+    "Initialise Flask-SQLAlchemy or Flask-SQLAlchemy-Lite on the app, or pass a session: "
+    "Jobs(session=scoped_session(...)). You can also pass one per dispatch: dispatch(job, session=session)."
 )
 
 
@@ -87,7 +87,7 @@ class NoSessions(Sessions):
 
     def current(self) -> Session:
         """Raise `ConfigurationError`, which says how to name a session."""
-        raise ConfigurationError(f"This app has no SQLAlchemy session that the library knows. {HOW_TO_GIVE_ONE}")
+        raise ConfigurationError(f"No SQLAlchemy session was found for this app. {HOW_TO_GIVE_ONE}")
 
     def existing(self) -> None:
         """Return None."""

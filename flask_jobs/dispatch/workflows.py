@@ -34,7 +34,9 @@ class WorkflowDispatcher:
         jobs = _listed(jobs, "A chain")
         connection = self._connection_for([*jobs, catch], options)
         if not isinstance(connection.driver, RunsChains):
-            raise CapabilityMissing(f"The driver of the connection {connection.settings.name!r} runs no chains.")
+            raise CapabilityMissing(
+                f"The driver of the connection {connection.settings.name!r} does not support chains."
+            )
         if not jobs:
             return Dispatched(id_ := new_id(), Status.RAN, chain=id_)
         chain = self._builder.build_chain(jobs, catch, connection, options)
@@ -54,7 +56,7 @@ class WorkflowDispatcher:
     ) -> results.Batch:
         """Push a batch, at once or with the commit of the current transaction."""
         if not isinstance(name, str) or not name.isprintable():
-            raise InvalidArgument(f"The name of a batch is a line of text, not {name!r}.")
+            raise InvalidArgument(f"The name of a batch must be a single line of text, not {name!r}.")
         if not isinstance(allow_failures, bool):
             raise InvalidArgument(f"allow_failures must be True or False, not {allow_failures!r}.")
         jobs = _listed(jobs, "A batch")
@@ -87,7 +89,7 @@ class WorkflowDispatcher:
         by = None if current is None else current.reservation.envelope.id
         answers = _require_batches(connection).add_to_batch(batch_id, members, by=by)
         if answers is None:
-            raise InvalidArgument(f"Nothing can be added to the batch {batch_id}: it has finished, or there is none.")
+            raise InvalidArgument(f"Nothing can be added to the batch {batch_id}: it has finished, or does not exist.")
         pusher = self._dispatcher.pusher
         pusher.record_answers(pending, members, answers)
         pusher.report_stored([pending], Status.PUSHED)
@@ -114,7 +116,7 @@ class WorkflowDispatcher:
 
 def _require_batches(connection: NamedConnection) -> RunsBatches:
     if not isinstance(connection.driver, RunsBatches):
-        raise CapabilityMissing(f"The driver of the connection {connection.settings.name!r} runs no batches.")
+        raise CapabilityMissing(f"The driver of the connection {connection.settings.name!r} does not support batches.")
     return connection.driver
 
 

@@ -120,9 +120,9 @@ def factory(driver: str, extended: Mapping[str, DriverFactory]) -> DriverFactory
     for entry_point in importlib.metadata.entry_points(group=ENTRY_POINTS, name=driver):
         return checked(driver, entry_point.load())
     raise ConfigurationError(
-        f"There is no driver {driver!r}. Known are {', '.join(sorted(known))}; PostgreSQL, MySQL, MariaDB and SQLite "
-        "have the driver 'database', and Valkey has 'redis'. Others come with a package that "
-        f"announces them as {ENTRY_POINTS!r}, or through jobs.extend({driver!r}, factory) before init_app."
+        f"There is no driver {driver!r}. The choices are {', '.join(sorted(known))}; PostgreSQL, MySQL, MariaDB and "
+        "SQLite have the driver 'database', and Valkey has 'redis'. Others are registered by a package under the "
+        f"entry point {ENTRY_POINTS!r}, or through jobs.extend({driver!r}, factory) before init_app."
     )
 
 

@@ -68,7 +68,7 @@ class FailedHooks:
             except (ConnectionLost, StoreRefused):
                 raise
             except Exception:  # an unreadable record must not keep the worker from its jobs and the other hooks
-                log.exception(logger, "Could not call failed() of job %s; going on without it.", job_id)
+                log.exception(logger, "Could not call failed() of job %s; continuing without it.", job_id)
             finally:
                 self._scoreboard.idle()
             self._requests.popleft()

@@ -298,7 +298,7 @@ def _releases_for(event: Event, reservation: Reservation) -> int:
 def _exceeded(reservation: Reservation, why: str) -> MaxAttemptsExceeded:
     message = f"{reservation.envelope.name} was given up: {why}."
     if reservation.history:
-        message = f"{message} What came before: {_line(reservation.history[-1])}."
+        message = f"{message} History: {_line(reservation.history[-1])}."
     return MaxAttemptsExceeded(message)
 
 

@@ -254,7 +254,7 @@ class SignalTimer(JobTimer):
                 logger,
                 logging.WARNING,
                 "Time limits cannot be enforced in this thread (%s): they need SIGALRM and the main thread. Jobs "
-                "without `async` run until they end by themselves.",
+                "without `async` run without a time limit.",
                 threading.current_thread().name,
             )
 

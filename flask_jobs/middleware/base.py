@@ -83,7 +83,7 @@ def key_text(value: object, *, what: str) -> str:
     """Return a key as text: a string, a number or a UUID. Raises `InvalidArgument` if the text is empty."""
     text = stable_text(value, what=what)
     if not text:
-        raise InvalidArgument(f"{what} needs a key that is not empty.")
+        raise InvalidArgument(f"{what} needs a non-empty key.")
     return text
 
 

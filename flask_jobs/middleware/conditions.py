@@ -12,7 +12,7 @@ Condition = bool | Callable[[Any], bool]
 
 
 class Skip:
-    """Ends a job without running it when a condition is true."""
+    """Skips a job when a condition is true."""
 
     def __init__(self, condition: Condition, reason: str = "") -> None:
         self._condition = condition
@@ -38,19 +38,19 @@ class Skip:
 
 
 class FailOnException:
-    """Fails a job for good at certain errors, even if it has attempts left.
+    """Fails a job permanently on certain exceptions, even if it has attempts left.
 
-    Each argument is a class of errors, or a function that returns true for an error.
+    Each argument is an exception class, or a predicate that takes the exception.
     """
 
     def __init__(self, *errors: type[Exception] | Callable[[Exception], bool]) -> None:
         if not errors or not all(callable(error) for error in errors):
-            raise InvalidArgument("FailOnException takes classes of errors, or functions of an error.")
+            raise InvalidArgument("FailOnException takes exception classes, or predicates that take an exception.")
         self._classes = tuple(error for error in errors if isinstance(error, type))
         self._predicates = [error for error in errors if not isinstance(error, type)]
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
-        """Run the job, and fail it for good if one of the errors comes out."""
+        """Run the job, and fail it permanently if it raises a matching exception."""
         try:
             call_next()
         except Exception as error:

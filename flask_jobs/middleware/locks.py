@@ -17,12 +17,12 @@ from .base import Duration, ReleasingMiddleware, current_run, key_text, utc_text
 
 
 class ConcurrencyLimit(ReleasingMiddleware):
-    """Lets at most `limit` jobs with this key run at the same time.
+    """Lets at most `limit` jobs with this key run concurrently.
 
     Further jobs are released for `release_after` seconds. With `release_after=None` or `drop` they end without an
-    error. Each job name has its own keys, unless `shared`. A lock ends together with the job's reservation. In a store
+    error. Each job name has its own keys, unless `shared`. A lock is released with the job's reservation. In a store
     other than the job's own connection, the worker extends the lock while the job runs; if the worker is killed, the
-    lock ends after at most `expire_after` seconds.
+    lock expires after at most `expire_after` seconds.
     """
 
     kind = "concurrency"
@@ -55,13 +55,13 @@ class ConcurrencyLimit(ReleasingMiddleware):
             self._expire_after = _positive_seconds(expire_after)
 
     def shared(self) -> Self:
-        """Use one key for all jobs that share it, not one for each job name."""
+        """Share the key across job classes instead of scoping it to the job name."""
         changed = copy.copy(self)
         changed._is_shared = True
         return changed
 
     def expire_after(self, seconds: Duration) -> Self:
-        """Set when the lock of a killed worker ends, in a store other than the job's own connection."""
+        """Set when the lock of a killed worker expires, in a store other than the job's own connection."""
         changed = copy.copy(self)
         changed._expire_after = _positive_seconds(seconds)
         return changed

@@ -16,10 +16,10 @@ _CLOCK_MARGIN = 0.002
 
 
 class RateLimited(ReleasingMiddleware):
-    """Lets jobs start as often as a limiter (`Jobs.limiter`) allows.
+    """Limits how often jobs start, using a named limiter (`Jobs.limiter`).
 
     A job above the limit books the next free slot, is released until then, and runs. With `release_after` the job books
-    nothing: it is released for so many seconds and checked again. With `drop` it ends without an error.
+    nothing: it is released for that many seconds and checked again. With `drop` it ends without an error.
     """
 
     def __init__(

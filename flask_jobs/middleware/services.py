@@ -187,5 +187,5 @@ class LockExtender:
             if not is_held:
                 self._locks.discard(lock)
         if was_wanted and not is_held:
-            message = "%s expired while its job runs; another job may hold the lock now."
+            message = "%s expired while its job was running; another job may hold the lock now."
             log.write(logger, logging.WARNING, message, lock.what)

@@ -18,12 +18,11 @@ Report = Callable[[BaseException], object]
 
 
 class ThrottlesExceptions(ReleasingMiddleware):
-    """Stops jobs with this key from running for a while after too many errors.
+    """A circuit breaker that delays jobs with this key after too many errors.
 
     The circuit opens after `max_exceptions` errors within `decay` seconds, counted from the first error. Jobs are then
-    released without running until these seconds are over, or for `retry_after` seconds each. A job that succeeds resets
-    the count. Errors are raised again, so backoff and `max_exceptions` of the job still apply. Timeouts count as
-    errors.
+    released without running until that window ends, or for `retry_after` seconds each. A job that succeeds resets the
+    count. Errors are re-raised, so backoff and `max_exceptions` of the job still apply. Timeouts count as errors.
 
     `when(error)` returns whether an error counts. `report(error)` is called with the error that opens the circuit. All
     jobs with the same key share one count; without a key it is the job's name.
@@ -59,7 +58,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
         return changed
 
     def backoff(self, seconds: Duration) -> Self:
-        """Release each job for so many seconds while the circuit is open."""
+        """Release each job for this many seconds while the circuit is open."""
         return self.release_after(seconds)
 
     def when(self, condition: When) -> Self:

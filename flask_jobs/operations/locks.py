@@ -96,7 +96,7 @@ def free_locks(
     store = inspectable_store(bound)
     freed = [lock for lock in locks if store.free(lock.hold)]
     if by is not None and locks:
-        ids, refused = tuple(lock.hold.job_id for lock in freed), "" if freed else "The lock was free already."
+        ids, refused = tuple(lock.hold.job_id for lock in freed), "" if freed else "The lock was already released."
         record_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
     return freed
 

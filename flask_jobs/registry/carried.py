@@ -33,7 +33,7 @@ class CarriedValues:
             )
         known = self.by_name.get(name)
         if known is not None and not is_reload(known.restore, restore):
-            raise ConfigurationError(f"The value {name!r} is carried already. Choose another name.")
+            raise ConfigurationError(f"The value {name!r} is already carried. Choose another name.")
         self.by_name[name] = Carrier(read, restore)
 
     def read(self) -> dict[str, str | int]:

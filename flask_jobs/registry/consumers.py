@@ -15,7 +15,7 @@ from ..validation import is_reload, queue_name
 
 @dataclass(frozen=True)
 class Message:
-    """A message of another program. `attributes` are its headers as text; `id` is empty if it has none.
+    """A message from another service. `attributes` are its headers as text; `id` is empty if it has none.
 
     Bytes that are not valid UTF-8 appear in all three as lone surrogates (``errors="surrogateescape"``).
     """

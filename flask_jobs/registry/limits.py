@@ -28,8 +28,8 @@ _UNITS = {1.0: "second", 60.0: "minute", 3_600.0: "hour", 86_400.0: "day"}
 class Limit:
     """At most `amount` starts within `seconds`.
 
-    Windows are fixed and follow each other from the epoch on, so a day is a day in UTC. With `rolling()` the limit
-    applies to every span of `seconds`.
+    Windows are fixed and aligned to the epoch, so a day is a day in UTC. With `rolling()` the limit applies to every
+    span of `seconds`.
     """
 
     amount: int
@@ -76,7 +76,7 @@ class Limit:
         return replace(self, key="|".join(text.replace("\\", "\\\\").replace("|", "\\|") for text in texts))
 
     def rolling(self) -> Limit:
-        """Apply the limit to every span of time, not only to fixed windows."""
+        """Use a sliding window instead of fixed windows."""
         return replace(self, is_rolling=True)
 
     def quota(self, limiter: str) -> Quota:
@@ -116,7 +116,7 @@ class Limiters:
             )
         known = self._limiters.get(name)
         if known is not None and not is_reload(known, function):
-            raise ConfigurationError(f"The limiter {name!r} is registered already. Choose another name.")
+            raise ConfigurationError(f"The limiter {name!r} is already registered. Choose another name.")
         self._limiters[name] = function
         return function
 
@@ -125,7 +125,7 @@ class Limiters:
         if name in self._limiters:
             return
         raise ConfigurationError(
-            f"There is no limiter {name!r}.{did_you_mean(name, self._limiters)} Register it where the app is made: "
+            f"There is no limiter {name!r}.{did_you_mean(name, self._limiters)} Register it where the app is created: "
             f"jobs.limiter({name!r}, lambda job: Limit.per_minute(30))."
         )
 

@@ -351,7 +351,7 @@ def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Ke
     id_ = job.unique_id()
     if isinstance(id_, bool) or not isinstance(id_, str | int | uuid.UUID):
         raise InvalidArgument(
-            f"{_class_name(job)}.unique_id() must give a string, a whole number or a UUID, not {type(id_).__name__}."
+            f"{_class_name(job)}.unique_id() must return a string, a whole number or a UUID, not {type(id_).__name__}."
         )
     shown = f"{name}:{redact(str(id_))}" if id_ != "" else name
     return Key(
@@ -373,7 +373,7 @@ def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Pa
         return None
     if isinstance(key, bool) or not isinstance(key, str | int | uuid.UUID) or key == "":
         raise InvalidArgument(
-            f"{_class_name(job)}.partition_key() must give a string, a whole number, a UUID or None, not {key!r}."
+            f"{_class_name(job)}.partition_key() must return a string, a whole number, a UUID or None, not {key!r}."
         )
     digest = hashlib.sha256(f"{queue}\0{key}".encode("utf-8", "surrogatepass")).hexdigest()
     return Partition(

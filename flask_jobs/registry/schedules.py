@@ -66,12 +66,13 @@ class Schedules:
         """Check when the schedule is due, and return the function that adds it for a job."""
         if cron is not None and not isinstance(cron, str):
             raise InvalidArgument(
-                "A schedule needs a time: a cron text, as in jobs.schedule('0 7 * * mon-fri'), or an interval, as in "
-                f"jobs.schedule(every=timedelta(minutes=10)). This is {_shown(cron)}."
+                "A schedule needs a time: a cron expression, as in jobs.schedule('0 7 * * mon-fri'), or an interval, "
+                f"as in jobs.schedule(every=timedelta(minutes=10)). This is {_shown(cron)}."
             )
         if (cron is None) is (every is None):
             raise InvalidArgument(
-                "A schedule needs either a cron text, such as '0 7 * * mon-fri', or every=timedelta(...), not both."
+                "A schedule needs either a cron expression, such as '0 7 * * mon-fri', or every=timedelta(...), not "
+                "both."
             )
         text = None if cron is None else cron_text(cron)
         interval = None if every is None else _interval(every)

@@ -254,7 +254,7 @@ class _Entry:
         """Log a constructor error, back off, and return the error's summary."""
         self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _LONGEST_PAUSE)
         self.retry_at = clock.monotonic() + self.pause
-        message = "The job of the schedule %s cannot be made; trying again in %.0f s."
+        message = "The job of the schedule %s cannot be created; trying again in %.0f s."
         log.write(logger, logging.ERROR, message, self.schedule.name, self.pause, error=error)
         return history.summary(error)[:_PROBLEM]
 

@@ -88,7 +88,7 @@ class Scoreboard:
         # A supervisor of an earlier release has made no room for messages or backends.
         memory = mmap.mmap(descriptor, os.fstat(descriptor).st_size)
         if memory[: len(MAGIC)] != MAGIC:
-            raise ValueError("The shared memory is no scoreboard of this version. Restart the supervisor.")
+            raise ValueError("The shared memory has an incompatible scoreboard version. Restart the supervisor.")
         return cls(memory, threads)
 
     def close(self) -> None:

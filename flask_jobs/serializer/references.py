@@ -206,7 +206,7 @@ def _stand_in(session: Session, model: Model, reference: Reference) -> object:
 def _not_found(missing: Mapping[Reference, Model]) -> ModelNotFound:
     names = ", ".join(sorted(map(str, missing)))
     return ModelNotFound(
-        f"No longer in the database: {names}. The job refers to it and cannot run without. A new row has to be "
+        f"No longer in the database: {names}. The job refers to it and cannot run without it. A new row has to be "
         "committed first.",
         quietly=all(model.delete_when_missing for model in missing.values()),
     )

@@ -274,7 +274,7 @@ def _parsed(text: str) -> _Payload:
     except (ValueError, RecursionError):
         end = -1
     if end != len(text):
-        raise MalformedEnvelope("The payload is not valid JSON: it was cut off, or not written by this library.")
+        raise MalformedEnvelope("The payload is not valid JSON: it was truncated, or not written by this library.")
     if type(raw) is not dict:
         raise MalformedEnvelope("The payload is not a JSON object, so it was not written by this library.")
     layout, name, version, fields = map(raw.get, ("v", "job", "jv", "fields"))

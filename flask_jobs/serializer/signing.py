@@ -42,7 +42,7 @@ class Signer:
                 return signed
         raise MalformedEnvelope(
             "The payload is not signed with this app's SECRET_KEY, nor with one of SECRET_KEY_FALLBACKS: it was "
-            "cut off or changed, written by another app, or SECRET_KEY was replaced without adding the old key to "
+            "truncated or changed, written by another app, or SECRET_KEY was replaced without adding the old key to "
             "SECRET_KEY_FALLBACKS.",
             has_unknown_key=signed.endswith("}") and len(signature) == _SIGNATURE_LENGTH,
         )

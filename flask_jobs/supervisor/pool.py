@@ -212,7 +212,7 @@ class Pool:
             group.sort(key=lambda pair: (pair[1].started_at, pair[0].number), reverse=True)
         leaving = idle[: max(surplus, excess)]
         for slot, process in leaving + others[: max(0, excess - len(leaving))]:
-            log.write(logger, logging.INFO, "Worker %d ends: fewer are enough.", slot.number)
+            log.write(logger, logging.INFO, "Worker %d is stopping: scaling down.", slot.number)
             slot.is_resting = True
             # A job that the worker has fetched in this moment still runs to its end.
             process.set_flag(ControlFlag.STOP)

@@ -84,15 +84,15 @@ class ProbeServer:
 
     def _answer(self, method: str, path: str) -> Answer:
         if method not in ("GET", "HEAD"):
-            return Answer("Only GET and HEAD are answered here.", HTTPStatus.METHOD_NOT_ALLOWED)
+            return Answer("Only GET and HEAD are supported.", HTTPStatus.METHOD_NOT_ALLOWED)
         page = self._pages.get(path)
         if page is None:
-            return Answer(f"There are only the paths {', '.join(self._pages)}.", HTTPStatus.NOT_FOUND)
+            return Answer(f"The available paths are {', '.join(self._pages)}.", HTTPStatus.NOT_FOUND)
         try:
             return page()
         except Exception:  # a bug in one page must not end the answers of the others
             log.exception(logger, "The health port could not answer %s.", path)
-            return Answer("An error that the log of the supervisor shows.", HTTPStatus.INTERNAL_SERVER_ERROR)
+            return Answer("Internal error. See the supervisor's log.", HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
 @contextmanager

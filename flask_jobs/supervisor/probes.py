@@ -77,8 +77,8 @@ class Probes:
             return Answer("The command is starting.")
         silent = clock.monotonic() - self._turned_at
         if silent > LIVE_WITHIN:
-            return _bad(f"The supervisor has done nothing for {duration(silent)}.")
-        return Answer("The supervisor works.")
+            return _bad(f"The supervisor has been unresponsive for {duration(silent)}.")
+        return Answer("The supervisor is running.")
 
     def ready(self) -> Answer:
         """Whether a worker has started, and the store answers."""
@@ -86,8 +86,8 @@ class Probes:
             return _bad("No worker has started yet.")
         silent = clock.monotonic() - max(self._fetched_at, self._answered_at or -math.inf)
         if silent > STORE_WITHIN:
-            return _bad(f"The store has not answered for {duration(silent)}.")
-        return Answer("A worker has started, and the store answers.")
+            return _bad(f"The store has not responded for {duration(silent)}.")
+        return Answer("A worker has started, and the store is available.")
 
     def popping(self) -> Answer:
         """Whether each worker fetches jobs, or runs one within its time limit. A pause counts as healthy."""
@@ -95,19 +95,22 @@ class Probes:
         if workers.is_stopping:
             return Answer("The command is stopping.")
         if self._answered_at is not None and now - self._answered_at > self._patience:
-            return _bad(f"The store has not answered for {duration(now - self._answered_at)}.")
+            return _bad(f"The store has not responded for {duration(now - self._answered_at)}.")
         if not self._has_started:
             return _bad("No worker has started yet.")
         if not workers.active_at:
             return Answer("No worker is needed for now.")
         (slot, _), active_at = min(workers.active_at.items(), key=lambda thread: thread[1])
         if now - active_at > self._patience:
-            return _bad(f"Worker {slot} has fetched no jobs for {duration(now - active_at)}, and runs none in time.")
+            return _bad(
+                f"Worker {slot} has fetched no jobs for {duration(now - active_at)}, and is not running a job within "
+                "its time limit."
+            )
         if workers.pausing:
             return Answer(
-                f"{_named(workers.pausing)} no jobs for now: a pause, a maintenance or the end of --max-jobs."
+                f"{_named(workers.pausing)} no jobs for now: paused, in maintenance mode, or --max-jobs reached."
             )
-        return Answer("Each worker fetches or runs jobs.")
+        return Answer("All workers are fetching or running jobs.")
 
     def _look(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         self.wanted_processes = sum(not (slot.is_closed or slot.is_resting) for slot in slots)

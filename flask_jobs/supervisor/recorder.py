@@ -61,7 +61,7 @@ class Recorder(RunsPeriodically):
             self._record,
             every=_RECORD_EVERY,
             name="recorder",
-            problem="Could not record how jobs have ended",
+            problem="Could not record job outcomes",
             at_end=self._record_last,
         )
 

@@ -66,7 +66,7 @@ class Shutdown:
         is_grace_over = now >= self._interrupt_at
         if not self.is_immediate and (is_urgent or is_grace_over):
             if is_grace_over and (jobs := running_jobs(self._processes())):
-                message = "--grace (%g s) is over; interrupting %s. A longer one lets such jobs finish."
+                message = "--grace (%g s) has expired; interrupting %s. Increase it to let such jobs finish."
                 log.write(logger, logging.INFO, message, self._grace, names_of(jobs))
             self._interrupt_jobs()
         if now >= self._kill_at:

@@ -166,7 +166,7 @@ class WorkerStarter:
             return
         self._failed_starts, self._last_failed_start = self._failed_starts + 1, clock.monotonic()
         if self._files is not None and self.has_been_ready:
-            message = "A worker could not start; trying again when a file changes, or in %d s. Its own error is above."
+            message = "A worker could not start; trying again when a file changes, or in %d s. See its error above."
             log.write(logger, logging.WARNING, message, _LONGEST_DELAY)
             for slot in self._slots:
                 slot.delayed_restarts = _MOST_DELAYED_RESTARTS
@@ -174,7 +174,7 @@ class WorkerStarter:
         is_no_use = has_exited and not self.has_been_ready
         if self._shutdown.reason is None and (is_no_use or self._failed_starts >= _MAX_FAILED_STARTS):
             times = "" if self._failed_starts == 1 else f" {self._failed_starts} times in a row"
-            self._give_up(f"A worker could not start{times}; stopping. Its own error is above.")
+            self._give_up(f"A worker could not start{times}; stopping. See its error above.")
 
     def _give_up(self, message: str) -> None:
         log.write(logger, logging.ERROR, "%s", message)

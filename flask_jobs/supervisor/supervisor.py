@@ -368,7 +368,7 @@ class Supervisor:
         for by in self._orders.follow(self._processes()):
             # So that the next signal changes something.
             self._signals.is_paused = self._is_paused_by_signal = self._orders.is_paused
-            self._report_pause(f"{by} has paused them")
+            self._report_pause(f"{by} paused them")
         for process in self._processes():
             process.set_flag(ControlFlag.PAUSE, wanted=self._orders.must_pause(process))
 

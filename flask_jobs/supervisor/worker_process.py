@@ -158,7 +158,7 @@ class WorkerProcess:
     def kill(self, reason: KillReason) -> None:
         """Kill the process and its group at once; the process also if a job has moved it to another group."""
         if self.kill_reason is None:
-            message = "Worker %d (pid %d) is ended: %s%s."
+            message = "Worker %d (pid %d) is being killed: %s%s."
             log.write(logger, logging.WARNING, message, self.slot, self.pid, reason.value, self.running_jobs_text)
             self.kill_reason = reason
         # The running jobs may have started subprocesses in sessions of their own.

@@ -193,15 +193,19 @@ def _nearest(pushed: Sequence[PushedJob], expected: Expectation) -> str:
     if not same:
         wanted = next(iter(expected.names))
         closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, wanted, push.name).ratio())
-        return f"The nearest is {_line(closest)}: its name is {closest.name!r}, not {wanted!r}."
+        return f"The closest match is {_line(closest)}: its name is {closest.name!r}, not {wanted!r}."
     reasons = ["" if expected.where is None else push.why_not(expected.where) for push in same]
     fitting = [push for push, reason in zip(same, reasons, strict=True) if not reason]
     if not fitting:
         number = reasons.index(_ROW_IS_GONE) if _ROW_IS_GONE in reasons else -1
-        return f"The nearest is {_line(same[number])}: {reasons[number]}."
+        return f"The closest match is {_line(same[number])}: {reasons[number]}."
     closest = min(fitting, key=expected.distance)
     difference = expected.differs(closest)
-    return f"The nearest is {_line(closest)}: {difference}." if difference else f"The nearest is {_line(closest)}."
+    return (
+        f"The closest match is {_line(closest)}: {difference}."
+        if difference
+        else f"The closest match is {_line(closest)}."
+    )
 
 
 def _line(push: PushedJob) -> str:

@@ -74,7 +74,7 @@ class Result:
 
     @property
     def delay(self) -> float | None:
-        """The number of seconds until the job is due again, or None if it was not put back."""
+        """The number of seconds until the job is due again, or None if it was not released."""
         if not isinstance(self.settlement, Release):
             return None
         at = self.settlement.entry.at
@@ -86,24 +86,24 @@ class Result:
             self._fail(f"is not done: {self}")
 
     def assert_skipped(self) -> None:
-        """Assert that the job was skipped: it ended without an error, but did not run to its end."""
+        """Assert that the job was skipped: it ended without an error, but did not run to completion."""
         if not isinstance(self.outcome, Skipped):
             self._fail(f"was not skipped: {self}")
 
     def assert_released(self, delay: float | timedelta | None = None, *, delta: float = 0.5) -> None:
-        """Assert that the job was put back and, if `delay` is given, that it is due then, within `delta` seconds."""
+        """Assert that the job was released and, if `delay` is given, that it is due then, within `delta` seconds."""
         if self.delay is None:
-            self._fail(f"was not put back: {self}")
+            self._fail(f"was not released: {self}")
         if delay is not None and abs(self.delay - as_seconds(delay, what="delay")) > delta:
-            self._fail(f"was put back for {self.delay:g} s, not {delay}: {self}")
+            self._fail(f"was released for {self.delay:g} s, not {delay}: {self}")
 
     def assert_failed(self) -> None:
-        """Assert that the job failed for good."""
+        """Assert that the job failed permanently."""
         if not isinstance(self.settlement, Fail):
-            self._fail(f"has not failed for good: {self}")
+            self._fail(f"has not failed permanently: {self}")
 
     def assert_failed_with(self, error: type[BaseException], match: str = "") -> None:
-        """Assert that the job failed for good, with an error of this class whose message contains `match`."""
+        """Assert that the job failed permanently, with an error of this class whose message contains `match`."""
         self.assert_failed()
         if not isinstance(self.error, error) or match not in str(self.error):
             wanted = f"{error.__name__} with {match!r}" if match else error.__name__
@@ -125,7 +125,7 @@ class Result:
                 reason = self.outcome.reason if isinstance(self.outcome, Skipped) else ""
                 return f"skipped ({reason})" if reason else "done"
             case Release(entry=entry):
-                return f"put back for {self.delay:g} s ({entry.event.value}: {entry.reason})"
+                return f"released for {self.delay:g} s ({entry.event.value}: {entry.reason})"
             case Fail(error=ErrorRecord(type=kind, message=message)):
                 return f"failed with {kind}: {message}"
 

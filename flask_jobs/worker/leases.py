@@ -116,7 +116,7 @@ def _log_lost(reservation: Reservation) -> None:
     log.write(
         logger,
         logging.INFO,
-        "[job:%s] %s has lost its lease while it runs; its settlement will be refused.",
+        "[job:%s] %s lost its lease while running; its settlement will be refused.",
         envelope.id,
         envelope.name,
         fields=log_fields(reservation),

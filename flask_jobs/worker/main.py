@@ -33,7 +33,7 @@ WORKER_NAME, SUPERVISOR_NAME = "worker", "supervisor"
 _CHECK_MAINTENANCE_EVERY = 1.0
 
 _MAINTENANCE_BEGINS = "The app is in maintenance (JOBS_MAINTENANCE): workers take no jobs until it is over."
-_MAINTENANCE_ENDS = "The maintenance is over: workers take jobs again."
+_MAINTENANCE_ENDS = "Maintenance has ended: workers are resuming."
 
 
 def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle) -> int:

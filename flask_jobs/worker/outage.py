@@ -53,7 +53,7 @@ class Outage:
         now = clock.monotonic()
         if self._began is None:
             self._began = self._logged_at = now
-            log.write(logger, logging.WARNING, "The store is unavailable; trying again until it is back: %s", error)
+            log.write(logger, logging.WARNING, "The store is unavailable; retrying until it recovers: %s", error)
         elif now - self._logged_at >= _LOG_EVERY:
             self._logged_at = now
             log.write(logger, logging.WARNING, "The store has been unavailable for %.0f s: %s", self.seconds, error)
@@ -66,5 +66,5 @@ class Outage:
         """Note that the store has answered, which ends an outage."""
         self._pause = _SHORTEST
         if self._began is not None:
-            log.write(logger, logging.WARNING, "The store is back after %.1f s.", self.seconds)
+            log.write(logger, logging.WARNING, "The store is available again after %.1f s.", self.seconds)
             self._began = None

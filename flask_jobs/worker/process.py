@@ -255,7 +255,7 @@ class SupervisedProcess:
 
     def _outlive_supervisor(self, workers: WorkerThreads) -> None:
         """Let running jobs end within the grace, with leases renewed by this process. Then stop at once."""
-        log.write(logger, logging.WARNING, "The supervisor is gone; this worker ends after its current job.")
+        log.write(logger, logging.WARNING, "The supervisor has exited; this worker will stop after its current job.")
         for worker in workers.workers:
             worker.take_over_leases()
         sleep(self._grace)

@@ -144,7 +144,7 @@ def _outlives_lease(source: str, timeout: float | None, retry_after: float) -> s
     less = f" less {safety_margin(retry_after):g} s" if timeout and timeout < retry_after else ""
     return (
         f"{source} has {limit}, which is not below retry_after {retry_after:g} s{less}, and renew is off: a job that "
-        "takes longer than its lease would be started a second time beside itself."
+        "takes longer than its lease would run twice concurrently."
     )
 
 

@@ -125,7 +125,7 @@ PAUSE_SIGNAL = "SIGUSR2"
 
 def pause_message(is_paused: bool) -> str:
     """Return the log line of a pause by signal, or of its end."""
-    return "Workers pause until SIGCONT." if is_paused else "Workers go on."
+    return "Workers paused until SIGCONT." if is_paused else "Workers resumed."
 
 
 class BusyFlag(NullWriter):

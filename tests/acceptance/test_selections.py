@@ -213,7 +213,7 @@ def test_all_waiting_jobs_of_all_queues_can_be_cancelled(desk: Desk) -> None:
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", "null", "9" * 5_000, "[" * 100_000, '{"asked_at": NaN}'])
 def test_what_is_no_selection_is_refused_with_a_sentence(text: str) -> None:
-    with pytest.raises(InvalidArgument, match="Choose the jobs again"):
+    with pytest.raises(InvalidArgument, match="Select the jobs again"):
         Selection.parse(text)
 
 

@@ -16,7 +16,11 @@ from tests.faults.workers import Worker
 
 ROOT = Path(__file__).parents[2]
 
-_CUT_OFF = ("Is it running, and does the", "was lost before the answer came", "A worker could not start")
+_CUT_OFF = (
+    "Check that the server is running and the URL",
+    "was lost before the reply arrived",
+    "A worker could not start",
+)
 
 
 class Command:

@@ -77,7 +77,7 @@ def assert_each_tick_has_one_job(site: Site, size: Size) -> None:
         re.search(r"\[job:(.+?)\]", line)[1]
         for host in site.workers
         for line in host.lines("WARNING")
-        if "reclaimed: its lease ran out" in line
+        if "reclaimed: its lease expired" in line
     )
 
     assert len(runs) == size.schedules

@@ -52,6 +52,6 @@ def test_every_other_name_is_refused_by_every_call(driver, name):
     ]
 
     for call in calls:
-        with pytest.raises(InvalidArgument, match="is no queue name"):
+        with pytest.raises(InvalidArgument, match="is not a valid queue name"):
             call()
     assert driver.queues() == []

@@ -63,7 +63,7 @@ def test_a_read_only_file_is_named_with_what_to_do(file, driver):
     driver.push([job()])
     reader = DatabaseDriver(open_engine(f"sqlite:///file:{file}?mode=ro&uri=true"))
 
-    with pytest.raises(StoreRefused, match=r"jobs\.db is read-only.*Let the process write to the file and"):
+    with pytest.raises(StoreRefused, match=r"jobs\.db is read-only.*Give the process write access to the file and"):
         reader.push([job()])
     with pytest.raises(StoreRefused, match="read-only"):
         reader.pop(["default"], new_id(), Room())
@@ -90,7 +90,7 @@ def test_a_lock_held_beyond_the_timeout_is_named_and_nothing_is_written(file, dr
 def test_a_missing_directory_is_named(tmp_path):
     driver = DatabaseDriver(open_engine(f"sqlite:///{tmp_path / 'nowhere' / 'jobs.db'}"))
 
-    with pytest.raises(ConfigurationError, match=r"there is no directory .*nowhere\. Make it"):
+    with pytest.raises(ConfigurationError, match=r"there is no directory .*nowhere\. Create it"):
         driver.push([job()])
 
 
@@ -110,7 +110,7 @@ def test_a_file_that_is_no_database_is_named(file):
     file.write_text("Dear diary, " * 100)
     driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))
 
-    with pytest.raises(StoreRefused, match="no SQLite database"):
+    with pytest.raises(StoreRefused, match="not a SQLite database"):
         driver.push([job()])
     driver.close()
 
@@ -184,7 +184,7 @@ def test_tables_of_a_newer_release_are_left_alone(file, driver):
     other = DatabaseDriver(open_engine(f"sqlite:///{file}"))
 
     for use in (other.prepare, lambda: other.push([job()])):
-        with pytest.raises(SchemaMissing, match="of version 99, made by a newer release"):
+        with pytest.raises(SchemaMissing, match="of version 99, created by a newer release"):
             use()
     other.close()
 

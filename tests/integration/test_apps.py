@@ -313,5 +313,5 @@ def test_a_unique_job_is_refused_where_the_driver_holds_no_keys() -> None:
 
     with app.app_context():
         for push in (lambda: own.dispatch(Alone()), lambda: own.push_again(failure)):
-            with pytest.raises(CapabilityMissing, match="'plain' holds no unique keys"):
+            with pytest.raises(CapabilityMissing, match="'plain' does not support unique jobs"):
                 push()

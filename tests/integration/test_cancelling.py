@@ -237,7 +237,7 @@ def test_the_answer_to_a_dispatch_names_job_and_connection(open_shop, tmp_path):
 
 
 def test_what_is_no_id_is_refused(jobs_shop):
-    with pytest.raises(InvalidArgument, match="'7' is no job id"):
+    with pytest.raises(InvalidArgument, match="'7' is not a valid job id"):
         jobs_shop.jobs.cancel("7")
 
 

@@ -136,9 +136,9 @@ def test_what_cannot_be_carried_is_refused(jobs_shop: Shop) -> None:
 
     with pytest.raises(UnserializableJob, match="the value 'tenant' that jobs carry is of type list"):
         jobs.dispatch(task())
-    with pytest.raises(ConfigurationError, match="'tenant' is carried already"):
+    with pytest.raises(ConfigurationError, match="'tenant' is already carried"):
         jobs.carry("tenant", tenant.get, lambda value: None)
     with pytest.raises(InvalidArgument, match="two functions"):
         jobs.carry("locale", "de", tenant.set)  # type: ignore[arg-type]
-    with pytest.raises(InvalidArgument, match="no name"):
+    with pytest.raises(InvalidArgument, match="not a valid name"):
         jobs.carry("", tenant.get, tenant.set)

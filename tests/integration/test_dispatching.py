@@ -160,7 +160,7 @@ def test_an_unknown_connection_is_named_with_those_that_exist(jobs_shop: Shop) -
 
 @pytest.mark.parametrize("queue", ["a:b", "a b", "", "ünï", "x" * 81, "a\n"])
 def test_a_queue_that_no_worker_could_serve_is_refused_before_anything_is_sent(jobs_shop: Shop, queue: str) -> None:
-    with pytest.raises(InvalidArgument, match="is no queue name"):
+    with pytest.raises(InvalidArgument, match="is not a valid queue name"):
         jobs_shop.jobs.dispatch(Note("x"), queue=queue)
 
     assert jobs_shop.rows("SELECT name FROM sqlite_master WHERE name LIKE 'flask_jobs%'") == []
@@ -259,7 +259,7 @@ def test_a_repeated_id_in_a_transaction_is_stored_and_told_of_once(each_shop: Sh
 
 @pytest.mark.parametrize("given", ["order-7", 7, ""])
 def test_an_id_that_is_no_uuid_is_refused(jobs_shop: Shop, given: Any) -> None:
-    with pytest.raises(InvalidArgument, match="is no job id"):
+    with pytest.raises(InvalidArgument, match="is not a valid job id"):
         jobs_shop.jobs.dispatch(Note("x"), id=given)
 
 
@@ -866,7 +866,7 @@ def test_an_instance_folder_that_cannot_be_made_is_named(tmp_path: Path) -> None
     jobs = Jobs(app)
     jobs.register("note")(Note)
 
-    with app.app_context(), pytest.raises(ConfigurationError, match=r"instance folder .* cannot be made"):
+    with app.app_context(), pytest.raises(ConfigurationError, match=r"instance folder .* cannot be created"):
         jobs.dispatch(Note("x"))
 
 

@@ -71,13 +71,13 @@ def shop(jobs_shop: Shop) -> Any:
 
 @pytest.mark.parametrize("options", [{"delay": 5}, {"front": True}])
 def test_a_dispatch_that_contradicts_the_order_is_refused(shop: Shop, options: dict[str, Any]) -> None:
-    with pytest.raises(InvalidArgument, match="run in the order of their dispatch"):
+    with pytest.raises(InvalidArgument, match="run in dispatch order"):
         shop.jobs.dispatch(Change("x"), **options)
 
 
 @pytest.mark.parametrize("key", ["", True, 1.5, ["7"]])
 def test_a_key_that_cannot_be_compared_is_refused(shop: Shop, key: Any) -> None:
-    with pytest.raises(InvalidArgument, match=r"Change.partition_key\(\) must give"):
+    with pytest.raises(InvalidArgument, match=r"Change.partition_key\(\) must return"):
         shop.jobs.dispatch(Change("x", key))
 
 
@@ -177,5 +177,5 @@ def test_a_driver_without_partitions_refuses_the_job(shop: Shop) -> None:
     app.config.update(SECRET_KEY="x", JOBS_CONNECTIONS={"plain": {"driver": "plain"}}, JOBS_DEFAULT="plain")
     shop.jobs.init_app(app)
 
-    with app.app_context(), pytest.raises(CapabilityMissing, match="'plain' has no partitions"):
+    with app.app_context(), pytest.raises(CapabilityMissing, match="'plain' does not support partitions"):
         shop.jobs.dispatch(Change("x"))

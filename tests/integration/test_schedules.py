@@ -191,7 +191,7 @@ def test_a_tick_whose_job_cannot_be_made_stays_due(
     host.look()
 
     assert (host.waiting, host.note["problem"]) == (0, "ValueError: no such customer")
-    assert "The job of the schedule report cannot be made" in caplog.text
+    assert "The job of the schedule report cannot be created" in caplog.text
 
     monkeypatch.setattr(Failing, "works", True)
     host.look()

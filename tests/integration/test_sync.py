@@ -200,7 +200,7 @@ def test_a_job_that_middleware_puts_back_has_not_run_and_the_answer_says_so(
     assert not second
     (record,) = caplog.records
     assert record.levelname == "WARNING"
-    assert "dropped, because the connection sync cannot put it back: the limit 'emails'" in record.message
+    assert "dropped, because the connection sync cannot requeue it: the limit 'emails'" in record.message
 
 
 def test_a_job_that_is_dropped_after_a_commit_says_so_there(shop: Shop, mail: type[Mail]) -> None:

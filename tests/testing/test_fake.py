@@ -74,7 +74,7 @@ def test_a_job_of_another_name_is_the_nearest(jobs_shop: Shop, queue: FakeQueue)
 
     message = refused(queue.assert_pushed, Tidy)
 
-    assert message.startswith("Tidy was not pushed.\nThe nearest is ")
+    assert message.startswith("Tidy was not pushed.\nThe closest match is ")
     assert "its name is 'note', not 'tidy'" in message or "its name is 'burst', not 'tidy'" in message
     assert "  1. burst(word='loud', times=2) on queue 'default' of 'database'\n" in message
     assert "  2. note(word='soft') on queue 'default' of 'database'" in message
@@ -89,7 +89,8 @@ def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: Shop, 
 
     assert message.startswith("Note was not pushed such that the condition is true.\n")
     assert (
-        "The nearest is note(word='soft') on queue 'default' of 'database': the condition is false for it." in message
+        "The closest match is note(word='soft') on queue 'default' of 'database': the condition is false for it."
+        in message
     )
 
 
@@ -132,7 +133,7 @@ def test_with_which_delay_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue, de
     queue.assert_pushed_in(Note, 90, where=lambda job: job.word == "near")
     message = refused(queue.assert_pushed_in, Note, 60)
 
-    assert message.startswith("Note was not pushed with a delay of 60 s.\nThe nearest is note(word='near')")
+    assert message.startswith("Note was not pushed with a delay of 60 s.\nThe closest match is note(word='near')")
     assert "its delay is 90 s, not 60 s." in message
     assert "due in 5000 s" in message
 

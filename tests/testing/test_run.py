@@ -81,7 +81,7 @@ def test_a_job_that_raises_is_put_back_by_its_backoff(shop: Shop) -> None:
     result.assert_released(dt.timedelta(seconds=10), delta=0)
     assert isinstance(result.outcome, Raised)
     assert isinstance(result.error, ValueError)
-    assert str(result) == "put back for 10 s (error: ValueError: bad luck)"
+    assert str(result) == "released for 10 s (error: ValueError: bad luck)"
 
 
 def test_the_attempt_can_be_chosen(shop: Shop) -> None:
@@ -253,11 +253,11 @@ def paging(shop: Shop) -> Any:
 @pytest.mark.parametrize(
     ("word", "assertion", "message"),
     [
-        ("", lambda r: r.assert_released(), "acting was not put back: done"),
-        ("", lambda r: r.assert_failed(), "acting has not failed for good: done"),
+        ("", lambda r: r.assert_released(), "acting was not released: done"),
+        ("", lambda r: r.assert_failed(), "acting has not failed permanently: done"),
         ("", lambda r: r.assert_skipped(), "acting was not skipped: done"),
-        ("raise", lambda r: r.assert_done(), "acting is not done: put back for 10 s (error: ValueError: bad luck)"),
-        ("raise", lambda r: r.assert_released(11), "acting was put back for 10 s, not 11: put back"),
+        ("raise", lambda r: r.assert_done(), "acting is not done: released for 10 s (error: ValueError: bad luck)"),
+        ("raise", lambda r: r.assert_released(11), "acting was released for 10 s, not 11: released"),
         ("fail", lambda r: r.assert_failed_with(ValueError), "acting has not failed with ValueError: failed with"),
         ("fail", lambda r: r.assert_failed_with(Exception, "luck"), "not failed with Exception with 'luck'"),
         ("fail", lambda r: r.assert_done(), "acting is not done: failed with"),
@@ -295,7 +295,7 @@ def test_the_traceback_of_a_failure_on_the_way_to_the_job_is_whole(shop: Shop) -
 def test_a_result_is_shown_in_one_short_line(shop: Shop) -> None:
     result = shop.jobs.run(Acting("raise"))
 
-    assert repr(result) == "<Result acting: put back for 10 s (error: ValueError: bad luck)>"
+    assert repr(result) == "<Result acting: released for 10 s (error: ValueError: bad luck)>"
     assert len(repr(replace(result, name="x" * 10, settlement=failure("y" * 10_000)))) < 250
 
 

@@ -80,7 +80,7 @@ def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
         ({"JOBS_CONNECTIONS": {"database": {"retry_after": 0}}}, r"\['retry_after'\] must be more than 0"),
         ({"JOBS_CONNECTIONS": {"database": {"retry_after": float("nan")}}}, r"\['retry_after'\]"),
         ({"JOBS_CONNECTIONS": {"database": {"renew": "maybe"}}}, r"\['renew'\] must be True or False"),
-        ({"JOBS_CONNECTIONS": {"database": {"queue": "a b"}}}, r"\['queue'\]: 'a b' is no queue name"),
+        ({"JOBS_CONNECTIONS": {"database": {"queue": "a b"}}}, r"\['queue'\]: 'a b' is not a valid queue name"),
         ({"JOBS_CONNECTIONS": {"database": {"clock": "sun"}}}, r"\['clock'\] is"),
         ({"JOBS_STORE": "sync"}, "JOBS_STORE names the store 'sync'"),
         ({"JOBS_SIGN": 2}, "JOBS_SIGN must be True or False"),

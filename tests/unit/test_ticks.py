@@ -138,7 +138,7 @@ def test_a_timing_is_told_in_words(timing: Timing, words: str) -> None:
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ("0 25 * * *", "'25' is no hour (0 to 23). Did you mean '0 23 * * *'?"),
+        ("0 25 * * *", "'25' is not a valid hour (0 to 23). Did you mean '0 23 * * *'?"),
         ("60 24 * * *", "Did you mean '0 0 * * *'?"),
         ("0 7 * * monday-fry", "Did you mean '0 7 * * mon-fri'?"),
         ("0 7 * * fri-mon", "Did you mean '0 7 * * fri-sat,sun-mon'?"),
@@ -146,13 +146,13 @@ def test_a_timing_is_told_in_words(timing: Timing, words: str) -> None:
         ("*/0 * * * *", "Did you mean '* * * * *'?"),
         ("0 0 30 2 *", "For the last day of the month write '0 0 L 2 *'."),
         ("0 7 * *", "it has 4 of the five fields"),
-        ("0 0 7 * * *", "cron knows no seconds"),
+        ("0 0 7 * * *", "seconds are not supported"),
         ("", "it has 0 of the five fields"),
-        ("@dayly", "'@dayly' is no cron text. Did you mean '@daily'?"),
+        ("@dayly", "'@dayly' is not a valid cron expression. Did you mean '@daily'?"),
         ("weekly", "Did you mean '@weekly'?"),
         ("@reboot", "it has 1 of the five fields"),
-        ("x y z a b", "'x' is no minute (0 to 59)."),
-        (f"{'9' * 5_000} * * * *", "is no minute"),
+        ("x y z a b", "'x' is not a valid minute (0 to 59)."),
+        (f"{'9' * 5_000} * * * *", "is not a valid minute"),
     ],
 )
 def test_an_impossible_cron_text_is_refused_with_the_nearest_right_one(given: str, said: str) -> None:

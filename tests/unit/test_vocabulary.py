@@ -25,7 +25,7 @@ def test_a_queue_name_of_the_grammar_is_taken_as_it_is(name: str) -> None:
 
 @pytest.mark.parametrize("name", NAMES_REFUSED)
 def test_any_other_queue_name_is_refused(name: object) -> None:
-    with pytest.raises(InvalidArgument, match="no queue name"):
+    with pytest.raises(InvalidArgument, match="not a valid queue name"):
         validation.queue_name(name)
 
 

@@ -52,8 +52,8 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
             driver = redis.create_as(through_broker, store, of_store)
         case other:
             raise ConfigurationError(
-                f"{where} names the connection {name!r} with the driver {other!r}. Jobs that come by a broker are kept "
-                'by the drivers "database" and "redis".'
+                f"{where} names the connection {name!r} with the driver {other!r}. Jobs received from a broker can "
+                'only be stored by the drivers "database" and "redis".'
             )
     assert isinstance(driver, Intake)
     driver.use_broker(

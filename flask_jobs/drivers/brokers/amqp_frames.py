@@ -199,7 +199,7 @@ class _Buffering:
         if end >= len(self._data):
             return None
         if self._data[end] != _END:
-            raise UnexpectedFrame("the broker has sent a frame without an end")
+            raise UnexpectedFrame("the broker sent an unterminated frame")
         self._at = end + 1
         return kind, channel, self._data[start:end]
 

@@ -255,7 +255,7 @@ class Intake(StoreDriver):
             self._probe_store(max(len(push.envelope.body) for push in pushes))
             if len(parcels) > 1:
                 return [parcel for parcel in parcels if self._store_parcels([parcel], is_whole)]
-            message = "The store refuses a job from %s, which stays there: id %r, queue %s: %s"
+            message = "The store rejected a job from %s, which remains in the broker: id %r, queue %s: %s"
             log.write(logger, logging.ERROR, message, self._transport.name, parcels[0].id, parcels[0].queue, error)
             return []
 
@@ -268,7 +268,9 @@ class Intake(StoreDriver):
             message = Message(parcel.text, dict(parcel.attributes), parcel.id)
             return build(message, id_of(parcel)), clock.now()
         except Exception:  # code of the application may raise anything, and the message must not come again for ever
-            log.exception(logger, "The consumer of queue %s makes no job of the message %r.", parcel.queue, parcel.id)
+            log.exception(
+                logger, "The consumer of queue %s could not create a job from the message %r.", parcel.queue, parcel.id
+            )
             return unreadable(parcel), clock.now()
 
     def _was_stored(self, push: Push, sent: float) -> bool:

@@ -56,7 +56,11 @@ class BrokerOutage:
         """A try has succeeded."""
         if self._began is not None:
             log.write(
-                logger, logging.WARNING, "%s is back after %.1f s.", self._subject, clock.monotonic() - self._began
+                logger,
+                logging.WARNING,
+                "%s is available again after %.1f s.",
+                self._subject,
+                clock.monotonic() - self._began,
             )
         self.reset()
 

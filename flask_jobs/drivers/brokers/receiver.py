@@ -79,7 +79,7 @@ class Receiver:
         self._transport = transport
         self._paused = paused
         self._store = store
-        self._outage = BrokerOutage(f"No jobs can be taken from {transport.name}", longest=RECEIVE_BACKOFF)
+        self._outage = BrokerOutage(f"Cannot fetch jobs from {transport.name}", longest=RECEIVE_BACKOFF)
         self._storing = BrokerOutage(
             f"Cannot store messages from {transport.name}", longest=RECEIVE_BACKOFF, subject="The store"
         )
@@ -204,7 +204,7 @@ class Receiver:
         except JobsError as error:  # the worker's own calls meet the same error, and it waits for the store
             log.write(logger, logging.DEBUG, "Messages stay in %s: %s", self._transport.name, error)
         except Exception:  # a bug must not end the thread: no more jobs would come
-            log.exception(logger, "Messages of %s could not be taken in; trying again.", self._transport.name)
+            log.exception(logger, "Could not ingest messages from %s; retrying.", self._transport.name)
         self._give_back()
         return None
 

@@ -195,7 +195,7 @@ class SqsClient:
             url = None
         if url is None:
             if queue not in self._missing:
-                log.write(logger, logging.WARNING, "SQS has no queue %r: jobs of %r are stored at once.", name, queue)
+                log.write(logger, logging.WARNING, "SQS has no queue %r: jobs of %r are stored directly.", name, queue)
             self._missing[queue] = clock.monotonic() + _LOOK_AGAIN
             return None
         self._missing.pop(queue, None)

@@ -94,7 +94,7 @@ def _own_engine(
         return open_engine(_parse_url(url, where), durable=durable, answer_within=answer_within)
     except (ArgumentError, NoSuchModuleError):
         raise ConfigurationError(
-            f"{where}['url'] is no database URL that SQLAlchemy knows, such as 'sqlite:////var/lib/shop/jobs.sqlite'."
+            f"{where}['url'] is not a valid SQLAlchemy database URL, such as 'sqlite:////var/lib/shop/jobs.sqlite'."
         ) from None
 
 
@@ -116,8 +116,8 @@ def _make(folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigurationError(
-            f"The instance folder {folder}, where jobs are kept when no database is given, cannot be made "
-            f"({error.strerror}). Make it and let the process write to it, or give the connection a url."
+            f"The instance folder {folder}, where jobs are kept when no database is given, cannot be created "
+            f"({error.strerror}). Create it with write permission for this process, or give the connection a url."
         ) from error
 
 

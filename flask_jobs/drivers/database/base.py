@@ -132,7 +132,8 @@ class DatabaseBase(Driver):
                 if not self.dialect.creates_tables and schema.missing_sql(connection):
                     where = mask_password(self.engine.url)
                     raise SchemaMissing(
-                        f"The tables of flask_jobs in {where} lack what this release adds. Run `flask jobs init-db`."
+                        f"The tables of flask_jobs in {where} need an upgrade for this release. Run `flask jobs "
+                        "init-db`."
                     )
                 if tables := self.dialect.tables_ahead_of_sequence(connection):
                     return [describe_lagging_sequence(table, self.engine) for table in tables]
@@ -407,20 +408,20 @@ class DatabaseBase(Driver):
             if found:
                 statements = "; ".join(" ".join(statement.split()) for statement in missing)
                 raise SchemaMissing(
-                    f"The tables of flask_jobs in {where} lack what this release adds, and its user may not change "
-                    "them. Run `flask jobs init-db`, or your migration, as a user who may create and change tables. "
-                    f"Missing: {statements}."
+                    f"The tables of flask_jobs in {where} need an upgrade for this release, and its user may not "
+                    "change them. Run `flask jobs init-db`, or your migration, as a user who may create and change "
+                    f"tables. Missing: {statements}."
                 ) from error
             raise SchemaMissing(
-                f"The tables of flask_jobs are missing in {where}, and its user may not make them. Run `flask jobs "
-                "init-db`, or your migration, as a user who may create tables."
+                f"The tables of flask_jobs are missing in {where}, and its user lacks permission to create them. Run "
+                "`flask jobs init-db`, or your migration, as a user who may create tables."
             ) from error
 
     def _require_right_to_make_tables(self) -> None:
         if not self.dialect.creates_tables:
             raise SchemaMissing(
-                f"The tables of flask_jobs are missing in {mask_password(self.engine.url)}. "
-                "Make them with `flask jobs init-db`."
+                f"The tables of flask_jobs are missing in {mask_password(self.engine.url)}. Create them with `flask "
+                "jobs init-db`."
             )
 
     def _tables_are_there(self, connection: sa.Connection) -> bool:
@@ -431,8 +432,8 @@ class DatabaseBase(Driver):
     def _check_version(self, version: int | None) -> None:
         if version is not None and version > schema.VERSION:
             raise SchemaMissing(
-                f"The tables of flask_jobs in {mask_password(self.engine.url)} are of version {version}, made by a "
-                f"newer release; this one knows version {schema.VERSION}. Install the newer release here, too."
+                f"The tables of flask_jobs in {mask_password(self.engine.url)} are of version {version}, created by a "
+                f"newer release; this one supports version {schema.VERSION}. Install the newer release here, too."
             )
 
     def translating(self) -> Translation:

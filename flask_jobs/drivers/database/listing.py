@@ -58,7 +58,7 @@ class _Place(NamedTuple):
         except ValueError:
             place = cls(-1, 0.0, 0, "")
         if place.range not in range(len(_RANGES)) or abs(place.at) > _FAR or abs(place.seq) >= 2**63:
-            raise InvalidArgument("This is no place in a list of jobs. Begin with the first page.")
+            raise InvalidArgument("Invalid pagination cursor. Start from the first page.")
         return place
 
 

@@ -62,7 +62,8 @@ class Locks:
                 if answer is not None:
                     return answer
         raise StoreRefused(
-            f"The lock {key!r} was not taken, because other processes took each free place first. Nothing was written."
+            f"The lock {key!r} was not acquired, because other processes took every free slot first. Nothing was "
+            "written."
         )
 
     @retry_on_conflict

@@ -46,7 +46,7 @@ _parameters = inspect.signature(redis.ConnectionPool.get_connection).parameters
 _NAMES_COMMANDS = _parameters["command_name"].default is inspect.Parameter.empty
 
 _EXPLANATIONS = {
-    "OOM": "the server has reached its maxmemory; workers go on and free memory",
+    "OOM": "the server has reached its maxmemory; workers keep running and free memory",
     "READONLY": "the server is a read-only replica; the next command looks for the primary",
     "MISCONF": "the server cannot save to its disk",
     "NOREPLICAS": "the server has too few replicas to accept writes",
@@ -181,8 +181,8 @@ class Server:
                 self._refuse(error.__context__)
             self._topology.rediscover()
             raise ConnectionLost(
-                f"The connection to Redis was lost before the answer came ({_line(error)}). It is unknown whether the "
-                "server has carried out the command.",
+                f"The connection to Redis was lost before the reply arrived ({_line(error)}). It is unknown whether "
+                "the server executed the command.",
                 stored=Stored.UNKNOWN,
             ) from error
         except BaseException:
@@ -214,7 +214,9 @@ class Server:
         if code in _UNAVAILABLE or code in _REPLACED:
             self._topology.rediscover()
         if code in _UNAVAILABLE:
-            raise ConnectionLost(f"Redis accepts no commands at the moment ({code}). Nothing was done.") from error
+            raise ConnectionLost(
+                f"Redis is not accepting commands at the moment ({code}). Nothing was done."
+            ) from error
         if code == _WRONG_TYPE:  # the script may have written something before
             raise ConnectionLost(
                 "Redis aborted a script: another program has changed the type of a key. Find the key under the "

@@ -246,4 +246,4 @@ def _place(text: str) -> list[str]:
             return [number, queue, score, member]
     except ValueError:
         pass
-    raise InvalidArgument("This is no place in a list of jobs. Begin with the first page.")
+    raise InvalidArgument("Invalid pagination cursor. Start from the first page.")

@@ -340,7 +340,7 @@ def _shared_fields(push: Push) -> tuple[str, str, str, str, str]:
     """Return the fields that jobs may share: queue, whether to the front, due time, deadline, name."""
     envelope, due = push.envelope, push.due
     if SEPARATOR in envelope.name:
-        raise InvalidArgument(f"{envelope.name!r} is no job name: it contains a control character.")
+        raise InvalidArgument(f"{envelope.name!r} is not a valid job name: it contains a control character.")
     is_delayed = not (isinstance(due, After) and due.seconds <= 0)
     return (
         envelope.queue,

@@ -23,7 +23,7 @@ from ..records.remote_control import request_stops
 RUNS = "The job is running."
 """The reason why `cancel_jobs` or `promote_jobs` keeps a job."""
 
-IN_PARTITION = "The job waits for another one of its partition."
+IN_PARTITION = "The job is waiting for another one in its partition."
 """The reason why `promote_jobs` keeps a job that is not running."""
 
 
@@ -165,7 +165,7 @@ def cancel_batch(bound: BoundConnection, batch_id: str, *, by: str | None = None
     if is_cancelled:
         bound.events.of_connection.batch_cancelled(batch_id)
     if by is not None:
-        refused = "" if is_cancelled else "The batch is over, or was cancelled before."
+        refused = "" if is_cancelled else "The batch has finished or was already cancelled."
         record_action(driver, Action(by, "cancel", f"batch {batch_id}", why=why, refused=refused))
     return is_cancelled
 

@@ -111,7 +111,7 @@ class Selection:
                 key=validation.job_id(values["key"]),
             )
         except (ValueError, KeyError, TypeError, OSError, RecursionError):
-            raise InvalidArgument("This is no selection of jobs. Choose the jobs again.") from None
+            raise InvalidArgument("Invalid job selection. Select the jobs again.") from None
 
     @property
     def search(self) -> Search:
@@ -175,9 +175,9 @@ def select_failed(
     now = store_time(driver)
     search = Search.parse(text, now=now)
     if spread and search.reads_jobs:
-        raise InvalidArgument("Only all failed jobs of a queue or a name can be spread, not those that match words.")
+        raise InvalidArgument("Spread retries can be filtered by queue or name, but not by search terms.")
     if spread and not isinstance(driver, SpreadsRetries):
-        raise CapabilityMissing("The driver of this connection cannot spread retried jobs over a time.")
+        raise CapabilityMissing("The driver of this connection cannot spread retried jobs over time.")
     queue = queue or search.queue
     cause = resolve_cause(driver, cause)
     is_counted = not search.reads_jobs and not age

@@ -45,7 +45,7 @@ def explain(
     `is_served` says whether a living worker serves the job's queue, `similar` which queue with workers has a similar
     name, and `stopped_by` who has asked to stop the job.
     """
-    unserved = "no living worker serves this queue" if is_served is False else ""
+    unserved = "no live worker serves this queue" if is_served is False else ""
     if unserved and similar is not None:
         unserved += f", but the queue {similar!r} has workers"
     sentence = _failed(job, now) if isinstance(job, FailedJob) else _stored(job, now, pause, unserved, stopped_by)
@@ -60,7 +60,7 @@ def _error(job: StoredJob | FailedJob) -> str:
 
 def explain_finished(job: EndedJob, now: float) -> str:
     """Describe when, where and how a job finished."""
-    ended = "was done" if job.outcome == DONE else "ended quietly, without its work being done,"
+    ended = "was done" if job.outcome == DONE else "was skipped"
     waited = "" if job.waited is None else f" after a wait of {short(job.waited)}"
     return (
         f"It {ended} {relative(job.ended_at, now)} on {job.host}; attempt {job.attempts} ran for {short(job.seconds)}"
@@ -93,7 +93,7 @@ def batch_state(batch: StoredBatch, now: float) -> str:
         cancelled = "" if batch.cancelled_at is None else "cancelled, "
         return f"{cancelled}finished {relative(batch.finished_at, now)}"
     if not batch.is_whole:
-        return "not wholly pushed"
+        return "partially pushed"
     if batch.cancelled_at is not None:
         return f"cancelled {relative(batch.cancelled_at, now)}"
     return f"running for {duration(now - batch.created_at)}"
@@ -158,25 +158,25 @@ def _origin(job: StoredJob, now: float) -> str:
 
 def _ready(job: StoredJob, pause: Pause | None, now: float) -> str:
     if pause is not None:
-        return f"it waits because {_paused(job, pause, now)}"
-    return f"it is due and waits for a free worker of queue {job.envelope.queue!r}"
+        return f"it is waiting because {_paused(job, pause, now)}"
+    return f"it is due and waiting for a free worker on queue {job.envelope.queue!r}"
 
 
 def _delayed(job: StoredJob, pause: Pause | None, now: float) -> str:
     paused = "" if pause is None else f", and {_paused(job, pause, now)}"
     if job.due is None or job.due <= now:
-        return f"its delay is over and it waits for a free worker of queue {job.envelope.queue!r}{paused}"
-    reason = "waits for its next attempt" if job.history else "was delayed"
+        return f"its delay has passed and it is waiting for a free worker on queue {job.envelope.queue!r}{paused}"
+    reason = "is waiting for its next attempt" if job.history else "was delayed"
     return f"it {reason} and is due {relative(job.due, now)}{paused}"
 
 
 def _in_line(job: StoredJob) -> str:
     said = "its partition" if job.envelope.partition is None else plain(job.envelope.partition.said)
     if job.line is None:
-        return f"it waits for its turn in {said}"
+        return f"it is waiting for its turn in {said}"
     place = f"of {said}, {_ordinal(job.line.place)} in line"
     if job.line.has_failed:
-        return f"it waits behind the failed job {job.line.first} {place}, until that one is retried or forgotten"
+        return f"it is waiting behind the failed job {job.line.first} {place}, until that one is retried or forgotten"
     return f"it waits behind job {job.line.first} {place}"
 
 
@@ -204,7 +204,7 @@ def _deadline(job: StoredJob, now: float) -> str:
 def _failed(job: FailedJob, now: float) -> str:
     error = _one_line(f"{job.error.type.rpartition('.')[2]}: {job.error.message}")
     return _sentence(
-        f"failed for good {relative(job.failed_at, now)} {_attempts(job.counters)} with {error.rstrip('.')}",
+        f"failed permanently {relative(job.failed_at, now)} {_attempts(job.counters)} with {error.rstrip('.')}",
         _hook(job.hook),
     )
 
@@ -235,7 +235,7 @@ def _event_with_reason(entry: Entry) -> str:
 def _event(entry: Entry) -> str:
     match entry.event:
         case Event.RELEASED:
-            return f"attempt {entry.attempt} was put back"
+            return f"attempt {entry.attempt} was released"
         case Event.ERROR:
             return f"attempt {entry.attempt} raised an error"
         case Event.TIMED_OUT:

@@ -35,11 +35,11 @@ _CLOCK_STEP = 600.0
 
 _CLOCK = re.compile(r"[0-9]{1,2}:[0-9]{2}")
 
-_QUEUE_ADVICE = "Write the whole name of a queue after queue:, such as queue:default."
+_QUEUE_ADVICE = "Enter a full queue name after queue:, such as queue:default."
 _TIME_ADVICE = (
-    "Write a span, a time or a date after since: and until:, such as since:2h, since:14:30 or since:2026-12-01."
+    "Enter a duration, a time or a date after since: and until:, such as since:2h, since:14:30 or since:2026-12-01."
 )
-_FIELD_ADVICE = "Write a field with its whole value, such as order=4711 or address.city=Rome."
+_FIELD_ADVICE = "Enter a field with its full value, such as order=4711 or address.city=Rome."
 _LENGTH_ADVICE = f"Only the first {_LONGEST} characters of a search are read."
 
 # Minimum similarity of a suggestion, from 0 to 1: "hihg" is 0.75 like "high".

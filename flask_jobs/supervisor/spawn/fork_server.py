@@ -104,9 +104,7 @@ class ForkServer:
         if pid < 0:
             raise OSError(-pid, os.strerror(-pid))
         if pid == 0:
-            log.write(
-                logger, logging.WARNING, "The process that forks workers is gone; the next worker loads the app again."
-            )
+            log.write(logger, logging.WARNING, "The fork server has exited; the next worker loads the app again.")
             self.discard()
             return None
         return ForkedProcess(pid)

@@ -22,7 +22,7 @@ def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
     if obstacles := list(find_obstacles()):
         raise ConfigurationError(
             f"--preload cannot fork workers, because loading the application has left open: {', '.join(obstacles)}. "
-            "Open them on first use or in a `worker_process_started` receiver, or leave out --preload."
+            "Open them on first use or in a `worker_process_started` receiver, or remove --preload."
         )
     try:
         adopt_descendants()

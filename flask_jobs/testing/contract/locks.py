@@ -121,7 +121,7 @@ class LockContract(StoreFixtures):
         assert other.acquire(like, holder(), seconds=self.hold) == Held()
 
     def test_a_key_is_some_text(self, store: Store) -> None:
-        with pytest.raises(InvalidArgument, match="text of one character or more"):
+        with pytest.raises(InvalidArgument, match="must be a non-empty string"):
             store.acquire("", holder(), seconds=self.hold)
 
     @pytest.mark.parametrize("places", [1, 3])

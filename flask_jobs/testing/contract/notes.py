@@ -134,7 +134,7 @@ class KeepsNotesContract(Contract):
     def test_what_some_store_could_not_keep_is_refused_when_the_note_is_made(
         self, kind: str, key: str, text: str
     ) -> None:
-        with pytest.raises(InvalidArgument, match=r"of a note|The text of the note"):
+        with pytest.raises(InvalidArgument, match=r"is not a valid note|The text of the note"):
             Note(kind, key, text, 60.0)
 
 

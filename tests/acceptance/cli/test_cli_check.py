@@ -69,7 +69,7 @@ def test_jobs_that_no_dispatch_would_take_are_findings(shop: Any) -> None:
     for problem in (
         "Send.timeout must be a finite number of seconds, 0 or more.",
         "There is no limiter 'leters'. Did you mean 'letters'?",
-        "'a b' is no queue name",
+        "'a b' is not a valid queue name",
         "There is no connection 'redsi'",
     ):
         assert f"The job billing.send cannot be dispatched. {problem}" in result.stdout
@@ -114,7 +114,7 @@ def test_tables_of_a_newer_release_are_a_finding(shop: Any) -> None:
     result = shop.invoke("check")
 
     assert result.exit_code == 1
-    assert "are of version 99, made by a newer release" in result.stdout
+    assert "are of version 99, created by a newer release" in result.stdout
     assert shop.invoke("check", "--no-store").exit_code == 0
 
 

@@ -48,7 +48,7 @@ def test_ctrl_c_at_a_question_is_an_interruption_and_destroys_nothing(shop: Any)
     try:
         with shop.running("flush", stdin=theirs) as process:
             said = ""
-            while "Go on?" not in said:
+            while "Continue?" not in said:
                 said += process.stderr.read(1)
             # Between the question and the reading of its answer Python only takes note of a signal.
             for _ in range(4):
@@ -158,7 +158,7 @@ def test_retrying_a_job_that_waits_for_its_next_attempt_says_how_to_run_it_now(s
     refused = shop.invoke("retry", waiting_job)
 
     assert refused.exit_code == 1
-    assert f"it is still to run, and `flask jobs run-now {waiting_job}` runs it at once" in refused.stderr
+    assert f"it is still waiting, and `flask jobs run-now {waiting_job}` runs it immediately" in refused.stderr
 
 
 def test_a_retried_job_runs(shop: Any) -> None:
@@ -505,7 +505,7 @@ def test_what_destroys_refuses_where_there_is_no_terminal(shop: Any, command: Se
     result = shop.invoke(*prepared(shop, command))
 
     assert (result.exit_code, result.stdout) == (1, "")
-    assert "There is no terminal to ask on: add --force to skip the question." in result.stderr
+    assert "Cannot prompt without a terminal: add --force to skip confirmation." in result.stderr
     assert (len(failed_ids(shop)), len(waiting(shop))) == (1, 1)
 
 
@@ -516,7 +516,7 @@ def test_no_is_an_answer_and_not_an_error(shop: Any, command: Sequence[str]) -> 
     document = json.loads(result.stdout)
     assert result.exit_code == 0
     assert not any(document.get(key) for key in ("flushed", "forgotten", "cleared", "cancelled"))
-    assert "Go on? [y/N]" in result.stderr
+    assert "Continue? [y/N]" in result.stderr
     assert (len(failed_ids(shop)), len(waiting(shop))) == (1, 1)
 
 

@@ -104,7 +104,7 @@ def test_status_and_explain_tell_whether_a_living_worker_serves_a_queue(shop: An
     assert [row.split()[-1] for row in rows(said)[:2]] == ["yes", "none"]
     assert document["served"] is False
     assert document["explanation"].endswith(
-        "it is due and waits for a free worker of queue 'mail'; no living worker serves this queue."
+        "it is due and waiting for a free worker on queue 'mail'; no live worker serves this queue."
     )
 
 
@@ -116,7 +116,7 @@ def test_explain_names_the_queue_with_workers_that_was_probably_meant(shop: Any)
         document = shop.json("explain", job_id)
 
     assert document["explanation"].endswith(
-        "queue 'dfault'; no living worker serves this queue, but the queue 'default' has workers."
+        "queue 'dfault'; no live worker serves this queue, but the queue 'default' has workers."
     )
 
 
@@ -382,7 +382,7 @@ def test_a_beginning_that_several_ids_have_changes_nothing(shop: Any) -> None:
     result = shop.invoke("cancel", ids[0], "a1b2", "--force")
 
     assert result.exit_code == 2
-    assert f"{ids[0]} and {ids[1]} begin with 'a1b2': give more of the id." in " ".join(result.stderr.split())
+    assert f"{ids[0]} and {ids[1]} begin with 'a1b2': use a longer prefix." in " ".join(result.stderr.split())
     assert [job["id"] for job in shop.json("list")["jobs"]] == ids
 
 
@@ -395,8 +395,8 @@ def test_explain_says_why_a_job_waits(shop: Any) -> None:
 
     assert document["state"] == "delayed"
     assert document["explanation"] == (
-        "Attempt 1 raised an error (ValueError: no card); it waits for its next attempt and is due in 5 min, "
-        f"and queue 'default' is paused by {ME} until it is resumed; no living worker serves this queue."
+        "Attempt 1 raised an error (ValueError: no card); it is waiting for its next attempt and is due in 5 min, "
+        f"and queue 'default' is paused by {ME} until it is resumed; no live worker serves this queue."
     )
     assert [noted["event"] for noted in document["history"]] == ["error"]
     assert shop.invoke("explain", job_id).stdout.splitlines()[1].endswith("delayed by 5 min")
@@ -422,7 +422,7 @@ def test_a_job_that_is_tried_again_keeps_its_last_traceback(shop: Any, command: 
     ("unknown", "message"),
     [
         (UNKNOWN, f"There is no job '{UNKNOWN}' on connection 'database'"),
-        ("nonsense", "'nonsense' is no id, and no schedule on connection 'database'."),
+        ("nonsense", "'nonsense' is neither an id nor a schedule on connection 'database'."),
     ],
 )
 def test_an_unknown_id_ends_with_1_and_a_message(shop: Any, command: str, unknown: str, message: str) -> None:

@@ -32,7 +32,7 @@ def test_held_locks_and_waiting_jobs_are_shown_with_readable_keys(shop: Any) -> 
     assert lock == {"key": IMPORT, "job": running, "name": "shop.import"}
     assert IMPORT in text
     assert (refused.exit_code, refused.stdout) == (1, "")
-    assert f"This would free the lock '{IMPORT}' of {running} (shop.import)." in refused.stderr
+    assert f"This would release the lock '{IMPORT}' of {running} (shop.import)." in refused.stderr
     assert freed.stdout == f"{IMPORT} is free: {running} held it.\n"
     assert (document["waiting"], after["locks"]) == ([], [])
     entry = shop.json("log")["actions"][0]

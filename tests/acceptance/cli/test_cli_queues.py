@@ -30,7 +30,7 @@ def test_a_queue_name_that_dispatch_refuses_is_refused_everywhere(shop: Any, com
         result = shop.invoke(*command, name)
 
         assert result.exit_code == 2
-        assert "is no queue name" in result.stderr
+        assert "is not a valid queue name" in result.stderr
     assert shop.json("list")["jobs"] == []
 
 
@@ -42,7 +42,7 @@ def test_a_list_of_queues_refuses_them_too(shop: Any, command: list[str]) -> Non
             result = shop.invoke(*command, f"default,{name}")
 
             assert result.exit_code == 2
-            assert "is no queue name" in result.stderr
+            assert "is not a valid queue name" in result.stderr
 
 
 def test_names_that_differ_in_case_are_two_queues(shop: Any) -> None:

@@ -105,7 +105,7 @@ def test_an_idle_worker_leaves_at_once_when_it_is_told_to(shop: Any) -> None:
         wait_for_line(worker, "worker started")
         told = time.monotonic()
         worker.send_signal(signal.SIGINT)
-        wait_for_line(worker, "worker stops on database: it was told to stop")
+        wait_for_line(worker, "worker stopping on database: it was told to stop")
         took = time.monotonic() - told
 
         assert worker.wait(20) == 0
@@ -239,7 +239,7 @@ def test_a_level_that_the_app_has_set_is_kept(shop: Any) -> None:
     ("options", "config", "message"),
     [
         (["--connection", "sync"], {}, "The connection 'sync' runs each job where it is dispatched"),
-        ([], {"JOBS_DEFAULT": "fake"}, "The connection 'fake' only records jobs, so there is nothing for a worker"),
+        ([], {"JOBS_DEFAULT": "fake"}, "The connection 'fake' only records jobs, so it needs no worker"),
         ([], {"SECRET_KEY": None}, "the app has no SECRET_KEY"),
         (
             ["--timeout", "90"],
@@ -360,11 +360,11 @@ def test_preload_is_refused_where_processes_cannot_be_forked_safely(shop: Any, m
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        (["--processes", "5-2"], "'5-2' is no range"),
+        (["--processes", "5-2"], "'5-2' is not a valid range"),
         (["--processes", "0"], "at least 1 process"),
-        (["--processes", "0-0"], "the most is at least 1"),
-        (["--processes", "many"], "'many' is no number of processes"),
-        (["--processes", "1-"], "'1-' is no number of processes"),
+        (["--processes", "0-0"], "the maximum must be at least 1"),
+        (["--processes", "many"], "'many' is not a valid process count"),
+        (["--processes", "1-"], "'1-' is not a valid process count"),
         (["--processes", "4", "--clear-in", "10"], "need a range"),
         (["--processes", "4", "--total", "10"], "need a range"),
         (["--processes", "1-4", "--clear-in", "10", "--jobs-each", "2"], "either --clear-in or --jobs-each"),

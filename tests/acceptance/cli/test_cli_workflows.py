@@ -63,7 +63,7 @@ def test_explain_says_at_which_link_a_chain_has_stopped_and_why(shop: Any) -> No
     said = shop.invoke("explain", answer.chain).stdout.splitlines()
 
     assert said[0].startswith("The chain has stopped at link 2 of 3, the job ")
-    assert "Failed for good now after 1 attempt with ValueError: no card." in said[0]
+    assert "Failed permanently now after 1 attempt with ValueError: no card." in said[0]
     assert "attempt 1 raised an error" in said[1]
     assert shop.json("explain", answer.chain)["explanation"] == said[0]
 
@@ -130,7 +130,7 @@ def test_an_explanation_of_a_retried_job_that_failed_again_is_that_of_its_failur
     shop.json("retry", old)
     shop.invoke("work", "--once", "--tries", "1")
 
-    assert "Failed for good" in shop.invoke("explain", old).stdout.splitlines()[1]
+    assert "Failed permanently" in shop.invoke("explain", old).stdout.splitlines()[1]
 
 
 @pytest.mark.parametrize("hook", ["none", "ran", "raised", "pending"])

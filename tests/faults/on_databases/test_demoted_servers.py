@@ -39,7 +39,7 @@ def test_a_server_that_stays_read_only_is_named_with_what_to_do(engine, driver):
     sa.event.listen(driver.engine, "connect", lambda raw, _: raw.cursor().execute(READ_ONLY[engine.dialect.name]))
     driver.engine.dispose()
 
-    with pytest.raises(StoreRefused, match=r"it is read-only; nothing was written\. Let the url name the primary"):
+    with pytest.raises(StoreRefused, match=r"it is read-only; nothing was written\. Point the URL at the primary"):
         driver.push([job()])
 
 

@@ -62,7 +62,7 @@ def test_tables_are_not_made_while_another_session_holds_the_lock_for_it(app_eng
         other.exec_driver_sql("DROP TABLE flask_jobs_notes")
         other.exec_driver_sql("SELECT GET_LOCK('flask_jobs', 10)").all()
         try:
-            with pytest.raises(StoreRefused, match=r"Another session on .* is making tables"):
+            with pytest.raises(StoreRefused, match=r"Another session on .* is creating the flask_jobs tables"):
                 driver.create_tables()
         finally:
             other.exec_driver_sql("SELECT RELEASE_LOCK('flask_jobs')").all()

@@ -179,7 +179,7 @@ def execute(url, *statements):
 def test_who_may_not_make_the_tables_is_told_that_they_are_missing(open_driver, restricted_url):
     driver = open_driver(restricted_url)
 
-    with pytest.raises(SchemaMissing, match=r"are missing in .* its user may not make them") as told:
+    with pytest.raises(SchemaMissing, match=r"are missing in .* its user lacks permission to create them") as told:
         driver.prepare()
 
     (problem,) = driver.problems()
@@ -230,7 +230,7 @@ def test_who_may_not_change_the_tables_runs_jobs_and_is_told_what_is_missing(
     driver.push([job()])
     assert len(driver.pop(["default"], new_id(), Room()).reservations) == 1
 
-    told = r"lack what this release adds.* Run `flask jobs init-db`.* CREATE TABLE flask_jobs_notes"
+    told = r"need an upgrade for this release.* Run `flask jobs init-db`.* CREATE TABLE flask_jobs_notes"
     assert re.search(told, caplog.text)
     with pytest.raises(SchemaMissing, match=told):
         driver.create_tables()
@@ -244,7 +244,7 @@ def test_tables_of_an_earlier_release_get_what_they_lack(tables_of_before):
 
     tables_of_before.create_tables()
 
-    assert re.search("lack what this release adds. Run `flask jobs init-db`", problem)
+    assert re.search("need an upgrade for this release. Run `flask jobs init-db`", problem)
     assert tables_of_before.problems() == []
     with tables_of_before.engine.connect() as connection:
         assert missing_sql(connection) == []

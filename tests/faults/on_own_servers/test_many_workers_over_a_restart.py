@@ -72,7 +72,7 @@ def test_a_server_that_dies_amid_the_work_of_many_loses_no_job(
 
 def reclaimed(traffic: Traffic) -> set[str]:
     """The jobs whose lease ran out, as the workers that took them in have told."""
-    told = [line for line in traffic.said("WARNING") if "reclaimed: its lease ran out" in line]
+    told = [line for line in traffic.said("WARNING") if "reclaimed: its lease expired" in line]
     return {re.search(r"\[job:(.+?)\]", line)[1] for line in told}
 
 

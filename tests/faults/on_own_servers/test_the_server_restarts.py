@@ -72,7 +72,7 @@ def test_an_outage_is_a_handful_of_lines_however_often_the_worker_tries(site: Si
     time.sleep(away)
     said = worker.log.splitlines()[before:]
     store.server.start()
-    wait_for(lambda: "The store is back" in worker.log)
+    wait_for(lambda: "The store is available again" in worker.log)
     worker.send(signal.SIGTERM)
 
     assert len(said) == 1
@@ -104,7 +104,7 @@ def test_a_worker_that_is_started_while_the_server_is_away_waits_for_it(site: Si
     store.server.start()
 
     assert worker.ended() == 0, worker.log
-    assert "The store is back" in worker.log
+    assert "The store is available again" in worker.log
     assert [line["job"] for line in site.ledger("begin")] == ids
     assert len(troubles(worker)) == 2, worker.log
 

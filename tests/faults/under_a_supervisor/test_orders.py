@@ -19,7 +19,7 @@ from tests.faults.workers import Site, wait_for
 def test_workers_pause_and_go_on_at_a_signal(site: Site) -> None:
     worker = site.supervise("--processes", "2").started()
     worker.process.send_signal(signal.SIGUSR2)
-    wait_for(lambda: "Workers pause until SIGCONT." in worker.log)
+    wait_for(lambda: "Workers paused until SIGCONT." in worker.log)
     time.sleep(0.3)  # the order is given in the turn that says so
 
     site.dispatch(Brief("one"))
@@ -48,7 +48,7 @@ def test_a_restart_ends_the_command_after_the_current_job(site: Site) -> None:
     assert len(site.ledger("end", label="one")) == 1
     assert site.sizes() == (1, 0, 0, 0)
     assert "Stopping because a restart was asked for: waiting for 1 running job.\n" in worker.log
-    assert "worker stops on database: a restart was asked for" in worker.log
+    assert "worker stopping on database: a restart was asked for" in worker.log
     assert "told to stop" not in worker.log
 
 
@@ -98,7 +98,7 @@ def test_a_worker_tells_once_that_maintenance_begins_and_that_it_is_over(site: S
     flag = site.folder / "maintenance"
     flag.touch()
     worker = site.supervise(FAULTS_MAINTENANCE=str(flag)).started()
-    begins, ends = "The app is in maintenance (JOBS_MAINTENANCE)", "The maintenance is over"
+    begins, ends = "The app is in maintenance (JOBS_MAINTENANCE)", "Maintenance has ended"
 
     wait_for(lambda: begins in worker.log)
     time.sleep(2)  # it asks each second

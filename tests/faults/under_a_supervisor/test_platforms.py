@@ -28,7 +28,7 @@ def test_without_sigalrm_limits_hold(site: Site, tmp_path: Path) -> None:
     (begun,) = site.ledger("begin", job=failed.envelope.id)
     assert failed.error.type.endswith("JobTimeout")
     assert failed.failed_at - begun["at"] < 30  # the job would sleep this long
-    assert "is ended" not in worker.log  # its process saw to it
+    assert "is being killed" not in worker.log  # its process saw to it
     assert len(site.ledger("end", label="good")) == 1
 
 

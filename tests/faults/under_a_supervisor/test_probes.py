@@ -32,10 +32,10 @@ def test_probes_are_answered_at_once_while_all_workers_are_busy(site: Site) -> N
     site.dispatch(Gated("one"), Gated("two"))
     worker = site.supervise("--processes", "2", "--health-port", str(port), "--heartbeat", str(heartbeat))
     wait_for(lambda: len(site.ledger("begin")) == 2)
-    wait_for(lambda: ask(port, "/popping") == (200, "Each worker fetches or runs jobs."))
+    wait_for(lambda: ask(port, "/popping") == (200, "All workers are fetching or running jobs."))
 
-    assert ask(port, "/live") == (200, "The supervisor works.")
-    assert ask(port, "/ready") == (200, "A worker has started, and the store answers.")
+    assert ask(port, "/live") == (200, "The supervisor is running.")
+    assert ask(port, "/ready") == (200, "A worker has started, and the store is available.")
     assert min(_milliseconds(port) for _ in range(20)) < 100
     wait_for(heartbeat.exists)
     worker.process.send_signal(signal.SIGUSR2)
@@ -76,7 +76,7 @@ def test_jobs_that_take_longer_than_a_worker_may_be_silent_raise_no_alarm(site: 
         answers.add(ask(port, "/popping"))
         time.sleep(0.2)
 
-    assert answers == {(200, "Each worker fetches or runs jobs.")}
+    assert answers == {(200, "All workers are fetching or running jobs.")}
 
 
 @pytest.mark.slow
@@ -98,7 +98,7 @@ def test_a_store_that_is_away_stops_the_popping_and_not_the_life(
 
 
 def _lives(port: int) -> bool:
-    assert ask(port, "/live") == (200, "The supervisor works.")
+    assert ask(port, "/live") == (200, "The supervisor is running.")
     return True
 
 

@@ -40,7 +40,7 @@ def test_a_stopped_worker_does_not_hold_up_the_end_of_the_command(site: Site) ->
 
     assert supervisor.ended(10) == 0, supervisor.log  # long before the grace is over
     assert is_gone(child)
-    assert "is ended" not in supervisor.log
+    assert "is being killed" not in supervisor.log
 
 
 @pytest.mark.slow
@@ -79,13 +79,13 @@ def test_a_job_that_arrives_when_its_lease_may_be_over_is_not_begun(site: Site) 
     site.connection["retry_after"] = 2.5
     supervisor = site.supervise().started()
     supervisor.process.send_signal(signal.SIGUSR2)
-    wait_for(lambda: "Workers pause until SIGCONT." in supervisor.log)
+    wait_for(lambda: "Workers paused until SIGCONT." in supervisor.log)
     site.dispatch(Hard("sleep", seconds=1))
     with site.driver() as driver, driver.engine.connect() as holder:
         holder.exec_driver_sql("BEGIN IMMEDIATE")
 
         supervisor.process.send_signal(signal.SIGCONT)
-        wait_for(lambda: "Workers go on." in supervisor.log)
+        wait_for(lambda: "Workers resumed." in supervisor.log)
         over = time.monotonic() + 1.4 * 2.5
         wait_for(lambda: time.monotonic() > over)
         holder.rollback()
@@ -93,7 +93,7 @@ def test_a_job_that_arrives_when_its_lease_may_be_over_is_not_begun(site: Site) 
     wait_for(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert [line["attempt"] for line in site.ledger("begin")] == [1]
-    assert "is ended" not in supervisor.log
+    assert "is being killed" not in supervisor.log
 
 
 def test_a_stopped_worker_outlives_the_death_of_its_supervisor_until_its_job_is_done(site: Site) -> None:
@@ -106,7 +106,7 @@ def test_a_stopped_worker_outlives_the_death_of_its_supervisor_until_its_job_is_
 
     supervisor.process.kill()
     supervisor.ended()
-    wait_for(lambda: "The supervisor is gone" in supervisor.log or is_gone(child))
+    wait_for(lambda: "The supervisor has exited" in supervisor.log or is_gone(child))
     site.open_gate("one", 1)
     wait_for(lambda: is_gone(child))
 

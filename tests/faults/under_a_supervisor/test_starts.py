@@ -96,7 +96,7 @@ def test_workers_that_are_killed_at_each_start_end_the_command(site: Site) -> No
 def test_a_worker_that_takes_too_long_to_start_is_ended_and_started_again(site: Site) -> None:
     supervisor = site.supervise("--start-timeout", "0.1")
 
-    wait_for(lambda: supervisor.log.count("is ended: it was not ready in time") == 2, limit=60)
+    wait_for(lambda: supervisor.log.count("is being killed: it was not ready in time") == 2, limit=60)
     supervisor.process.send_signal(signal.SIGTERM)
 
     assert supervisor.ended() == 0

@@ -33,7 +33,7 @@ def test_ctrl_c_lets_the_job_and_what_it_started_complete(site: Site) -> None:
     assert site.sizes() == (1, 0, 0, 0)
     assert "Traceback" not in busy.log + idle.log
     assert [worker.log.count("Stopping: ") for worker in (busy, idle)] == [1, 0]
-    assert busy.log.index("processed in") < busy.log.index("worker stops on database: it was told to stop")
+    assert busy.log.index("processed in") < busy.log.index("worker stopping on database: it was told to stop")
 
 
 @pytest.mark.parametrize("way", ["sleep", "swallow all"])
@@ -69,7 +69,7 @@ def test_five_stops_with_a_short_grace_cost_a_job_none_of_its_tries(site: Site) 
         wait_for(lambda wanted=round_: len(site.ledger("begin")) == wanted)
         worker.send(signal.SIGTERM)
         assert worker.ended(5) == 1
-        assert f"--grace (1 s) is over; interrupting [job:{job_id}] faults.gated. A longer one" in worker.log
+        assert f"--grace (1 s) has expired; interrupting [job:{job_id}] faults.gated. Increase it to let" in worker.log
         assert site.sizes() == (1, 0, 0, 0)
     interrupted = site.stored(job_id)
 

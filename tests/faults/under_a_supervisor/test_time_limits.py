@@ -51,7 +51,7 @@ def test_a_limit_ends_native_code_waits_for_locks_and_bodies_that_catch_the_time
             assert (hook["pid"] == begun["pid"]) == (ids[failed.envelope.id] in ("lock", "swallow errors"))
             if ids[failed.envelope.id] in ("hold", "swallow all"):
                 assert failed.error.message == NO_REACTION == hook["message"]
-                ended = f"(pid {begun['pid']}) is ended: a job did not end at its time limit; it was running "
+                ended = f"(pid {begun['pid']}) is being killed: a job did not end at its time limit; it was running "
                 assert f"{ended}[job:{failed.envelope.id}] faults.hard." in worker.log
         wait_for(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
         assert all(0.9 < seconds < 1 + 2 + 2 for seconds in took.values()), took

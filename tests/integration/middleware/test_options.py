@@ -155,7 +155,7 @@ def test_a_limit_in_place_of_a_limiters_function_is_refused_at_once(shop):
 def test_one_name_is_one_limiter(shop):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
 
-    with pytest.raises(ConfigurationError, match="'emails' is registered already"):
+    with pytest.raises(ConfigurationError, match="'emails' is already registered"):
         shop.jobs.limiter("emails", lambda job: Limit.per_minute(2))
 
 

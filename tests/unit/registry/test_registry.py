@@ -168,7 +168,7 @@ def test_a_name_that_cannot_be_stored_is_refused(registry: Registry, name: Any, 
         "upcast": lambda: registry.upcast(name, 1),
     }
 
-    with pytest.raises(InvalidArgument, match="is no name to register"):
+    with pytest.raises(InvalidArgument, match="is not a valid name"):
         registrations[kind]()
 
 

@@ -71,7 +71,7 @@ def test_the_same_schedule_may_come_again_with_a_second_app_or_a_reloaded_module
     ("options", "said"),
     [
         ({"job": CleanUp, "every": 60}, "CleanUp cannot be scheduled without arguments.*'region'.*job=CleanUp"),
-        ({"job": Report}, "needs either a cron text.* or every="),
+        ({"job": Report}, "needs either a cron expression.* or every="),
         ({"job": Report, "cron": "* * * * *", "every": 60}, "not both"),
         ({"job": Report, "cron": Report}, "A schedule needs a time.*'Report'"),
         ({"job": Report, "cron": dt.timedelta(minutes=1)}, r"every=timedelta\(minutes=10\)"),
@@ -81,7 +81,7 @@ def test_the_same_schedule_may_come_again_with_a_second_app_or_a_reloaded_module
         ({"job": Report, "every": 60, "grace": "long"}, "grace must be"),
         ({"job": Report, "every": 60, "timezone": 1}, "timezone must be a name"),
         ({"job": Report, "cron": "0 7 * * *", "timezone": "Berlin"}, "Did you mean 'Europe/Berlin'"),
-        ({"job": Report, "every": 60, "name": "a b"}, "'a b' is no name"),
+        ({"job": Report, "every": 60, "name": "a b"}, "'a b' is not a valid name"),
         ({"job": print, "every": 60}, "above @jobs.register.*'print'"),
     ],
 )

@@ -184,14 +184,14 @@ def test_a_payload_cut_anywhere_is_malformed(payload: str) -> None:
         ('"text"', "not a JSON object"),
         ("7", "not a JSON object"),
         ("null", "not a JSON object"),
-        ("{", "not valid JSON: it was cut off"),
+        ("{", "not valid JSON: it was truncated"),
         ("{}", "no format version"),
         ('{"v":2,"job":"echo"}', "format version 2; this release reads versions up to 1"),
         ('{"v":1,"job":"echo","jv":0,"fields":{}}', "lacks its job's name, version or fields"),
         ('{"v":1,"job":"echo","jv":1,"fields":[]}', "lacks its job's name, version or fields"),
-        ("[" * 100_000, "not valid JSON: it was cut off"),
-        ('{"v":' * 100_000, "not valid JSON: it was cut off"),
-        ("9" * 5000, "not valid JSON: it was cut off"),
+        ("[" * 100_000, "not valid JSON: it was truncated"),
+        ('{"v":' * 100_000, "not valid JSON: it was truncated"),
+        ("9" * 5000, "not valid JSON: it was truncated"),
     ],
 )
 def test_what_is_signed_and_no_payload_is_malformed(raw: str, message: str) -> None:

@@ -40,7 +40,7 @@ def test_each_path_has_its_answer(port: int) -> None:
     assert ask(port, "/bad") == (503, "No.\n")
     assert ask(port, "/good", "HEAD") == (200, "")
     assert ask(port, "/good", "DELETE")[0] == 405
-    assert ask(port, "/") == (404, "There are only the paths /good, /bad, /broken.\n")
+    assert ask(port, "/") == (404, "The available paths are /good, /bad, /broken.\n")
 
 
 def test_an_error_in_one_answer_is_logged_and_changes_no_other(port: int, caplog: pytest.LogCaptureFixture) -> None:

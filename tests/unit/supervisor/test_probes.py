@@ -69,7 +69,7 @@ def test_a_supervisor_lives_while_its_loop_turns(watched: Watched) -> None:
     watched.now += 10
     assert probes.live().is_good
     watched.now += 1
-    assert (probes.live().status, probes.live().text) == (503, "The supervisor has done nothing for 11 s.")
+    assert (probes.live().status, probes.live().text) == (503, "The supervisor has been unresponsive for 11 s.")
 
 
 def test_it_is_ready_when_a_worker_has_started_and_the_store_answers(watched: Watched) -> None:
@@ -78,7 +78,7 @@ def test_it_is_ready_when_a_worker_has_started_and_the_store_answers(watched: Wa
     watched.worker.fetch()
     assert watched.turn().probes.ready().is_good
 
-    assert watched.turn(30).probes.ready().text == "The store has not answered for 31 s."
+    assert watched.turn(30).probes.ready().text == "The store has not responded for 31 s."
     watched.probes.store_answered()
     assert watched.probes.ready().is_good
 
@@ -88,7 +88,10 @@ def test_an_idle_worker_is_healthy_while_it_fetches(watched: Watched) -> None:
     watched.worker.fetch()
 
     assert watched.turn(13).probes.popping().is_good
-    assert watched.turn(1).probes.popping().text == "Worker 1 has fetched no jobs for 14 s, and runs none in time."
+    assert (
+        watched.turn(1).probes.popping().text
+        == "Worker 1 has fetched no jobs for 14 s, and is not running a job within its time limit."
+    )
 
 
 def test_a_worker_is_healthy_while_its_job_runs_within_its_limit(watched: Watched) -> None:
@@ -123,7 +126,7 @@ def test_a_store_that_is_away_is_a_problem_also_while_jobs_run(watched: Watched)
     watched.worker.begin(limit=0.0)
 
     assert watched.turn(13).probes.popping().is_good
-    assert watched.turn(1).probes.popping().text == "The store has not answered for 14 s."
+    assert watched.turn(1).probes.popping().text == "The store has not responded for 14 s."
 
 
 def test_a_worker_has_the_same_time_when_another_one_takes_its_place(watched: Watched) -> None:

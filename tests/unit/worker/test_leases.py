@@ -54,7 +54,7 @@ def test_a_lease_that_is_lost_is_called_so_with_its_job_and_without_a_warning(ca
         renewal.hold([reservation()], sent=clock.monotonic())[0]
         assert driver.asked.wait(5)
 
-    (record,) = [record for record in caplog.records if "has lost its lease" in record.getMessage()]
+    (record,) = [record for record in caplog.records if "lost its lease" in record.getMessage()]
     assert record.levelno == logging.INFO
     assert record.__dict__.items() >= {"job_name": "demo", "queue": "default", "attempt": 1}.items()
     assert record.__dict__["job_id"] in record.getMessage()
@@ -180,7 +180,7 @@ def test_a_lost_lease_is_logged_once(bench: Bench, caplog: pytest.LogCaptureFixt
     def handle(self: Job) -> None:
         bench.store.time += 100
         assert bench.store.pop(["default"], "successor", Room()).reservations
-        eventually(lambda: "has lost its lease" in caplog.text)
+        eventually(lambda: "lost its lease" in caplog.text)
         time.sleep(0.1)
 
     bench.knows("demo", handle)
@@ -188,4 +188,4 @@ def test_a_lost_lease_is_logged_once(bench: Bench, caplog: pytest.LogCaptureFixt
 
     bench.work(max_jobs=1)
 
-    assert caplog.text.count("has lost its lease") == 1
+    assert caplog.text.count("lost its lease") == 1

@@ -58,7 +58,7 @@ def test_a_job_that_circles_is_warned_of_at_the_10th_and_100th_time(
     bench.work(max_jobs=110)
 
     assert [message.partition(") ")[2] for message in caplog.messages] == [
-        f"released, due in 0 s: no room; it was put back {times} times without having run" for times in (10, 100)
+        f"released, due in 0 s: no room; it was released {times} times without having run" for times in (10, 100)
     ]
 
 
@@ -229,7 +229,7 @@ def test_a_job_taken_in_again_is_told_of(bench: Bench, caplog: pytest.LogCapture
 
     assert bench.signals() == ["lease-expired", "job-processing", "job-processed"]
     line = next(message for message in caplog.messages if "reclaimed" in message)
-    assert "attempt 1) reclaimed: its lease ran out after 90 s (retry_after)" in line
+    assert "attempt 1) reclaimed: its lease expired after 90 s (retry_after)" in line
     assert "its worker died" in line
     assert "may still run the job" in line
     assert "raise retry_after" in line

@@ -155,8 +155,8 @@ def connect_options(url: sa.URL, app: AppConnections | None, change: Change) -> 
         return {"connect_args": dict(change({name: extra[name] for name in extra.keys() & shared}))}
     reason = "a creator" if extra is None else ", ".join(sorted(extra.keys() - shared - _HARMLESS))
     raise ConfigurationError(
-        f"The app's engine connects through {app.driver} with more than its URL says ({reason}). The library stores "
-        f"jobs through {url.get_driver_name()}, which cannot connect in the same way. Let the app's engine use "
-        f"{url.drivername}, or give the library an engine that does: "
-        f"JOBS_CONNECTIONS = {{'database': {{'engine': create_engine('{url.drivername}://...')}}}}."
+        f"The app's engine connects through {app.driver} with options that are not in its URL ({reason}). The library "
+        f"stores jobs through {url.get_driver_name()}, which cannot connect in the same way. Switch the app's engine "
+        f"to {url.drivername}, or give the library an engine that does: JOBS_CONNECTIONS = {{'database': {{'engine': "
+        f"create_engine('{url.drivername}://...')}}}}."
     )

@@ -310,9 +310,8 @@ def _dialect_named(name: str) -> Dialect:
     if name in _DIALECTS:
         return _DIALECTS[name]()
     raise ConfigurationError(
-        f"The database driver cannot keep jobs on {name!r}. It knows: {', '.join(sorted(_DIALECTS))}. "
-        "Keep them elsewhere: JOBS_CONNECTIONS = {'database': {'url': 'sqlite:////path/to/jobs.db'}}, "
-        "or JOBS_DEFAULT = 'redis'."
+        f"The database driver cannot keep jobs on {name!r}. It supports: {', '.join(sorted(_DIALECTS))}. Keep them "
+        "elsewhere: JOBS_CONNECTIONS = {'database': {'url': 'sqlite:////path/to/jobs.db'}}, or JOBS_DEFAULT = 'redis'."
     )
 
 

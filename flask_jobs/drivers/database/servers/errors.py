@@ -58,7 +58,7 @@ class ErrorCodes(Generic[C]):
             )
         if code in self.no_tables:
             return SchemaMissing(
-                f"The tables of flask_jobs are missing in {where}, or are of another version ({message}). Make them "
+                f"The tables of flask_jobs are missing in {where}, or are of another version ({message}). Create them "
                 "with `flask jobs init-db`."
             )
         if code in self.bad_login:
@@ -70,7 +70,7 @@ class ErrorCodes(Generic[C]):
             )
         if code in self.read_only:
             return ReadOnly(
-                f"{where} refused: it is read-only; nothing was written. Let the url name the primary. After a "
+                f"{where} refused: it is read-only; nothing was written. Point the URL at the primary. After a "
                 "failover, try again: a new connection is opened."
             )
         if code in self.advice:
@@ -101,7 +101,8 @@ def describe_lagging_sequence(table: str, engine: sa.Engine) -> str:
 def lost_connection(message: str, where: str, stored: Stored) -> ConnectionLost:
     """Return the error for a server that gave no answer or only a part of it."""
     return ConnectionLost(
-        f"The connection to {where} failed: {message.rstrip('.')}. Is it running, and does the url lead to it?",
+        f"The connection to {where} failed: {message.rstrip('.')}. Check that the server is running and the URL is "
+        "correct.",
         stored=stored,
     )
 

@@ -54,7 +54,7 @@ class Sqlite(OnConflictDialect):
         file = url.database or ""
         if file in ("", ":memory:") or "mode=memory" in file or ":memory:" in file or url.query.get("mode") == "memory":
             raise ConfigurationError(
-                "An in-memory SQLite database is seen by one connection alone, so no job can wait in it. In tests use "
+                "An in-memory SQLite database is private to one connection, so it cannot hold a queue. In tests use "
                 "the fake (`jobs.fake()`) or JOBS_DEFAULT = 'sync'; to keep jobs, give the connection a file: "
                 "JOBS_CONNECTIONS = {'database': {'url': 'sqlite:////path/to/jobs.db'}}."
             )
@@ -131,7 +131,7 @@ class Sqlite(OnConflictDialect):
             if not _is_locked(error.orig):
                 raise
             # The change needs exclusive access to the file. Jobs work in every mode, only slower.
-            message = "Another process uses %s, so the file keeps its journal mode. Jobs work all the same."
+            message = "Another process is using %s, so the file keeps its journal mode. Jobs still run normally."
             log.write(logger, logging.WARNING, message, connection.engine.url.database)
 
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
@@ -144,7 +144,7 @@ class Sqlite(OnConflictDialect):
         return translate(cause, engine.url.database or "")
 
 
-NO_TABLES = "The tables of flask_jobs are missing in {file}. Make them with `flask jobs init-db`."
+NO_TABLES = "The tables of flask_jobs are missing in {file}. Create them with `flask jobs init-db`."
 
 
 def _is_locked(error: BaseException | None) -> bool:
@@ -167,13 +167,13 @@ def translate(error: sqlite3.Error, file: str) -> JobsError | None:
             return StoreRefused(f"No space is left for {file}; nothing was written. Free space on its disk.")
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM:
             return StoreRefused(
-                f"{file} is read-only; nothing was written. Let the process write to the file and to its directory, "
-                f"{Path(file).parent}, where SQLite keeps its journal."
+                f"{file} is read-only; nothing was written. Give the process write access to the file and to its "
+                f"directory, {Path(file).parent}, where SQLite keeps its journal."
             )
         case sqlite3.SQLITE_CANTOPEN:
             return _cannot_open(file)
         case sqlite3.SQLITE_NOTADB | sqlite3.SQLITE_CORRUPT:
-            return StoreRefused(f"{file} is damaged or no SQLite database ({error}); nothing was written.")
+            return StoreRefused(f"{file} is corrupt or not a SQLite database ({error}); nothing was written.")
         case sqlite3.SQLITE_IOERR:
             return ConnectionLost(f"Reading or writing {file} failed ({error}).", stored=Stored.UNKNOWN)
         case _:
@@ -189,10 +189,12 @@ def _cannot_open(file: str) -> JobsError:
     directory = Path(file).parent
     if not directory.is_dir():
         return ConfigurationError(
-            f"{file} cannot be opened: there is no directory {directory}. Make it, or give the connection another url."
+            f"{file} cannot be opened: there is no directory {directory}. Create it, or give the connection another "
+            "url."
         )
     return StoreRefused(
-        f"{file} cannot be opened; nothing was written. Let the process read and write the file and {directory}."
+        f"{file} cannot be opened; nothing was written. Give the process read and write access to the file and "
+        f"{directory}."
     )
 
 
@@ -385,7 +387,7 @@ class FileEvents:
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._descriptor = int(self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
         if self._descriptor < 0:
-            raise OSError(ctypes.get_errno(), "inotify is not to be had")
+            raise OSError(ctypes.get_errno(), "inotify is unavailable")
         self._watch_files()
 
     def wait(self, seconds: float) -> bool:

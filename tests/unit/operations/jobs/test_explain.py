@@ -35,27 +35,27 @@ def entry(event: Event, reason: str = "because") -> Entry:
         (
             stored(State.READY),
             None,
-            "Dispatched 5 min ago; it is due and waits for a free worker of queue 'mail'.",
+            "Dispatched 5 min ago; it is due and waiting for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY),
             Pause(),
-            "Dispatched 5 min ago; it waits because queue 'mail' is paused until it is resumed.",
+            "Dispatched 5 min ago; it is waiting because queue 'mail' is paused until it is resumed.",
         ),
         (
             stored(State.READY),
             Pause(NOW + 60),
-            "Dispatched 5 min ago; it waits because queue 'mail' is paused for another 60 s.",
+            "Dispatched 5 min ago; it is waiting because queue 'mail' is paused for another 60 s.",
         ),
         (
             stored(State.READY, envelope=Envelope("2", "shop.note", "mail", "{}.x", retried_from="1")),
             None,
-            "Retried 5 min ago, as failed job 1 before; it is due and waits for a free worker of queue 'mail'.",
+            "Retried 5 min ago, as failed job 1 before; it is due and waiting for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY, history=(entry(Event.INTERRUPTED, "the worker had to go"),)),
             None,
-            "Attempt 2 was interrupted (the worker had to go); it is due and waits for a free worker of queue 'mail'.",
+            "Attempt 2 was interrupted (the worker had to go); it is due and waiting for a free worker on queue 'mail'.",
         ),
         (
             stored(State.DELAYED, due=NOW + 300),
@@ -73,18 +73,20 @@ def entry(event: Event, reason: str = "because") -> Entry:
         (
             stored(State.DELAYED, due=NOW + 40, history=(entry(Event.ERROR, "ValueError: no\n such card."),)),
             None,
-            ("Attempt 2 raised an error (ValueError: no such card); it waits for its next attempt and is due in 40 s."),
+            (
+                "Attempt 2 raised an error (ValueError: no such card); it is waiting for its next attempt and is due in 40 s."
+            ),
         ),
         (
             stored(State.DELAYED, due=NOW - 1),
             None,
-            "Dispatched 5 min ago; its delay is over and it waits for a free worker of queue 'mail'.",
+            "Dispatched 5 min ago; its delay has passed and it is waiting for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY, retry_until=NOW - 60, counters=Counters(attempts=1), history=(entry(Event.ERROR),)),
             None,
             (
-                "Attempt 2 raised an error (because); it is due and waits for a free worker of queue 'mail'; "
+                "Attempt 2 raised an error (because); it is due and waiting for a free worker on queue 'mail'; "
                 "its deadline passed 60 s ago, so it fails instead of running again."
             ),
         ),
@@ -112,13 +114,13 @@ def entry(event: Event, reason: str = "because") -> Entry:
         (
             failed(),
             None,
-            "Failed for good 2 h ago after 3 attempts with CardRefused: the card was refused.",
+            "Failed permanently 2 h ago after 3 attempts with CardRefused: the card was refused.",
         ),
         (
             failed(counters=Counters(attempts=1), hook=Hook.RAISED),
             None,
             (
-                "Failed for good 2 h ago after 1 attempt with CardRefused: the card was refused; its failed() method "
+                "Failed permanently 2 h ago after 1 attempt with CardRefused: the card was refused; its failed() method "
                 "raised an error."
             ),
         ),
@@ -126,7 +128,7 @@ def entry(event: Event, reason: str = "because") -> Entry:
             failed(counters=Counters(), hook=Hook.PENDING),
             None,
             (
-                "Failed for good 2 h ago without having run with CardRefused: the card was refused; its failed() "
+                "Failed permanently 2 h ago without having run with CardRefused: the card was refused; its failed() "
                 "method has not run yet."
             ),
         ),

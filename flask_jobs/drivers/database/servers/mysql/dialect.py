@@ -146,9 +146,9 @@ class Mysql(Dialect):
             # 0 after the timeout, and NULL if the server could not even wait.
             if connection.exec_driver_sql(f"SELECT GET_LOCK('flask_jobs', {_LOCK_SECONDS})").scalar() != 1:
                 raise StoreRefused(
-                    f"Another session on {mask_password(engine.url)} is making tables of flask_jobs: it has held "
-                    f"the lock GET_LOCK('flask_jobs') for more than {_LOCK_SECONDS} seconds. Nothing was written. "
-                    "Try again when that session has ended."
+                    f"Another session on {mask_password(engine.url)} is creating the flask_jobs tables: it has held "
+                    f"the lock GET_LOCK('flask_jobs') for more than {_LOCK_SECONDS} seconds. Nothing was written. Try "
+                    "again when that session has ended."
                 )
             try:
                 yield connection
@@ -214,10 +214,10 @@ _READ_ONLY = {1290, 1792, 1836}
 
 _ADVICE = {
     1205: "another transaction held a lock for too long. Look for one that stays open during slow work",
-    1153: "a job is larger than max_allowed_packet. Make the server's setting larger, or the job smaller",
-    1301: "a job is larger than max_allowed_packet. Make the server's setting larger, or the job smaller",
-    1021: "no space is left on its disk. Free some",
-    1114: "no space is left for the table. Free some",
+    1153: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
+    1301: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
+    1021: "no space is left on its disk. Free up space",
+    1114: "no space is left for the table. Free up space",
     3024: "a statement took longer than its limit. Look for locks that are held long, and for a server that is busy",
     1969: "a statement took longer than its limit. Look for locks that are held long, and for a server that is busy",
 }

@@ -158,7 +158,7 @@ class MysqlJobInserter(JobInserter):
         if size > limit:
             raise StoreRefused(
                 f"The job {envelope.name} ({envelope.id}) takes {size} bytes to send and the server's "
-                f"max_allowed_packet is {limit}; nothing was written. Make the setting larger, or the job smaller."
+                f"max_allowed_packet is {limit}; nothing was written. Increase that setting or reduce the job's size."
             )
 
 

@@ -121,7 +121,7 @@ class PollingWatch:
             # No read may keep a transaction open.
             connection.autocommit(True)
         except (sa.exc.SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
-            logger.debug("Cannot watch for jobs now; reading the queues instead: %s", error)
+            logger.debug("Cannot watch for jobs right now; falling back to polling: %s", error)
             return
         self._pooled, self._connection = pooled, connection
 

@@ -53,7 +53,7 @@ NOT_AS_PREPARED = {"26000", "0A000"}
 _ADVICE = {
     "57014": "a statement took longer than its limit. Look for locks that are held long, and for a server that is busy",
     "55P03": "another transaction held a lock for too long. Look for one that stays open during slow work",
-    "53100": "no space is left on its disk. Free some",
+    "53100": "no space is left on its disk. Free up space",
 }
 
 _ERROR_CODES = ErrorCodes(

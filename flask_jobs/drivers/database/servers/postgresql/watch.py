@@ -98,7 +98,7 @@ class NotificationWatch:
         except (sa.exc.SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
             # The next read of the queues tells the worker that the server is down. Without notifications, jobs only
             # start later.
-            logger.debug("Cannot listen for notifications now; reading the queues instead: %s", error)
+            logger.debug("Cannot listen for notifications right now; falling back to polling: %s", error)
             self._disconnect()
             self._try_at = clock.monotonic() + _AWAY
         # Earlier notifications are lost.
