@@ -309,10 +309,10 @@ class ConnectionEvents:
         """Report that workers continue after a pause. Sends a signal and logs nothing."""
         self._report(worker_resumed, {"queues": tuple(queues)}, None)
 
-    def stopping(self, queues: Sequence[str], *, reason: str) -> None:
-        """Report that a worker fetches no more jobs."""
+    def stopping(self, queues: Sequence[str], *, reason: str, description: str = "") -> None:
+        """Report that a worker has stopped fetching jobs. `description` replaces `reason` in the log."""
         details = {"queues": tuple(queues), "reason": reason}
-        self._report(worker_stopping, details, "worker stopping on %s: %s", self.connection, reason)
+        self._report(worker_stopping, details, "worker stopping on %s: %s", self.connection, description or reason)
 
     def finding_opened(self, kind: str, subject: str | None, problem: str, advice: str) -> None:
         """Report that something needs an operator."""

@@ -57,7 +57,7 @@ class Shutdown:
             process.terminate()
         if running and grace != 0:
             by_signal = reason is StopReason.SIGNAL
-            why = "" if by_signal else reason.value
+            why = "" if by_signal else reason.description
             log.write(logger, logging.INFO, stop_message(running, grace=grace, why=why, again=by_signal))
 
     def advance(self, *, is_urgent: bool) -> None:

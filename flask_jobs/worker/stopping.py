@@ -39,6 +39,11 @@ class StopReason(Enum):
     LEAVE = "an operator has told it to leave"
 
     @property
+    def description(self) -> str:
+        """The text for the log. Signals carry the value, which receivers may compare."""
+        return _DESCRIPTIONS[self]
+
+    @property
     def exit_code(self) -> int:
         """The exit code: 0 unless a job was interrupted or left unsettled, or the store was unavailable."""
         return _EXIT_CODES.get(self, 0)
@@ -55,6 +60,22 @@ class StopReason(Enum):
 
 
 _EXIT_CODES = {StopReason.INTERRUPTED: 1, StopReason.STORE_AWAY: 3}
+_DESCRIPTIONS = {
+    StopReason.SIGNAL: "a stop signal was received",
+    StopReason.INTERRUPTED: "shutdown interrupted a running job",
+    StopReason.ONCE: "--once was given",
+    StopReason.EMPTY: "no jobs are due",
+    StopReason.MAX_JOBS: "--max-jobs was reached",
+    StopReason.MAX_TIME: "--max-time was reached",
+    StopReason.STORE_AWAY: "the store was unavailable for longer than --give-up-after",
+    StopReason.RESTART: "a restart was requested",
+    StopReason.MEMORY: "the memory limit was exceeded; replacing the process",
+    StopReason.RECYCLED: "the per-process job limit was reached; replacing the process",
+    StopReason.TIMED_OUT: "a job was interrupted; replacing the process",
+    StopReason.ORPHANED: "the supervisor has exited",
+    StopReason.CODE_CHANGED: "the code has changed; replacing the process",
+    StopReason.LEAVE: "an operator requested shutdown",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

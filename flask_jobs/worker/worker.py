@@ -130,7 +130,7 @@ class Worker:
                 self._outage.log_giving_up()
             self._buffer.end()
             self._settle_all()
-            self._connection_events.stopping(self._settings.queues, reason=reason.value)
+            self._connection_events.stopping(self._settings.queues, reason=reason.value, description=reason.description)
             if not self._timer.is_interrupted:
                 self._hooks.call_remaining()
         return StopReason.INTERRUPTED if self._has_interrupted or self._settler.was_cut_short else reason

@@ -71,7 +71,7 @@ def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
         "INFO news (queue default, attempt 1) processed in … s",
         error,
         f"INFO news (queue default, attempt 1) released, due in … s: {limit}",
-        "INFO worker stopping on database: nothing is due",
+        "INFO worker stopping on database: no jobs are due",
     ]
     assert [line for line in story(caplog, "DEBUG") if "news" in line] == [
         "DEBUG news (queue default) dispatched",

@@ -56,7 +56,7 @@ def test_a_worker_runs_changed_code_with_its_next_job_and_cuts_none(shop: Any) -
         wait_until(lambda: shop.notes[-1] == "asleep")
         # The worker has imported this file in a job, and the supervisor not at all.
         (shop.folder / "texts.py").write_text("TEXT = 'changed'")
-        wait_until(lambda: "its code has changed, and a fresh process takes over" in log.read_text())
+        wait_until(lambda: "the code has changed; replacing the process" in log.read_text())
         shop.dispatch(shop.module.Note("second"))
         wait_until(lambda: len(shop.notes) == 3)
 

@@ -105,7 +105,7 @@ def test_an_idle_worker_leaves_at_once_when_it_is_told_to(shop: Any) -> None:
         wait_for_line(worker, "worker started")
         told = time.monotonic()
         worker.send_signal(signal.SIGINT)
-        wait_for_line(worker, "worker stopping on database: it was told to stop")
+        wait_for_line(worker, "worker stopping on database: a stop signal was received")
         took = time.monotonic() - told
 
         assert worker.wait(20) == 0

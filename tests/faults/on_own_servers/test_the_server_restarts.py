@@ -90,7 +90,7 @@ def test_a_server_that_stays_away_ends_the_worker_with_a_code_of_its_own(site: S
     assert worker.ended() == 3, worker.log
     assert time.monotonic() - stopped >= 1
     assert "Giving up: the store has been unavailable for" in worker.lines("ERROR")[0]
-    assert "the store was away for longer than it was to wait" in worker.log
+    assert "the store was unavailable for longer than --give-up-after" in worker.log
 
 
 @pytest.mark.slow

@@ -32,8 +32,8 @@ def test_replacing_a_process_doubles_no_job_and_the_supervisor_stays_small(site:
     ]
     per_process = [sum(line["pid"] == pid for line in ended) for pid in {line["pid"] for line in ended}]
     assert max(per_process) <= 20
-    assert "takes more memory than it was to" in worker.log
-    assert "as many jobs as one process was to" in worker.log
+    assert "memory limit was exceeded" in worker.log
+    assert "per-process job limit was reached" in worker.log
     assert after < before * 1.2
     assert worker.lines("WARNING") == []
 
@@ -50,5 +50,5 @@ def test_a_limit_below_the_size_of_the_app_leaves_each_process_one_job(site: Sit
 
     assert len({line["pid"] for line in site.ledger("begin")}) == 2
     assert site.sizes() == (0, 0, 0, 0)
-    assert worker.log.count("takes more memory than it was to") == 2 * int(threads)
+    assert worker.log.count("memory limit was exceeded") == 2 * int(threads)
     assert worker.log.count("worker started") == 3 * int(threads)

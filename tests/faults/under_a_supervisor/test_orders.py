@@ -47,9 +47,9 @@ def test_a_restart_ends_the_command_after_the_current_job(site: Site) -> None:
     assert still_there
     assert len(site.ledger("end", label="one")) == 1
     assert site.sizes() == (1, 0, 0, 0)
-    assert "Stopping because a restart was asked for: waiting for 1 running job.\n" in worker.log
-    assert "worker stopping on database: a restart was asked for" in worker.log
-    assert "told to stop" not in worker.log
+    assert "Stopping because a restart was requested: waiting for 1 running job.\n" in worker.log
+    assert "worker stopping on database: a restart was requested" in worker.log
+    assert "stop signal was received" not in worker.log
 
 
 def test_a_signal_amid_a_restart_is_a_stop_with_its_grace(site: Site) -> None:
@@ -57,7 +57,7 @@ def test_a_signal_amid_a_restart_is_a_stop_with_its_grace(site: Site) -> None:
     site.dispatch(Gated("one"), Gated("two"))
     wait_for(lambda: len(site.ledger("begin")) == 2)
     site.command("restart")
-    wait_for(lambda: "a restart was asked for: waiting for 2 running jobs.\n" in worker.log)
+    wait_for(lambda: "a restart was requested: waiting for 2 running jobs.\n" in worker.log)
 
     worker.process.send_signal(signal.SIGTERM)
 
@@ -74,7 +74,7 @@ def test_a_worker_that_is_too_large_from_the_start_hears_of_a_restart_while_it_w
     site.command("restart")
 
     assert worker.ended(20) == 0
-    assert "a restart was asked for" in worker.log
+    assert "a restart was requested" in worker.log
 
 
 def test_an_app_in_maintenance_gives_out_jobs_only_by_force(site: Site) -> None:

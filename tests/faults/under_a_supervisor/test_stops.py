@@ -33,7 +33,7 @@ def test_ctrl_c_lets_the_job_and_what_it_started_complete(site: Site) -> None:
     assert site.sizes() == (1, 0, 0, 0)
     assert "Traceback" not in busy.log + idle.log
     assert [worker.log.count("Stopping: ") for worker in (busy, idle)] == [1, 0]
-    assert busy.log.index("processed in") < busy.log.index("worker stopping on database: it was told to stop")
+    assert busy.log.index("processed in") < busy.log.index("worker stopping on database: a stop signal was received")
 
 
 @pytest.mark.parametrize("way", ["sleep", "swallow all"])

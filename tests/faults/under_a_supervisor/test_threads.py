@@ -83,7 +83,7 @@ def test_the_threads_of_a_process_run_no_more_jobs_than_it_is_to(site: Site) -> 
     assert worker.ended() == 0
     assert len({line["job"] for line in site.ledger("begin")}) == len(site.ledger("end")) == 5
     assert site.sizes() == (4, 0, 0, 0)
-    assert worker.log.count("as many jobs as it was to") == 4
+    assert worker.log.count("--max-jobs was reached") == 4
 
 
 def warm(site: Site) -> Worker:

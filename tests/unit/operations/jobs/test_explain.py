@@ -55,7 +55,10 @@ def entry(event: Event, reason: str = "because") -> Entry:
         (
             stored(State.READY, history=(entry(Event.INTERRUPTED, "the worker had to go"),)),
             None,
-            "Attempt 2 was interrupted (the worker had to go); it is due and waiting for a free worker on queue 'mail'.",
+            (
+                "Attempt 2 was interrupted (the worker had to go); "
+                "it is due and waiting for a free worker on queue 'mail'."
+            ),
         ),
         (
             stored(State.DELAYED, due=NOW + 300),
@@ -74,7 +77,8 @@ def entry(event: Event, reason: str = "because") -> Entry:
             stored(State.DELAYED, due=NOW + 40, history=(entry(Event.ERROR, "ValueError: no\n such card."),)),
             None,
             (
-                "Attempt 2 raised an error (ValueError: no such card); it is waiting for its next attempt and is due in 40 s."
+                "Attempt 2 raised an error (ValueError: no such card); "
+                "it is waiting for its next attempt and is due in 40 s."
             ),
         ),
         (
@@ -120,8 +124,8 @@ def entry(event: Event, reason: str = "because") -> Entry:
             failed(counters=Counters(attempts=1), hook=Hook.RAISED),
             None,
             (
-                "Failed permanently 2 h ago after 1 attempt with CardRefused: the card was refused; its failed() method "
-                "raised an error."
+                "Failed permanently 2 h ago after 1 attempt with CardRefused: the card was refused; "
+                "its failed() method raised an error."
             ),
         ),
         (
