@@ -256,13 +256,13 @@ def _why_not_released(case: _Case, outcome: Released, counters: Counters) -> str
     max_releases = case.options.max_releases
     if not outcome.started and max_releases is not None and counters.releases > max_releases:
         times = _times(counters.releases)
-        return f"it was put back {times} without its body having run, and max_releases is {max_releases}"
+        return f"it was released {times} without its body having run, and max_releases is {max_releases}"
     if (outcome.started or outcome.spends) and case.is_last_attempt():
         limit = _attempt_limit(case.reservation, case.options)
-        what = "it released itself" if outcome.started else "it was put back"
+        what = "it released itself" if outcome.started else "it was released"
         return f"{what} in its last attempt, and max_attempts is {limit}"
     if case.is_past_deadline(outcome.delay):
-        return "it was to be put back until after the deadline of its retry_until"
+        return "it would have been released until after the deadline of its retry_until"
     return None
 
 

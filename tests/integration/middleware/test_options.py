@@ -292,7 +292,7 @@ def test_a_release_costs_an_attempt_if_the_app_or_the_middleware_says_so(open_on
     assert first.settlement.counters.releases == 1
     if spends:
         last.assert_failed()
-        assert "it was put back in its last attempt, and max_attempts is 2" in str(last)
+        assert "it was released in its last attempt, and max_attempts is 2" in str(last)
     else:
         last.assert_released()
 

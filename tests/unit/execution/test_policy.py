@@ -123,7 +123,7 @@ def test_a_job_that_is_put_back_in_its_last_attempt_fails_where_that_costs_one()
         decide(reservation(attempts=2), Released(30, "busy", started=False, spends=True), options(max_attempts=2))
     )
 
-    assert "it was put back in its last attempt, and max_attempts is 2" in got.error.message
+    assert "it was released in its last attempt, and max_attempts is 2" in got.error.message
 
 
 def test_more_releases_than_max_releases_fail_and_say_so():
@@ -134,7 +134,7 @@ def test_more_releases_than_max_releases_fail_and_say_so():
     beyond = failed(decide(reservation(releases=2), outcome, given))
 
     assert isinstance(within, Release)
-    assert "put back 3 times" in beyond.error.message
+    assert "released 3 times" in beyond.error.message
     assert "max_releases is 2" in beyond.error.message
     assert beyond.error.causes[-1] == "attempt 1 released: rate limited"
 
