@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from .registry.consumers import Message
     from .registry.limits import Limit
     from .registry.schedules import next_tick
+    from .testing.fake import FakeQueue
 
 __all__ = [
     "Access",
@@ -86,6 +87,7 @@ __all__ = [
     "Dispatched",
     "FailJob",
     "FailOnException",
+    "FakeQueue",
     "InvalidArgument",
     "Job",
     "JobInfo",
@@ -173,7 +175,7 @@ if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
 
     def __getattr__(name: str) -> object:
         if name in __all__:
-            for module in _MODULES:
+            for module in ("testing.fake",) if name == "FakeQueue" else _MODULES:  # only tests need the fake
                 members = vars(import_module(f".{module}", __name__))
                 globals().update({public: members[public] for public in __all__ if public in members})
             return globals()[name]

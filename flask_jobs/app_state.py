@@ -6,13 +6,16 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
-from flask import Flask, current_app, has_app_context, request_started
+from flask import Flask, appcontext_pushed, current_app, has_app_context, has_request_context, request_started
+from flask.ctx import AppContext
+from flask.globals import app_ctx
 
 from . import config, drivers, log
 from .config import ConnectionSettings
@@ -58,6 +61,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 EXTENSION = "flask_jobs"
+
+_in_job = ContextVar("flask_jobs.in_job", default=False)
 
 D = TypeVar("D", bound=Driver)
 
@@ -223,7 +228,8 @@ class AppState:
             find_redactor=lambda envelope: self.serializer.redactor(envelope),
             record_options=self.records.options_of,
             new_checkpoints=partial(Checkpoints, self, connection, simulation),
-            context=self.job_context,
+            context=self.job_context if self.config.base_url is None else self._attempt_context,
+            middleware=self.config.middleware,
             cleanup=lambda: self.sessions.remove(),
             expire_rows=lambda: self.sessions.expire_rows(),
             holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
@@ -260,14 +266,15 @@ class AppState:
         return None if batch_id is None else self.workflows.find_batch(batch_id, Options(connection=connection))
 
     def job_context(self) -> AbstractContextManager[object]:
-        """Make the app context of one attempt. External URLs follow JOBS_BASE_URL if it is set."""
+        """Make an app context like that of an attempt. External URLs follow JOBS_BASE_URL if it is set."""
         context = self.app.app_context()
         if self.config.base_url is not None:
-            parts = urlsplit(self.config.base_url)
-            context.url_adapter = self.app.url_map.bind(
-                parts.netloc, script_name=parts.path or "/", url_scheme=parts.scheme
-            )
+            _bind_urls(context, self.config.base_url)
         return context
+
+    def _attempt_context(self) -> AbstractContextManager[object]:
+        _in_job.set(True)  # needs no reset: each attempt has its own `contextvars.Context`
+        return self.app.app_context()
 
     @contextmanager
     def isolated_context(self) -> Iterator[None]:
@@ -281,17 +288,17 @@ class AppState:
     def check_job(self, job: Job, connection: NamedConnection) -> None:
         """Raise if a worker of this connection could not run the job."""
         cls = type(job)
-        if cls.middleware is not Job.middleware:
+        if cls.middleware is not Job.middleware or self.config.middleware:
             self.check_limiters(job)
         if record_options(cls) is not None:
             self.records.check(cls, connection.settings, connection.driver)
 
     def check_limiters(self, job: Job) -> None:
         """Raise if the job's middleware names a limiter that there is not, or is made with a wrong argument."""
-        if type(job).middleware is Job.middleware:
+        if type(job).middleware is Job.middleware and not self.config.middleware:
             return
         try:
-            layers = list(job.middleware())
+            layers = [*self.config.middleware, *job.middleware()]
         except InvalidArgument:
             raise
         except Exception:  # it may need what only a worker has, and is asked again there
@@ -391,12 +398,25 @@ class AppState:
             )
 
 
+def _bind_urls(context: AppContext, base_url: str) -> None:
+    parts = urlsplit(base_url)
+    context.url_adapter = context.app.url_map.bind(parts.netloc, script_name=parts.path or "/", url_scheme=parts.scheme)
+
+
+def _apply_base_url(app: Flask, **_: object) -> None:
+    """Apply JOBS_BASE_URL to the app context of an attempt, and to any that the job pushes itself."""
+    if _in_job.get() and not has_request_context():
+        _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)
+
+
 def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
     """Create the app's state, and watch the app's sessions as soon as they can be found."""
     if EXTENSION in app.extensions:
         raise ConfigurationError(f"The app {app.name!r} has its Jobs already: call init_app once, on one Jobs object.")
     state = AppState(app, registry, session, factories)
     app.extensions[EXTENSION] = state
+    if state.config.base_url is not None:
+        appcontext_pushed.connect(_apply_base_url, app)
 
     def begin() -> None:
         state.begin_before_savepoints()

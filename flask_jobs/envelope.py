@@ -107,7 +107,7 @@ class Envelope:
     id: str
     name: str
     queue: str
-    body: str
+    body: str = field(repr=False)  # error trackers send the repr of local variables
     retried_from: str | None = None
     ties: Ties | None = None
 

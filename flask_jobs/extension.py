@@ -27,6 +27,7 @@ from .migrations import exclude_tables_from_autogenerate
 from .pushes import Role
 from .records.info import JobInfo, Returns
 from .registry.consumers import Message, check_consumer
+from .registry.hints import explain_foreign_options
 from .registry.limits import LimiterFunction
 from .registry.options import options_of_dispatch
 from .registry.registry import Registry
@@ -216,6 +217,7 @@ class Jobs:
         """
         self._factories[driver] = checked(driver, factory)
 
+    @explain_foreign_options
     def dispatch(
         self,
         job: Job,
@@ -248,6 +250,7 @@ class Jobs:
         options = Options(queue, connection, delay, after_commit, front, id, session, overrides, expires)
         return self.state.dispatcher.dispatch(job, options)
 
+    @explain_foreign_options
     def dispatch_many(
         self,
         jobs: Iterable[Job],

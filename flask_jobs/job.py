@@ -10,10 +10,11 @@ import uuid
 import warnings
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dis import opmap
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import CodeType
-from typing import Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypeVar
 
 from .errors import InvalidArgument, UnrebuildableJob
 from .introspection import signature_of
@@ -26,6 +27,9 @@ T = TypeVar("T")
 Backoff = float | Sequence[float] | Callable[[int], float] | None
 
 Deadline = dt.datetime | dt.timedelta | Callable[[], "dt.datetime | dt.timedelta"] | None
+
+TASK_HOOKS = ("middleware", "failed", "tags")
+"""Methods of `Job` that a task sets through options."""
 
 # Only so many calls of a task are checked for a forgotten dispatch. The check takes longer than the rest of the call,
 # and the first calls show the mistake.
@@ -202,6 +206,13 @@ class Task(Generic[P, R]):
             _warn_if_thrown_away(job, self.__name__)
         return job
 
+    if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
+
+        def __getattr__(self, name: str) -> object:
+            is_foreign = name in {"delay", "apply_async", "enqueue"}
+            hint = f" Use jobs.dispatch({self.__name__}(...))." if is_foreign else ""
+            raise AttributeError(f"A task has no attribute {name!r}.{hint}")
+
 
 def body_of(cls: type[Job]) -> Callable[..., Any]:
     """Return the function of a task, or the `handle` method of any other job class."""
@@ -252,6 +263,7 @@ def task_job(function: Callable[..., Any], options: Mapping[str, object]) -> typ
     """Make a job class for the function, with `options` as its class attributes.
 
     The options `unique_id`, `partition_key` and `display_name` are functions, and called with the same arguments.
+    So are `middleware` and `tags`, unless they are lists, and `failed`, which takes the error first.
     """
     if isinstance(options.get("display_name"), str):
         raise InvalidArgument("display_name of a task must be a function that takes the arguments of the task.")
@@ -268,12 +280,54 @@ def task_job(function: Callable[..., Any], options: Mapping[str, object]) -> typ
         "__doc__": function.__doc__,
         **options,
         **methods,
+        **{name: _hook(name, options[name], signature) for name in TASK_HOOKS if name in options},
     }
     return type(function.__name__, (TaskJob,), members)
 
 
 def _method(function: Callable[..., Any]) -> Callable[[TaskJob], Any]:
     return lambda job: job.call_with_arguments(function)
+
+
+def _hook(name: str, given: object, signature: inspect.Signature) -> object:
+    """Return the method that implements one of the `TASK_HOOKS`."""
+    if given is None:
+        return getattr(Job, name)
+    if name == "middleware" and not inspect.isroutine(given) and not isinstance(given, partial):
+        given = checked_middleware(given, what="middleware")
+    if name != "failed" and isinstance(given, list | tuple):
+        return lambda job: given
+    function = _checked_hook(name, given, signature)
+
+    def method(job: TaskJob, *error: BaseException) -> object:
+        bound = inspect.BoundArguments(signature, dict(job.arguments))
+        bound.apply_defaults()
+        return function(*error, *bound.args, **bound.kwargs)
+
+    return method
+
+
+def _checked_hook(name: str, given: Any, signature: inspect.Signature) -> Any:
+    """Check the signature now, because the first call may come only when a job fails in production."""
+    leading = ["error"] if name == "failed" else []
+    named = {each.name: None for each in signature.parameters.values() if each.kind not in _VARIABLE}
+    sample = inspect.BoundArguments(signature, named)
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            signature_of(given, follow_wrapped=False).bind(*leading, *sample.args, **sample.kwargs)
+    except TypeError:
+        kind = "a function" if leading else "a list, or a function"
+        raise InvalidArgument(f"{name} must be {kind} that takes ({', '.join([*leading, *named])}).") from None
+    return given
+
+
+def checked_middleware(value: object, *, what: str) -> tuple[Middleware, ...]:
+    """Return a list of middleware as a tuple, or raise `InvalidArgument`."""
+    if isinstance(value, list | tuple) and all(hasattr(m, "handle") and not isinstance(m, type) for m in value):
+        return tuple(value)
+    raise InvalidArgument(
+        f"{what} must be a list of instances with a handle(job, call_next) method, such as [RateLimited('emails')]."
+    )
 
 
 def fields_of(job: Job) -> dict[str, object]:

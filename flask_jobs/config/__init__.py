@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from ..errors import ConfigurationError, InvalidArgument
 from ..introspection import signature_of
+from ..job import Middleware, checked_middleware
 from ..ticks import UTC, time_zone
 from ..validation import count, did_you_mean, queue_name, seconds
 from .normalize import DriverKeys, normalize
@@ -26,6 +27,7 @@ KEYS = (
     "JOBS_MAX_PAYLOAD",
     "JOBS_BASE_URL",
     "JOBS_STORE",
+    "JOBS_MIDDLEWARE",
     "JOBS_RELEASES_SPEND_ATTEMPTS",
     "JOBS_MAINTENANCE",
     "JOBS_TIMEZONE",
@@ -137,6 +139,7 @@ class Config:
     version: str | None = None
     trace: Literal["link", "parent"] | None = "link"
     trace_url: str | None = None
+    middleware: tuple[Middleware, ...] = ()
 
     def queue_is_late_after(self, queue: str) -> float:
         """Return for how many seconds a job of this queue may be due before the queue is late."""
@@ -183,6 +186,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         sign=_flag(source.get("JOBS_SIGN", True), "JOBS_SIGN"),
         max_payload=_checked(count, source.get("JOBS_MAX_PAYLOAD", 1_048_576), "JOBS_MAX_PAYLOAD"),
         base_url=_base_url(source.get("JOBS_BASE_URL")),
+        middleware=_checked(checked_middleware, source.get("JOBS_MIDDLEWARE", ()), "JOBS_MIDDLEWARE"),
         store=_store(source.get("JOBS_STORE"), connections),
         releases_spend=_flag(source.get("JOBS_RELEASES_SPEND_ATTEMPTS", False), "JOBS_RELEASES_SPEND_ATTEMPTS"),
         maintenance=_maintenance(source.get("JOBS_MAINTENANCE", False)),

@@ -6,7 +6,7 @@ Workers, the sync driver and the test tools all run jobs through `Executor`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
@@ -27,12 +27,12 @@ from ..errors import (
     UnrebuildableJob,
 )
 from ..events import JobEvents, log_fields
-from ..job import Job
+from ..job import Job, Middleware
 from ..redaction import Redactor, current_redactor, redact
 from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
-from . import policy
+from . import policy, sentry
 from .coroutines import await_result
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
 from .pipeline import GRACE, JobRun, Timer, never, untimed
@@ -59,6 +59,7 @@ class Executor:
     redactor for a job's sensitive values.
     `expire_rows` and `holds_sqlite_lock` are those of the app's `Sessions`. `record_options` looks up
     `keep_result` and `atomic` by a job's name, and `new_checkpoints` opens the record of an attempt.
+    `middleware` wraps every job.
     """
 
     def __init__(
@@ -76,7 +77,9 @@ class Executor:
         find_redactor: Callable[[Envelope], Redactor | None] = lambda envelope: None,
         record_options: Callable[[str], RecordOptions | None] = lambda name: None,
         new_checkpoints: Callable[[JobRun], Checkpoints] | None = None,
+        middleware: Sequence[Middleware] = (),
     ) -> None:
+        self._middleware = middleware
         self._record_options = record_options
         self._new_checkpoints = new_checkpoints
         self._find_redactor = find_redactor
@@ -124,12 +127,15 @@ class Executor:
             self._find_batch,
             self._expire_rows,
             self._new_checkpoints,
+            self._middleware,
         )
         attempt: AttemptCall = partial(self._attempt, run, defaults, started_at)
         if self._run_in_span is not None:
             attempt = partial(self._run_in_span, run, attempt)
+        scope = sentry.new_scope(reservation, self._find_redactor)
+        call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         try:
-            Context().run(self._call_in_app, reservation, attempt, run.run_cleanups)
+            Context().run(call_in_app, reservation, attempt, run.run_cleanups)
         except BaseException as error:  # an error while making the app context fails this attempt as well
             if run.outcome is not None:  # the attempt had ended: this is a KeyboardInterrupt during the teardown
                 raise
@@ -145,6 +151,7 @@ class Executor:
             started_at,
             run.redactor,
             run.checkpoints,
+            scope,
         )
 
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
@@ -208,7 +215,9 @@ class Executor:
         def call() -> None:
             answer[0] = self._call_failed(reservation, error, timer, limit)
 
-        _log_errors(Context().run, "failed() of a job", reservation, self._call_in_app, reservation, call)
+        scope = sentry.new_scope(reservation, self._find_redactor)
+        call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
+        _log_errors(Context().run, "failed() of a job", reservation, call_in_app, reservation, call)
         return answer[0]
 
     def _call_failed(
@@ -274,6 +283,7 @@ class Attempt:
     started_at: float = 0.0
     redactor: Redactor | None = None
     checkpoints: Checkpoints | None = None
+    sentry_scope: sentry.SentryScope | None = None
 
     def run_undo(self) -> None:
         """Cancel the job's bookings, because it will not be released. Never raises: bookings expire by themselves."""

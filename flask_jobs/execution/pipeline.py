@@ -86,6 +86,7 @@ class JobRun:
         find_batch: Callable[[str | None], Batch | None],
         expire_rows: Callable[[], None],
         new_checkpoints: Callable[[JobRun], Checkpoints] | None,
+        app_middleware: Sequence[Middleware],
     ) -> None:
         self.reservation = reservation
         self._report = report
@@ -99,6 +100,7 @@ class JobRun:
         self._find_batch = find_batch
         self._expire_rows = expire_rows
         self._new_checkpoints = new_checkpoints
+        self._app_middleware = app_middleware
 
     @property
     def driver(self) -> Driver | None:
@@ -238,10 +240,10 @@ class JobRun:
     def _call_middleware(self) -> None:
         job = self.job
         assert job is not None
-        if type(job).middleware is Job.middleware:
+        if type(job).middleware is Job.middleware and not self._app_middleware:
             self._call_body()
         else:
-            self._call_layer(tuple(job.middleware()), 0)
+            self._call_layer((*self._app_middleware, *job.middleware()), 0)
 
     def _call_layer(self, layers: Sequence[Middleware], index: int) -> None:
         if index == len(layers):

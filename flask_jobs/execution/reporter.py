@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import assert_never
 
 from ..envelope import Ack, Fail, Followed, Release, Settled, Settlement, instant
 from ..events import JobEvents, has_success_listeners
 from ..redaction import redacting
-from . import policy
+from . import policy, sentry
 from .executor import Attempt, AttemptAndSettlement
 from .outcome import Interrupted, Skipped, TimedOut
 
@@ -38,17 +39,17 @@ class OutcomeReporter:
         for attempt, settlement in ended:
             if settlement.reservation.receipt in stale:
                 self.report_lost(attempt, settlement, LEASE_PASSED, known=True)
-            elif attempt.redactor is None:
+            elif attempt.redactor is None and attempt.sentry_scope is None:
                 self._report(attempt, settlement)
             else:
-                with redacting(attempt.redactor):
+                with redacting(attempt.redactor), _in_scope(attempt):
                     self._report(attempt, settlement)
         for followed in settled.followed:
             self._report_followed(followed)
 
     def report_lost(self, attempt: Attempt, settlement: Settlement, reason: str, *, known: bool) -> None:
         """Report a settlement that changed nothing (`known`), or that may or may not have reached the store."""
-        with redacting(attempt.redactor):
+        with redacting(attempt.redactor), _in_scope(attempt):
             self._events.settlement_lost(
                 settlement.reservation,
                 job=attempt.job,
@@ -79,8 +80,10 @@ class OutcomeReporter:
                 )
             case Fail():
                 error = policy.final_error(attempt.outcome, settlement.error)
-                self._call_failed(attempt, settlement, error)
-                self._events.failed(reservation, job=attempt.job, error=error)
+                scope = attempt.sentry_scope or sentry.new_scope(reservation)  # a dead worker leaves none
+                with scope.reporting(error, is_decoded=attempt.job is not None) if scope else nullcontext():
+                    self._call_failed(attempt, settlement, error)
+                    self._events.failed(reservation, job=attempt.job, error=error)
             case _:
                 assert_never(settlement)
 
@@ -99,3 +102,7 @@ class OutcomeReporter:
             self._events.dispatched(followed.envelope)
         else:
             self._events.discarded_duplicate(followed.envelope, holder=followed.holder)
+
+
+def _in_scope(attempt: Attempt) -> AbstractContextManager[object]:
+    return nullcontext() if attempt.sentry_scope is None else attempt.sentry_scope.entered()

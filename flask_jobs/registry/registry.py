@@ -6,21 +6,19 @@ stored name, and a replaced name stays as an alias.
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import re
-import types
-import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered, UnknownJob, UnrebuildableJob
-from ..job import Job, Task, require_no_arguments, task_job
+from ..job import TASK_HOOKS, Job, Task, require_no_arguments, task_job
 from ..validation import did_you_mean, is_reload, require_called
 from ..validation import job_name as checked_name
 from .carried import CarriedValues
 from .consumers import Consumers
+from .hints import FOREIGN_OPTIONS, warn_of_misspellings
 from .limits import Limiters
 from .schedules import Schedules
 
@@ -32,7 +30,7 @@ T = TypeVar("T")
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
 
-OPTIONS = (*Job.__annotations__, "unique_id", "partition_key", "display_name")
+OPTIONS = (*Job.__annotations__, "unique_id", "partition_key", "display_name", *TASK_HOOKS)
 """The options that a job class or `task()` may set."""
 
 
@@ -104,7 +102,7 @@ class JobNames:
             self._check_version(cls)
             require_no_arguments(cls)
             self._add(name, cls, aliases)
-            _warn_of_misspellings(cls, stacklevel=2)
+            warn_of_misspellings(cls, stacklevel=2)
             return cls
 
         return add
@@ -119,7 +117,7 @@ class JobNames:
         require_called(name, "@jobs.task")
         for option in options:
             if option not in OPTIONS:
-                hint = did_you_mean(option, OPTIONS)
+                hint = FOREIGN_OPTIONS.get(option) or did_you_mean(option, OPTIONS)
                 raise InvalidArgument(f"A job has no option {option!r}.{hint} Known are {', '.join(OPTIONS)}.")
 
         def add(function: Callable[P, R]) -> Task[P, R]:
@@ -268,7 +266,7 @@ class ValueCodecs:
         self._by_class: dict[type, ValueCodec] = {}
 
     def codec(self, cls: type[T], name: str, encode: Callable[[T], object], decode: Callable[[Any], T]) -> None:
-        """Store values of exactly this class in the form that `encode` returns. `decode` rebuilds the value.
+        """Store values of this class in the form that `encode` returns. `decode` rebuilds the value.
 
         `encode` may return anything storable, including values that have a codec themselves.
         """
@@ -276,12 +274,27 @@ class ValueCodecs:
             raise InvalidArgument(f"A codec needs a class of the application, not {_described(cls)}.")
         if not (callable(encode) and callable(decode)):
             raise InvalidArgument(f"The codec {name!r} needs two functions: encode and decode.")
+        try:
+            issubclass(ValueCodec, cls)
+        except TypeError:  # a Protocol or TypedDict
+            raise InvalidArgument(
+                f"The codec {name!r} would never apply: no value has the type {cls.__qualname__} at run time. "
+                "Register it for a concrete class."
+            ) from None
         self._codecs.add(name, cls)
         self._by_class[cls] = ValueCodec(name, cls, encode, decode)
 
     def codec_of(self, cls: type) -> ValueCodec | None:
         """Return the codec of exactly this class, or None."""
         return self._by_class.get(cls)
+
+    def base_codec_of(self, cls: type) -> ValueCodec | None:
+        """Return the codec of this class or its most specific base class, which may be an abstract one."""
+        found = None
+        for base, codec in self._by_class.items():
+            if issubclass(cls, base) and (found is None or issubclass(base, found.cls)):
+                found = codec
+        return found
 
     def codec_named(self, name: str) -> ValueCodec | None:
         """Return the codec for a stored name, or None."""
@@ -312,48 +325,3 @@ def _described(thing: object) -> str:
     if isinstance(thing, type) or inspect.isroutine(thing):
         return repr(getattr(thing, "__qualname__", type(thing).__qualname__))
     return f"an object of type {type(thing).__qualname__}"
-
-
-_JOB_MEMBERS = [name for name in dir(Job) if not name.startswith("_")]
-
-
-def _warn_of_misspellings(cls: type[Job], *, stacklevel: int) -> None:
-    """Warn of each class attribute whose name is one letter, or two swapped letters, away from that of an option.
-
-    This is not an error, because the job's own code, a middleware or a template may use the attribute.
-    """
-    for message in find_misspellings(cls):
-        warnings.warn(message, stacklevel=stacklevel + 1)
-
-
-def find_misspellings(cls: type[Job]) -> Iterator[str]:
-    """Yield a message for each class attribute that looks like a misspelled option."""
-    own = cls.__mro__[: cls.__mro__.index(Job)]
-    names = {name: owner for owner in reversed(own) for name in vars(owner) if _may_be_option(name, owner)}
-    for name in sorted(names):
-        option = next((option for option in _JOB_MEMBERS if _is_misspelling(name.lower(), option)), None)
-        if option is not None:
-            kind = "a method" if inspect.isfunction(getattr(Job, option, None)) else "an option"
-            yield (
-                f"{names[name].__qualname__}.{name} is not {kind} of a job. Did you mean {option!r}? "
-                "If not, choose a name that is less similar."
-            )
-
-
-def _may_be_option(name: str, owner: type) -> bool:
-    """Whether the attribute may be a misspelled option: not an option, not private, and not a field of instances."""
-    is_data = isinstance(vars(owner)[name], types.MemberDescriptorType)
-    if dataclasses.is_dataclass(owner):
-        is_data |= any(field.name == name for field in dataclasses.fields(owner))
-    return not name.startswith("_") and name not in _JOB_MEMBERS and not is_data
-
-
-def _is_misspelling(name: str, option: str) -> bool:
-    # One letter more or less at the end of a word makes another word, such as "queued", "handler" or "tag".
-    if "_" not in option and (name[:-1] == option or name + "s" == option):
-        return False
-    if len(name) != len(option):
-        shorter, longer = sorted((name, option), key=len)
-        return any(longer[:at] + longer[at + 1 :] == shorter for at in range(len(longer)))
-    different = [pair for pair in zip(name, option, strict=True) if pair[0] != pair[1]]
-    return len(different) == 1 or (len(different) == 2 and different[0] == different[1][::-1])

@@ -1,4 +1,4 @@
-"""The enums and dataclasses that the annotation of a field allows.
+"""The enums, dataclasses and pydantic models that the annotation of a field allows.
 
 A stored value holds only the name of its class. The annotation decides which class has this name, so that a payload
 cannot choose other classes.
@@ -17,6 +17,7 @@ from typing import Any
 
 from ..introspection import annotations_of
 from ..job import TaskJob
+from . import pydantic_models
 
 _Names = dict[str, Any]
 
@@ -38,7 +39,7 @@ class Candidates:
 
     @property
     def dataclasses(self) -> list[type]:
-        """The dataclasses among the classes."""
+        """The dataclasses and pydantic types among the classes."""
         return [cls for cls in self.classes if not issubclass(cls, Enum)]
 
     def __or__(self, other: Candidates) -> Candidates:
@@ -114,6 +115,9 @@ def _sources(owner: type) -> Iterator[tuple[Mapping[str, Any], _Names]]:
     if issubclass(owner, TaskJob):
         yield _of_function(owner.function)
         return
+    if pydantic_models.is_model(owner):
+        yield pydantic_models.field_types(owner), {}
+        return
     for cls in owner.__mro__:
         module = sys.modules.get(cls.__module__)
         yield annotations_of(cls), _Names({**vars(cls), cls.__name__: cls, **(vars(module) if module else {})})
@@ -151,7 +155,11 @@ def _candidates(annotation: object, names: _Names) -> Candidates:
         found = list(_classes_in(_resolve(annotation, names)))
     except Exception:  # an annotation is any expression, and evaluating it may raise anything
         return Candidates(unclear=True)
-    usable = [cls for cls in found if issubclass(cls, Enum) or dataclasses.is_dataclass(cls)]
+    usable = [
+        cls
+        for cls in found
+        if issubclass(cls, Enum) or dataclasses.is_dataclass(cls) or pydantic_models.is_supported(cls)
+    ]
     return Candidates(tuple(dict.fromkeys(usable)), unclear=_Unknown in found)
 
 

@@ -13,6 +13,7 @@ import re
 import uuid
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypeAlias
 from zoneinfo import ZoneInfo
 
@@ -236,6 +237,7 @@ SCALAR_TYPES = (
     ScalarType("$timedelta", dt.timedelta, _write_timedelta, _read_timedelta),
     ScalarType("$decimal", decimal.Decimal, str, _read_decimal),
     ScalarType("$uuid", uuid.UUID, str, _read_uuid),
+    ScalarType("$path", type(Path()), Path.as_posix, Path),
 )
 
 # This module may be imported while freezegun is active.

@@ -9,6 +9,7 @@ from typing import Any
 from ..errors import UnrebuildableJob
 from ..job import rebuild
 from ..registry.registry import Registry
+from . import pydantic_models
 from .annotations import Annotations, Scope
 from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, path_step
 
@@ -127,7 +128,7 @@ class Decoder:
         cls = _named(name, self._annotations.for_decoding(*scope).dataclasses)
         fields = self.fields(cls, _object(stored), _enter(depth))
         try:
-            return rebuild(cls, fields)
+            return pydantic_models.rebuild(cls, fields) if pydantic_models.is_supported(cls) else rebuild(cls, fields)
         except UnrebuildableJob as error:
             raise InvalidValue(f"cannot be rebuilt: {error}") from error
 

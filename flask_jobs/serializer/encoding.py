@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import dataclasses
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, MappingView, Sequence, Set
 from enum import Enum
+from io import IOBase
+from pathlib import PurePath
 from typing import Any
 
+from werkzeug.datastructures import FileStorage
 from werkzeug.local import LocalProxy
 
 from ..errors import NotRegistered, UnserializableJob
 from ..job import attributes_of
 from ..registry.registry import Registry, ValueCodec, kebab
+from . import pydantic_models
 from .annotations import RETURN, Annotations, Scope
 from .codec import (
     DEPTH,
@@ -68,7 +72,7 @@ class Encoder:
         return self._tagged(value, unfrozen(cls), depth, scope)
 
     def _tagged(self, value: Any, cls: type, depth: int, scope: Scope) -> JSON:
-        codec = self._registry.codec_of(cls)
+        codec = self._registry.codec_of(cls) or self._inherited_codec(value, cls)
         if codec is not None:
             return self._with_codec(codec, value, depth, scope)
         kind = SCALARS_BY_CLASS.get(cls)
@@ -85,6 +89,26 @@ class Encoder:
                     return _WRITERS[base](self, value, depth, scope)
         return self._object(value, depth, scope)
 
+    def _inherited_codec(self, value: object, cls: type) -> ValueCodec | None:
+        """Return the codec of a base class if it restores this subclass. If not, use a native format or raise."""
+        codec = self._registry.base_codec_of(cls)
+        if codec is None or self._registry.model_of(cls) is not None:
+            return None
+        cause = None
+        try:
+            if unfrozen(type(codec.decode(codec.encode(value)))) is cls:
+                return codec
+        except Exception as error:  # functions of the application, which may raise anything
+            cause = error
+        # For example, a codec for `date` must not break `datetime`.
+        is_native = cls in _SCALARS or issubclass(cls, Enum | LocalProxy) or cls.__module__.startswith("sqlalchemy.")
+        if (is_native and not issubclass(cls, PurePath)) or dataclasses.is_dataclass(cls):
+            return None
+        raise InvalidValue(
+            f"is of type {cls.__qualname__}, which cannot be stored: the codec {codec.name!r} of its base class does "
+            f"not restore that type. Make `decode` return it, or {_advice(cls)}"
+        ) from cause
+
     def _object(self, value: object, depth: int, scope: Scope) -> JSON:
         try:
             reference = self._references.identify(value)
@@ -93,7 +117,9 @@ class Encoder:
         if reference is not None:
             return {"$model": [reference.model, [self._value(part, DEPTH, scope) for part in reference.identity]]}
         if dataclasses.is_dataclass(value) and not isinstance(value, type):
-            return self._dataclass(value, depth, scope)
+            return self._dataclass(type(value), attributes_of(value), depth, scope)
+        if pydantic_models.is_supported(type(value)):
+            return self._dataclass(type(value), pydantic_models.fields_of(value), depth, scope)
         raise InvalidValue(_unsupported_type(value))
 
     def _bytes(self, value: bytes, depth: int, scope: Scope) -> JSON:
@@ -153,7 +179,7 @@ class Encoder:
 
     def _key(self, key: object, depth: int, scope: Scope) -> JSON:
         cls: type = unfrozen(type(key))
-        if key is None or cls in _SCALARS or isinstance(key, Enum):
+        if key is None or cls in _SCALARS or isinstance(key, Enum) or self._registry.base_codec_of(cls):
             return self._value(key, depth, scope)
         raise InvalidValue(
             f"is a key of type {cls.__qualname__}; a key must be a value without parts, such as a string, a number or "
@@ -171,10 +197,8 @@ class Encoder:
             invalid.add_step(".value")
             raise
 
-    def _dataclass(self, value: object, depth: int, scope: Scope) -> JSON:
-        cls: type = type(value)
+    def _dataclass(self, cls: type, attributes: Mapping[str, object], depth: int, scope: Scope) -> JSON:
         self._check_annotated(cls, self._annotations.for_encoding(*scope).dataclasses, scope)
-        attributes = attributes_of(value)
         return {"$data": [cls.__name__, self.fields(cls, attributes, self._enter(depth, len(attributes)))]}
 
     def _check_annotated(self, cls: type, candidates: Iterable[type], scope: Scope) -> None:
@@ -254,8 +278,25 @@ def _unsupported_type(value: object) -> str:
         convert = f"Pass {near.__name__}(...)" if near.__module__ == "builtins" else "Convert it"
         said = f"is of type {cls.__qualname__}, and would be restored as a plain {near.__name__}"
         return f"{said}. {convert}, or {_advice(cls)}"
-    convert = "Pass list(...) of it" if isinstance(value, Iterable) else "Give the job plain values"
+    if isinstance(value, IOBase | FileStorage):
+        return f"is of type {cls.__qualname__}, which cannot be stored. Save the file and pass its path."
+    convert = _conversion(value)
     return f"is of type {cls.__qualname__}, which cannot be stored. {convert}, or {_advice(cls)}"
+
+
+def _conversion(value: object) -> str:
+    """Suggest a conversion that keeps the content. Being iterable is not enough: so is a lazy string."""
+    cls = type(value)
+    if isinstance(value, PurePath) or hasattr(cls, "__html__") or hasattr(cls, "casefold") or "LazyStr" in cls.__name__:
+        return "Pass str(...) of it"
+    if isinstance(value, bytearray | memoryview):
+        return "Pass bytes(...) of it"
+    if isinstance(value, Mapping):
+        return "Pass dict(...) of it"
+    is_query = isinstance(value, Iterable) and "sqlalchemy" in cls.__module__
+    if is_query or isinstance(value, Iterator | Sequence | Set | MappingView):
+        return "Pass list(...) of it"
+    return "Give the job plain values"
 
 
 def _advice(cls: type) -> str:

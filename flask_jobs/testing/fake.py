@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from datetime import datetime, timedelta
-from functools import partial
-from typing import Any
+from functools import partial, wraps
+from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-from ..app_state import AppState
+from flask import current_app, has_app_context
+
+from ..app_state import EXTENSION, AppState
 from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, answered_pushes
 from ..dispatch.transactions import queued_for
@@ -43,13 +45,36 @@ __tracebackhide__ = True  # pytest shows the failed assertion in the test, and n
 
 JobKind = type[Job] | Task[Any, Any] | str
 
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class _HybridMethod(Protocol[P, R_co]):
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, R_co]: ...
+
+
+def _hybrid(method: Callable[Concatenate[FakeQueue, P], R_co]) -> _HybridMethod[P, R_co]:
+    """Allow calling the method on the class, where it applies to the active fake."""
+
+    @wraps(method)
+    def call(*args: Any, **kwargs: Any) -> object:
+        if args and isinstance(args[0], FakeQueue):
+            return method(*args, **kwargs)
+        return method(FakeQueue._find_active(), *args, **kwargs)
+
+    return cast("_HybridMethod[P, R_co]", call)
+
 
 class FakeQueue:
     """The jobs that a fake has recorded: they are serialized, kept in memory, and run on demand.
 
     In the methods, `job` is a job class, a task function or a registered name. `where` is called with the rebuilt job,
     whose models are loaded. Of a row that is gone it can read the primary key.
+
+    Called on the class, as in ``FakeQueue.assert_pushed(SendInvoice)``, an assertion applies to the active fake.
     """
+
+    _active: ClassVar[list[FakeQueue]] = []
 
     def __init__(self, state: AppState, recording: Recording | None = None) -> None:
         self._state = state
@@ -64,46 +89,72 @@ class FakeQueue:
         """Replace connections within the block: see `Jobs.fake`. Blocks can be nested."""
         queue = cls(state)
         queue._replacement = queue._replacing(only, connection)
-        with state.connections.diverted(queue._replacement):
-            yield queue
+        cls._active.append(queue)
+        try:
+            with state.connections.diverted(queue._replacement):
+                yield queue
+        finally:
+            cls._active.remove(queue)
 
+    @classmethod
+    def _find_active(cls) -> FakeQueue:
+        """Return the innermost fake (of the current app, if there is one), or a fake default connection."""
+        state = current_app.extensions.get(EXTENSION) if has_app_context() else None
+        for queue in reversed(cls._active):
+            if state is None or queue._state is state:
+                return queue
+        if state is not None and state.connections.settings(None).driver == "fake":
+            return queue_of(state, None)
+        raise ConfigurationError(
+            "No fake queue is active. Add the `jobs_fake` fixture to the test, or assert inside `with jobs.fake():`."
+        )
+
+    @_hybrid
     def pushed(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
         """The pushed jobs in order: all, or those of one kind."""
         return self._matching(self._recorded(self._recording.pushed), job, where)
 
+    @_hybrid
     def duplicates(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
         """The jobs that were dropped because another job, their `holder`, held their unique key, in order."""
         return self._matching(self._recorded(self._recording.duplicates), job, where)
 
+    @_hybrid
     def cancelled(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
         """The jobs that were pushed and then cancelled, in order. `pushed` returns them, too."""
         return [push for push in self.pushed(job, where) if push.id in self._recording.cancelled_ids]
 
+    @_hybrid
     def has_pushed(self, job: JobKind, where: Condition | None = None) -> bool:
         """Whether a matching job was pushed."""
         return bool(self.pushed(job, where))
 
+    @_hybrid
     def assert_pushed(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed."""
         if not self.pushed(job, where):
             self._fail(f"{_title(job)} was not pushed{_condition_text(where)}", job, where)
 
+    @_hybrid
     def assert_not_pushed(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that no matching job was pushed."""
         found = self.pushed(job, where)
         if found:
             raise AssertionError(f"{_title(job)} was pushed{_condition_text(where)}:\n{pushed_text(found)}")
 
+    @_hybrid
     def assert_pushed_once(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that exactly one matching job was pushed."""
         self.assert_pushed_times(job, 1, where)
 
+    @_hybrid
     def assert_pushed_times(self, job: JobKind, times: int, where: Condition | None = None) -> None:
         """Assert that exactly `times` matching jobs were pushed."""
         found = len(self.pushed(job, where))
         if found != times:
             self._fail(f"{_title(job)} was pushed {found} times{_condition_text(where)}, not {times}", job, where)
 
+    @_hybrid
     def assert_pushed_on(self, queue: str, job: JobKind, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed on this queue."""
         if not any(p.queue == queue for p in self.pushed(job, where)):
@@ -114,6 +165,7 @@ class FakeQueue:
                 differs=lambda push: f"it is on the queue {push.queue!r}, not {queue!r}",
             )
 
+    @_hybrid
     def assert_pushed_in(
         self, job: JobKind, seconds: float | timedelta, delta: float = 1.0, where: Condition | None = None
     ) -> None:
@@ -128,6 +180,7 @@ class FakeQueue:
                 distance=lambda push: abs(push.delay - wanted),
             )
 
+    @_hybrid
     def assert_pushed_after_commit(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed after it had waited for a commit."""
         if not any(p.after_commit for p in self.pushed(job, where)):
@@ -138,18 +191,21 @@ class FakeQueue:
                 differs=lambda push: "it was pushed at once, because no transaction with changes was open",
             )
 
+    @_hybrid
     def assert_duplicate(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that at least one matching job was dropped because another job held its unique key."""
         if not self.duplicates(job, where):
             dropped = pushed_text(self.duplicates(), nothing="No job was dropped as a duplicate.")
             raise AssertionError(f"{_title(job)} was not dispatched as a duplicate{_condition_text(where)}.\n{dropped}")
 
+    @_hybrid
     def assert_cancelled(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed and then cancelled."""
         if not self.cancelled(job, where):
             gone = pushed_text(self.cancelled(), nothing="No job was cancelled.")
             raise AssertionError(f"{_title(job)} was not cancelled{_condition_text(where)}.\n{gone}")
 
+    @_hybrid
     def assert_chained(self, jobs: Sequence[JobKind], where: Condition | None = None) -> None:
         """Assert that a chain of exactly these jobs was dispatched, in this order. `where` gets its first job."""
         names = list(map(self._name, jobs))
@@ -159,6 +215,7 @@ class FakeQueue:
                 f"The chain {wanted} was not dispatched{_condition_text(where)}.\n{chains_text(self.chains)}"
             )
 
+    @_hybrid
     def assert_batched(self, jobs: Sequence[JobKind], where: Callable[[PushedBatch], bool] | None = None) -> None:
         """Assert that a batch of exactly these jobs was dispatched, in any order. `where` gets the batch."""
         names = list(map(self._name, jobs))
@@ -186,10 +243,12 @@ class FakeQueue:
             if isinstance(one.package, ChainPush)
         ]
 
+    @_hybrid
     def assert_nothing_pushed(self) -> None:
         """Assert that no job was pushed."""
         self.assert_count(0)
 
+    @_hybrid
     def assert_count(self, count: int) -> None:
         """Assert that exactly `count` jobs of any kind were pushed."""
         pushed = self.pushed()

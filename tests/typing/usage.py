@@ -254,6 +254,8 @@ def testing(jobs_fake: FakeQueue) -> None:
     with jobs.fake() as queue:
         assert_type(queue, FakeQueue)
     jobs_fake.assert_pushed(Send)
+    FakeQueue.assert_pushed(Send)
+    FakeQueue.assert_pushed(Order)  # type: ignore[arg-type]
     jobs_fake.assert_pushed("send", lambda job: job.token == "t")
     jobs_fake.assert_pushed_times(nightly, 2)
     jobs_fake.assert_pushed_once(Send, where=lambda job: True)

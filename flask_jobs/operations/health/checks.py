@@ -14,7 +14,8 @@ from ...errors import CapabilityMissing, ConfigurationError, ConnectionLost, Inv
 from ...introspection import signature_of
 from ...job import Job
 from ...registry import options
-from ...registry.registry import Registry, find_misspellings
+from ...registry.hints import find_misspellings
+from ...registry.registry import Registry
 from ...worker.settings import check_timeouts, job_timeouts
 from ..findings import Finding
 from ..records.notes import store_time

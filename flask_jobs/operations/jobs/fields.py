@@ -16,12 +16,14 @@ from contextlib import suppress
 from dataclasses import dataclass, is_dataclass
 from enum import Enum
 from itertools import repeat
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ...errors import InvalidArgument, ModelNotFound, UnknownJob, UnrebuildableJob
 from ...introspection import annotations_of, signature_of
 from ...job import Job, TaskJob, attributes_of, rebuild
 from ...registry.registry import Registry
+from ...serializer import pydantic_models
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -255,9 +257,18 @@ def _convert(kind: Any, given: object) -> object:
         return _choose([(member.value, member) for member in kind], given, kind.__members__)
     if isinstance(value, dict) and is_dataclass(kind):
         return kind(**{name: _convert(_annotation(kind.__init__, name), item) for name, item in value.items()})
+    if pydantic_models.is_supported(kind):
+        return _validate(kind, value)
     if kind is str:
         return given.text if isinstance(given, FieldText) and not isinstance(value, str) else value
     return _parse(kind, given, value) if kind in _PARSERS else value
+
+
+def _validate(kind: Any, value: object) -> object:
+    try:
+        return kind.model_validate(value) if pydantic_models.is_model(kind) else kind(value)
+    except (TypeError, ValueError):
+        raise _ConversionError(f"a valid {kind.__name__}") from None
 
 
 def _convert_to_union(kinds: tuple[Any, ...], given: object) -> object:
@@ -327,4 +338,5 @@ _PARSERS: Mapping[type, tuple[Callable[[str], object], str]] = {
     dt.time: (dt.time.fromisoformat, "a time, such as 09:30"),
     dt.timedelta: (lambda text: dt.timedelta(seconds=float(text)), "a number of seconds"),
     uuid.UUID: (uuid.UUID, "a UUID"),
+    **dict.fromkeys((Path, type(Path())), (Path, "a path")),
 }

@@ -1,0 +1,113 @@
+"""Gives each attempt its own Sentry scope, if the application has initialized sentry-sdk 2 or later."""
+
+from __future__ import annotations
+
+import datetime as dt
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
+
+from ..envelope import Envelope, Reservation
+from ..events import lifecycle, log_fields
+from ..redaction import HIDDEN, Redactor
+
+# The parts of an event that contain application data, apart from exceptions and local variables.
+_DATA_KEYS = ("breadcrumbs", "contexts", "extra", "logentry", "message", "request", "spans", "tags", "user")
+
+_MAX_DEPTH = 10
+
+FindRedactor = Callable[[Envelope], Redactor | None]
+
+
+def new_scope(reservation: Reservation, find_redactor: FindRedactor = lambda envelope: None) -> SentryScope | None:
+    """Return a scope for this attempt, or None if the application does not use Sentry. Never imports the SDK."""
+    sdk = sys.modules.get("sentry_sdk")
+    if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
+        return None
+    return SentryScope(sdk, reservation, find_redactor)
+
+
+class SentryScope:
+    """The isolation scope of one attempt. It is entered again to report the outcome, after the store has answered."""
+
+    def __init__(self, sdk: Any, reservation: Reservation, find_redactor: FindRedactor) -> None:
+        self._sdk = sdk
+        self._envelope = envelope = reservation.envelope
+        self._find_redactor = find_redactor
+        self._failure: BaseException | None = None
+        self._is_reported = False
+        self._hides_variables = False
+        self._scope = scope = sdk.Scope.get_isolation_scope().fork()
+        scope.clear_breadcrumbs()
+        scope.set_new_propagation_context()
+        scope.set_tag("job", envelope.name)
+        scope.set_tag("queue", envelope.queue)
+        scope.set_context("job", log_fields(reservation))
+        scope.add_event_processor(self._process)
+
+    def entered(self) -> AbstractContextManager[object]:
+        """Make this the active scope within the block."""
+        block: AbstractContextManager[object] = self._sdk.scope.use_isolation_scope(self._scope)
+        return block
+
+    def call(self, function: Callable[..., object], *args: object) -> None:
+        """Call the function in this scope."""
+        with self.entered():
+            function(*args)
+
+    @contextmanager
+    def reporting(self, failure: BaseException, *, is_decoded: bool) -> Iterator[None]:
+        """Enter the scope and send one event for the failure, even if a log handler or receiver captures it too."""
+        self._failure = failure
+        self._hides_variables = not is_decoded  # it may be unknown which fields are sensitive
+        with self.entered():
+            yield
+            self._sdk.capture_exception(failure)
+
+    def _process(self, event: dict[str, Any], hint: Mapping[str, Any]) -> dict[str, Any] | None:
+        if self._is_failure(event, hint):
+            if self._is_reported:
+                return None
+            self._is_reported = True
+        redactor = self._find_redactor(self._envelope)
+        errors = event.get("exception", {}).get("values", ())
+        for owner in (*errors, *event.get("threads", {}).get("values", ())):
+            for frame in (owner.get("stacktrace") or {}).get("frames", ()):
+                # The library's own frames may hold the arguments of other jobs.
+                if redactor or self._hides_variables or (frame.get("module") or "").startswith("flask_jobs."):
+                    frame.pop("vars", None)
+        if redactor is not None:
+            # With `attach_stacktrace`, the SDK would add this key afterwards, including local variables.
+            event.setdefault("threads", {"values": []})
+            for error in errors:
+                error["value"] = _redact(error.get("value"), redactor)
+            event.update({key: _redact(event[key], redactor) for key in _DATA_KEYS if key in event})
+        return event
+
+    def _is_failure(self, event: Mapping[str, Any], hint: Mapping[str, Any]) -> bool:
+        if self._failure is None:
+            return False
+        if event.get("logger") == lifecycle.name:  # the record has a redacted copy of the error, or none
+            return getattr(hint.get("log_record"), "job_id", None) == self._envelope.id
+        return any(part is self._failure for part in hint.get("exc_info") or ())
+
+
+def _redact(value: object, redactor: Redactor, depth: int = 0) -> object:
+    """Return a redacted copy. The SDK serializes events later, so they still contain arbitrary objects."""
+    if value is None or isinstance(value, bool | dt.datetime):
+        return value
+    if isinstance(value, str):
+        return redactor(value)
+    try:
+        if isinstance(value, Mapping) and depth < _MAX_DEPTH:
+            # The outer keys belong to Sentry's protocol.
+            return {
+                redactor(str(key)) if depth else key: _redact(item, redactor, depth + 1) for key, item in value.items()
+            }
+        if isinstance(value, list | tuple) and depth < _MAX_DEPTH:
+            return [_redact(item, redactor, depth + 1) for item in value]
+        text = repr(value)
+        return value if redactor(text) == text else redactor(text)
+    except Exception:  # `__repr__` may raise anything, and the SDK would then send the event unredacted
+        return HIDDEN

@@ -1,0 +1,106 @@
+"""Points from misspelled options, and from those of Celery and RQ, to the right ones."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import types
+import warnings
+from collections.abc import Callable, Iterator
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+from ..job import Job
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_EQUIVALENTS = {
+    ("max_retries", "retries", "retry", "retry_kwargs"): "Use max_attempts, which also counts the first attempt.",
+    ("autoretry_for", "dont_autoretry_for"): "Every exception is retried; exclude some with FailOnException.",
+    ("default_retry_delay", "retry_backoff", "retry_backoff_max", "retry_jitter"): "Use backoff.",
+    ("time_limit", "soft_time_limit", "job_timeout"): "Use timeout.",
+    ("rate_limit",): "Use the RateLimited middleware.",
+    ("bind",): "Use current_job instead of self.",
+    ("base",): "Use middleware= and failed=, or a Job subclass.",
+    ("ignore_result", "result_ttl", "result_expires"): "Results are stored only if the job sets keep_result.",
+    ("acks_late", "reject_on_worker_lost"): "Remove it: a job is always acknowledged after it has run.",
+    ("track_started",): "Remove it: jobs.find_job() always reports running jobs.",
+    ("on_failure", "link_error"): "Use failed= of the task, or failed() of the job class.",
+    ("on_success", "link", "depends_on"): "Use jobs.chain().",
+    ("ttl",): "Use expires.",
+    ("failure_ttl",): "Use the connection setting keep_failed.",
+    ("countdown", "eta"): "Use jobs.dispatch(job, delay=...).",
+    ("task_id", "job_id"): "Use jobs.dispatch(job, id=...).",
+    ("priority", "at_front"): "Use a separate queue, or jobs.dispatch(job, front=True).",
+    ("routing_key",): "Use queue.",
+    ("description", "shadow"): "Use the job option display_name.",
+    ("args", "kwargs"): "Pass arguments to the task: jobs.dispatch(task(1, 2)).",
+}
+
+FOREIGN_OPTIONS = {name: f" {advice}" for names, advice in _EQUIVALENTS.items() for name in names}
+"""Advice to append to an error message, by the name of an option in Celery or RQ."""
+
+# The other names are too likely to be the application's own class attributes.
+_FOREIGN_ATTRIBUTES = {"max_retries", "autoretry_for", "retry_backoff", "soft_time_limit", "job_timeout", "result_ttl"}
+
+_JOB_MEMBERS = [name for name in dir(Job) if not name.startswith("_")]
+
+
+def explain_foreign_options(function: Callable[P, R]) -> Callable[P, R]:
+    """Add advice to the `TypeError` for a keyword argument from Celery or RQ."""
+
+    @wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            return function(*args, **kwargs)
+        except TypeError as error:
+            for name in sorted(kwargs.keys() & FOREIGN_OPTIONS):
+                error.add_note(f"There is no option {name!r}.{FOREIGN_OPTIONS[name]}")
+            raise
+
+    return call
+
+
+def warn_of_misspellings(cls: type[Job], *, stacklevel: int) -> None:
+    """Warn of each class attribute whose name is one letter, or two swapped letters, away from that of an option.
+
+    This is not an error, because the job's own code, a middleware or a template may use the attribute.
+    """
+    for message in find_misspellings(cls):
+        warnings.warn(message, stacklevel=stacklevel + 1)
+
+
+def find_misspellings(cls: type[Job]) -> Iterator[str]:
+    """Yield a message for each class attribute that looks like a misspelled option."""
+    own = cls.__mro__[: cls.__mro__.index(Job)]
+    names = {name: owner for owner in reversed(own) for name in vars(owner) if _may_be_option(name, owner)}
+    for name in sorted(names):
+        option = next((option for option in _JOB_MEMBERS if _is_misspelling(name.lower(), option)), None)
+        if name in _FOREIGN_ATTRIBUTES:
+            yield f"{names[name].__qualname__}.{name} is not an option of a job.{FOREIGN_OPTIONS[name]}"
+        elif option is not None:
+            kind = "a method" if inspect.isfunction(getattr(Job, option, None)) else "an option"
+            yield (
+                f"{names[name].__qualname__}.{name} is not {kind} of a job. Did you mean {option!r}? "
+                "If not, choose a name that is less similar."
+            )
+
+
+def _may_be_option(name: str, owner: type) -> bool:
+    """Whether the attribute may be a misspelled option: not an option, not private, and not a field of instances."""
+    is_data = isinstance(vars(owner)[name], types.MemberDescriptorType)
+    if dataclasses.is_dataclass(owner):
+        is_data |= any(field.name == name for field in dataclasses.fields(owner))
+    return not name.startswith("_") and name not in _JOB_MEMBERS and not is_data
+
+
+def _is_misspelling(name: str, option: str) -> bool:
+    # One letter more or less at the end of a word makes another word, such as "queued", "handler" or "tag".
+    if "_" not in option and (name[:-1] == option or name + "s" == option):
+        return False
+    if len(name) != len(option):
+        shorter, longer = sorted((name, option), key=len)
+        return any(longer[:at] + longer[at + 1 :] == shorter for at in range(len(longer)))
+    different = [pair for pair in zip(name, option, strict=True) if pair[0] != pair[1]]
+    return len(different) == 1 or (len(different) == 2 and different[0] == different[1][::-1])

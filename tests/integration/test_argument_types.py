@@ -1,0 +1,139 @@
+"""Pydantic models, paths, codecs for base classes, and advice for unsupported values."""
+
+import datetime as dt
+import os
+from decimal import Decimal
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any, Generic, TypedDict, TypeVar
+
+import pydantic
+import pytest
+from flask_babel import lazy_gettext
+from werkzeug.datastructures import FileStorage
+
+from flask_jobs import InvalidArgument, Jobs, UnrebuildableJob, UnserializableJob
+from flask_jobs.cli import jobs_cli
+from tests.support.apps import Shop
+
+T = TypeVar("T")
+
+
+class Item(pydantic.BaseModel, extra="allow", frozen=True):
+    price: Decimal = pydantic.Field(alias="unitPrice")
+    link: pydantic.HttpUrl | None = None
+    cls: Any = pydantic.Field(None, exclude=True)
+
+    @pydantic.field_validator("price")
+    @classmethod
+    def add_fee(cls, price: Decimal) -> Decimal:
+        return price + 1
+
+
+class Page(pydantic.BaseModel, Generic[T]):
+    items: list[T]
+
+
+Items = pydantic.RootModel[list[Item]]
+
+
+def echo_task(shop: Shop, kind: object) -> Any:
+    def echo(value: kind) -> kind:
+        return value
+
+    return shop.jobs.task("echo", keep_result=60)(echo)
+
+
+def round_trip(shop: Shop, value: object) -> Any:
+    dispatched = shop.jobs.dispatch(echo_task(shop, type(value))(value))
+    shop.jobs.work_one().assert_done()
+    return shop.jobs.find_job(dispatched).value
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        Item(unitPrice="1.10", link="https://shop.example/a", cls=(dt.date(2030, 1, 1),), **{"$model": 1}),
+        Page[Item](items=[Item(unitPrice=1)]),
+        Items([Item(unitPrice=1)]),
+    ],
+)
+def test_a_pydantic_model_is_restored_exactly(jobs_shop: Shop, model: pydantic.BaseModel) -> None:
+    restored = round_trip(jobs_shop, model)
+
+    assert restored == model
+    assert restored.model_dump(exclude_unset=True) == model.model_dump(exclude_unset=True)
+
+
+def test_a_new_field_of_a_model_needs_a_default(jobs_shop: Shop) -> None:
+    jobs = jobs_shop.jobs
+    first, _ = jobs.dispatch_many([echo_task(jobs_shop, Item)(Item(unitPrice=1))] * 2)
+
+    echo_task(jobs_shop, pydantic.create_model("Item", size=(int, 5)))
+    jobs.work_one().assert_done()
+    assert jobs.find_job(first).value.size == 5
+    echo_task(jobs_shop, pydantic.create_model("Item", size=(int, ...)))
+    jobs.work_one().assert_failed_with(UnrebuildableJob)
+
+
+def test_paths_need_no_annotation(jobs_shop: Shop) -> None:
+    value = {Path("a"): [Path("/srv/ü\udcff.csv")]}
+
+    assert round_trip(jobs_shop, value) == value
+
+
+def test_the_command_line_builds_models_and_paths(jobs_shop: Shop) -> None:
+    seen = []
+
+    @jobs_shop.jobs.task("save", connection="sync")
+    def save(item: Item, path: Path) -> None:
+        seen.extend([item, path])
+
+    command = ["dispatch", "save", "--field", 'item={"unitPrice": 1}', "--field", "path=2030"]
+    jobs_shop.app.test_cli_runner().invoke(jobs_cli, command)
+
+    assert seen == [Item(unitPrice=1), Path("2030")]
+
+
+@pytest.mark.parametrize("base", [Path, os.PathLike])
+def test_the_codec_of_a_base_class_is_used(jobs_shop: Shop, base: type) -> None:
+    jobs_shop.jobs.codec(base, "upload", lambda path: path.name, lambda name: Path("/uploads", name))
+
+    assert round_trip(jobs_shop, Path("a.csv")) == Path("/uploads/a.csv")
+
+
+def test_a_codec_applies_to_dict_keys(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(pydantic.SecretStr, "secret", lambda secret: secret.get_secret_value(), pydantic.SecretStr)
+
+    assert round_trip(jobs_shop, {pydantic.SecretStr("a"): 1}) == {pydantic.SecretStr("a"): 1}
+
+
+def test_a_codec_for_dates_does_not_truncate_datetimes(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(dt.date, "day", dt.date.toordinal, dt.date.fromordinal)
+
+    assert round_trip(jobs_shop, dt.datetime(2030, 1, 1, 9)) == dt.datetime(2030, 1, 1, 9)
+
+
+def test_a_codec_that_cannot_apply_is_an_error(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(pydantic.BaseModel, "model", dict, dict)
+
+    with pytest.raises(UnserializableJob, match="codec 'model' of its base class"):
+        round_trip(jobs_shop, Item(unitPrice=1))
+    with pytest.raises(InvalidArgument, match="would never apply"):
+        Jobs().codec(TypedDict("Row", {}), "row", dict, dict)
+
+
+def test_the_advice_fits_the_value(jobs_shop: Shop) -> None:
+    echo = echo_task(jobs_shop, object)
+    advice = {
+        "Pass str": lazy_gettext("Hello"),
+        "Pass dict": MappingProxyType({}),
+        "Pass bytes": bytearray(),
+        "Pass list": {}.values(),
+        "Save the file": FileStorage(),
+        "Annotate the field": Item(unitPrice=1),
+    }
+
+    for expected, value in advice.items():
+        with pytest.raises(UnserializableJob, match=expected):
+            jobs_shop.jobs.dispatch(echo(value))

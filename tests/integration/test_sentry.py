@@ -1,0 +1,98 @@
+"""Events of the real Sentry SDK, collected by an in-memory transport."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import sentry_sdk
+from sentry_sdk.integrations.dedupe import DedupeIntegration
+from sentry_sdk.integrations.logging import LoggingIntegration
+from sentry_sdk.transport import Transport
+
+from flask_jobs import job_failed
+from tests.support.apps import Shop
+
+Events = list[dict[str, Any]]
+
+TOKEN = "tok_93fa61c0"
+
+
+@pytest.fixture(params=[logging.ERROR, None], ids=["log events", "no log events"])
+def events(request: pytest.FixtureRequest) -> Iterator[Events]:
+    captured: Events = []
+
+    class InMemory(Transport):
+        def capture_envelope(self, envelope: Any) -> None:
+            if event := envelope.get_event():
+                captured.append(event)
+
+    integrations = [DedupeIntegration(), LoggingIntegration(event_level=request.param)]
+    sentry_sdk.init(
+        transport=InMemory(),
+        integrations=integrations,
+        default_integrations=False,
+        attach_stacktrace=True,
+        enable_backpressure_handling=False,
+    )
+    with sentry_sdk.isolation_scope():
+        yield captured
+    sentry_sdk.get_client().close()
+    sentry_sdk.Scope.get_global_scope().set_client(None)
+
+
+def test_each_permanent_failure_is_one_event_with_the_scope_of_its_job(jobs_shop: Shop, events: Events) -> None:
+    def fail(user: str | None) -> None:
+        if user:
+            sentry_sdk.set_user({"id": user})
+        raise LookupError
+
+    sentry_sdk.set_tag("region", "eu")
+    for name, user in (("first", "ada"), ("second", None)):
+        jobs_shop.jobs.dispatch(jobs_shop.jobs.task(name, backoff=0)(fail)(user))
+    jobs_shop.work()
+    sentry_sdk.capture_message("afterwards")
+
+    users = [(event["tags"].get("job"), event.get("user")) for event in events]
+    assert users == [("first", {"id": "ada"}), ("second", None), (None, None)]
+    assert events[0]["tags"]["region"] == "eu"
+    assert events[0]["contexts"]["job"]["attempt"] == 3
+    assert events[0]["exception"]["values"][0]["stacktrace"]["frames"][-1]["vars"] == {"user": "'ada'"}
+
+
+def test_sensitive_values_reach_no_event(jobs_shop: Shop, events: Events) -> None:
+    def hook(error: BaseException, card: str) -> None:
+        sentry_sdk.capture_message(f"gave up on {card}")
+
+    def receiver(sender: object, error: BaseException, **details: object) -> None:
+        sentry_sdk.capture_exception(error)
+
+    @jobs_shop.jobs.task("charge", sensitive=["card"], max_attempts=1, failed=hook)
+    def charge(card: str) -> None:
+        derived = card.upper()
+        sentry_sdk.add_breadcrumb(message=f"GET /cards/{card}")
+        sentry_sdk.set_extra("reply", {card: [OSError(card), len(derived)]})
+        sentry_sdk.capture_message(f"charging {card}")
+        raise RuntimeError(f"declined {card}") from OSError(card)
+
+    jobs_shop.jobs.dispatch(charge(TOKEN))
+    with job_failed.connected_to(receiver):
+        jobs_shop.work()
+
+    assert TOKEN not in json.dumps(events).lower()
+    assert [event["tags"]["job"] for event in events] == ["charge"] * 3
+    assert events[-1]["exception"]["values"][-1]["value"] == "declined [hidden]"
+
+
+def test_a_job_that_cannot_be_decoded_is_reported_without_its_arguments(jobs_shop: Shop, events: Events) -> None:
+    charge = jobs_shop.jobs.task("charge", sensitive=["card"])(lambda card: None)
+    jobs_shop.jobs.dispatch(charge(TOKEN))
+    charge.job.version = 2
+    jobs_shop.jobs.upcast("charge", 1)(lambda fields: int(fields["card"]))
+    jobs_shop.work()
+
+    assert len(events) == 1
+    assert TOKEN not in json.dumps(events)

@@ -1,0 +1,37 @@
+"""Assertions on the class `FakeQueue`."""
+
+from collections.abc import Callable
+
+import pytest
+
+from flask_jobs import ConfigurationError, FakeQueue
+from tests.support.apps import Note, Shop
+
+
+def test_the_class_asserts_on_the_innermost_fake(jobs_shop: Shop) -> None:
+    with jobs_shop.jobs.fake() as outer:
+        jobs_shop.jobs.dispatch(Note("a"))
+        with jobs_shop.jobs.fake():
+            FakeQueue.assert_pushed(outer, Note)
+            with pytest.raises(AssertionError, match="Note was not pushed"):
+                FakeQueue.assert_pushed(Note)
+        FakeQueue.assert_pushed_once(job=Note)
+
+
+def test_without_a_fake_every_assertion_says_how_to_start_one(jobs_shop: Shop) -> None:
+    with jobs_shop.jobs.fake():
+        pass
+
+    for name in (name for name in vars(FakeQueue) if name.startswith("assert_")):
+        with pytest.raises(ConfigurationError, match=r"jobs_fake.*jobs\.fake\(\)"):
+            getattr(FakeQueue, name)()
+
+
+def test_a_fake_default_connection_wins_over_the_fake_of_another_app(
+    jobs_shop: Shop, open_shop: Callable[..., Shop]
+) -> None:
+    other = open_shop(JOBS_DEFAULT="fake")
+    with jobs_shop.jobs.fake(), other.context():
+        other.jobs.dispatch(Note("a"))
+
+        FakeQueue.assert_count(1)
