@@ -215,6 +215,9 @@ def _ends(options: list[str]) -> bool:
 def _close(app: Flask, db: Any = None) -> None:
     if "flask_jobs" in app.extensions:
         app.extensions["flask_jobs"].connections.close()
+    if db is None and isinstance(own := app.extensions.get("sqlalchemy"), SQLAlchemy):
+        with app.app_context():
+            _close(app, own)
     if db is not None:
         db.session.remove()
         for engine in db.engines.values():

@@ -11,7 +11,7 @@ from .pages import PAGES, ROOT, parsed
 from .stage import set_stage
 
 DIRECTIVES = {"{toctree}", "{eval-rst}", "{literalinclude}", "{include}"}
-LANGUAGES = {"python", "console", "text", "ini", "sql", "dockerfile", "yaml", *DIRECTIVES}
+LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml", *DIRECTIVES}
 
 # Where the paths in CONTRIBUTING.md begin.
 PLACES = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
