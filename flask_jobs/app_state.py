@@ -374,8 +374,8 @@ class AppState:
                 return binds[bind]
             known = ", ".join(repr(name) for name in binds if name is not None)
             raise ConfigurationError(
-                f"JOBS_CONNECTIONS[{settings.name!r}]['bind'] is {bind!r}, and Flask-SQLAlchemy has no such bind; "
-                f"known are: {known or 'none'}."
+                f"JOBS_CONNECTIONS[{settings.name!r}]['bind'] is {bind!r}, and Flask-SQLAlchemy has no such bind; the "
+                f"choices are: {known or 'none'}."
             )
 
     @contextmanager
@@ -412,7 +412,9 @@ def _apply_base_url(app: Flask, **_: object) -> None:
 def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
     """Create the app's state, and watch the app's sessions as soon as they can be found."""
     if EXTENSION in app.extensions:
-        raise ConfigurationError(f"The app {app.name!r} has its Jobs already: call init_app once, on one Jobs object.")
+        raise ConfigurationError(
+            f"The app {app.name!r} is already initialised: call init_app once, on one Jobs object."
+        )
     state = AppState(app, registry, session, factories)
     app.extensions[EXTENSION] = state
     if state.config.base_url is not None:
@@ -475,7 +477,7 @@ def state_of(registry: Registry) -> AppState:
     """Return the state of the current app, if it belongs to the `Jobs` object with this registry, or raise."""
     state = current_state()
     if state.registry is not registry:
-        raise ConfigurationError(f"The app {state.app.name!r} was initialised with another Jobs object than this one.")
+        raise ConfigurationError(f"The app {state.app.name!r} was initialised with a different Jobs object.")
     return state
 
 
@@ -491,6 +493,6 @@ def _current_app() -> Flask:
         return current_app._get_current_object()  # type: ignore[attr-defined,no-any-return]  # it is a `LocalProxy`
     except RuntimeError:
         raise ConfigurationError(
-            "There is no app here to dispatch for. Inside a request, a job or a flask command there is one; "
-            "elsewhere write: with app.app_context(): ..."
+            "Working outside of an application context. Requests, jobs and flask commands have one; elsewhere, use: "
+            "with app.app_context(): ..."
         ) from None

@@ -74,7 +74,7 @@ class Jobs:
             self.init_app(app)
 
     def init_app(self, app: Flask) -> None:
-        """Connect an app: read its `JOBS_…` settings, and raise `ConfigurationError` if one of them cannot work."""
+        """Initialise an app: read its `JOBS_…` settings, and raise `ConfigurationError` if one of them is invalid."""
         from .app_state import attach
 
         attach(app, registry=self.registry, session=self._session, factories=self._factories)
@@ -84,26 +84,28 @@ class Jobs:
         return self.registry.register(name, aliases=aliases)
 
     def task(self, name: str, *, aliases: Sequence[str] = (), **options: Any) -> Callable[[Callable[P, R]], Task[P, R]]:
-        """Make a function a job under this name. `options` are those of a `Job`, such as ``max_attempts=1``."""
+        """Register a function as a job under this name. `options` are those of a `Job`, such as ``max_attempts=1``."""
         return self.registry.task(name, aliases=aliases, **options)
 
     def model(self, name: str, *, delete_when_missing: bool = False) -> Callable[[type[M]], type[M]]:
         """Give a model class the stable name under which jobs refer to its rows.
 
-        With `delete_when_missing` a job whose row is gone ends quietly instead of failing.
+        With `delete_when_missing` set, a job whose row no longer exists is skipped instead of failing.
         """
         return self.registry.model(name, delete_when_missing=delete_when_missing)
 
     def codec(self, cls: type[V], name: str, encode: Callable[[V], object], decode: Callable[[Any], V]) -> None:
-        """Let jobs have fields of this class: `encode` returns a storable value, `decode` turns that value back."""
+        """Register a codec for fields of this class: `encode` returns a serializable value, and `decode` restores
+        it.
+        """
         self.registry.codec(cls, name, encode, decode)
 
     def upcast(self, job: str, version: int) -> Callable[[U], U]:
-        """Register a function from the fields of a job's stored `version` to those of the next one."""
+        """Register a function that migrates a job's stored fields from one version to the next."""
         return self.registry.upcast(job, version)
 
     def carry(self, name: str, read: Callable[[], str | int | None], restore: Callable[[Any], object]) -> None:
-        """Store a value of the request with each job, such as a tenant, and restore it in the worker.
+        """Store a request-scoped value with each job, such as a tenant, and restore it in the worker.
 
         `read` returns the value at the dispatch, or None for no value. `restore` is called with the value before each
         attempt, before the rows of the job are loaded, and before `failed()`. Each call has an app context and context
@@ -118,7 +120,7 @@ class Jobs:
     def limiter(self, name: str, function: L) -> L: ...
 
     def limiter(self, name: str, function: L | None = None) -> L | Callable[[L], L]:
-        """Register a function from a job to its limits, for all jobs with the middleware ``RateLimited(name)``.
+        """Register a function that returns a job's rate limits, for all jobs with the middleware ``RateLimited(name)``.
 
         The function returns a `Limit`, several, or None for no limit. Also a decorator: ``@jobs.limiter("emails")``.
         """
@@ -162,7 +164,7 @@ class Jobs:
         grace: float | timedelta | None = None,
         name: str | None = None,
     ) -> Callable[[S], S] | None:
-        """Let workers dispatch a job at the times of a cron expression, or at an interval (`every`).
+        """Dispatch a job periodically, on a cron expression or at an interval (`every`).
 
         Use it as a decorator above ``@jobs.register`` or ``@jobs.task``, or call it with a `job`. Each time (tick)
         dispatches one job. `missed` says which ticks fire later if no worker ran, and `grace` how late they may fire.
@@ -184,7 +186,7 @@ class Jobs:
     def listen(
         self, signal: Signal, name: str, *, sender: object = ANY, aliases: Sequence[str] = (), **options: Any
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
-        """Make a function a receiver of a signal that runs as a job under this name.
+        """Register a signal receiver that runs as a job under this name.
 
         The function takes the sender first, like every receiver, and then the signal's arguments that it names. They
         are stored with the job. Instead of a sender that cannot be stored, such as the app, it gets None. With `sender`
@@ -195,11 +197,11 @@ class Jobs:
     def consumer(
         self, queue: str, *, connection: str | None = None, name: str | None = None, **options: Any
     ) -> Callable[[Callable[[Message], R]], Task[[Message], R]]:
-        """Make a job of each message that another program sends to a queue of a message broker.
+        """Create a job for each message that another service sends to a broker queue.
 
-        The function takes the `Message`, and is a task: its jobs are tried again, and kept when they have failed.
-        `connection` is one with a broker. `name` is the name of the jobs, by default ``consumer:`` and the queue.
-        `options` are those of `task`.
+        The function takes the `Message`, and is a task: its jobs are retried, and kept if they fail. `connection` must
+        use a broker. `name` is the name of the jobs, by default ``consumer:`` and the queue. `options` are those of
+        `task`.
         """
 
         def add(function: Callable[[Message], R]) -> Task[[Message], R]:
@@ -240,8 +242,8 @@ class Jobs:
         with a rollback; `after_commit` overrides this. `delay` is seconds, a timedelta or an aware datetime. `front`
         puts the job at the head of its queue. With an `id` (a UUID) of your own, a repeated call stores the job once.
         `session` names the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout` and
-        `backoff` are for this job instead of its own options. So is `expires`: the job is skipped unless it starts
-        within that many seconds of its due time, or by that aware datetime.
+        `backoff` override the job's options. So does `expires`: the job is skipped unless it starts within that many
+        seconds of its due time, or by that aware datetime.
 
         Raises `NotRegistered`, `UnserializableJob` or `InvalidArgument` before anything is sent, `ConnectionLost` or
         `StoreRefused` if the job could not be stored.
@@ -279,16 +281,16 @@ class Jobs:
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Cancellation:
-        """Cancel a job that has not started. The answer is true if that was in time; its status says more.
+        """Cancel a job that has not started. The result is truthy on success; its status has the details.
 
-        `id` is the job's id, or the answer to its dispatch, which also knows the connection. Raises `InvalidArgument`
-        if it is neither.
+        `id` is the job's id, or the result of its dispatch, which also supplies the connection. Raises
+        `InvalidArgument` if it is neither.
 
         A cancellation follows the transaction as `dispatch` does: if a dispatch would wait for the commit, the job is
-        cancelled with the commit and stays after a rollback. Until the commit the answer only says that the job was
-        still waiting. A job that waits for the same commit is never stored. A running job is not touched.
+        cancelled with the commit and stays after a rollback. Until the commit the result only means that the job was
+        still waiting. A job that waits for the same commit is never stored. A running job is not affected.
 
-        The job's unique key becomes free. A cancelled job ends its chain, and counts as skipped in its batch.
+        The job's unique key is released. A cancelled job ends its chain, and counts as skipped in its batch.
         """
         options = Options(connection=connection, after_commit=after_commit, session=session)
         return self.state.dispatcher.cancel(id, options)
@@ -313,9 +315,9 @@ class Jobs:
         )
 
     def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
-        """Let a worker run a delayed job now, also one that waits for its next attempt. False if it was not delayed.
+        """Make a delayed job due now, even if it is waiting for a retry. False if it was not delayed.
 
-        `id` is the job's id, or the answer to its dispatch. This does not wait for a commit.
+        `id` is the job's id, or the result of its dispatch. This does not wait for a commit.
         """
         return self.state.dispatcher.run_now(id, Options(connection=connection))
 
@@ -330,12 +332,12 @@ class Jobs:
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Dispatched:
-        """Store jobs that run one after the other: each is pushed in the step that ends the job before it.
+        """Dispatch jobs that run sequentially: each is pushed atomically when the previous one completes.
 
-        If a job of the chain fails for good, the chain stops and `catch` runs once; retrying the failed job continues
-        the chain. Each job goes to its own queue, else to `queue`; all go to the connection of the call, else to that
-        of the first job. `delay` applies to the first job. The other options and the errors are those of `dispatch`.
-        `find_chain(answer.chain)` returns the chain's progress.
+        If a job of the chain fails permanently, the chain stops and `catch` runs once; retrying the failed job
+        continues the chain. Each job goes to its own queue, else to `queue`; all go to the connection of the call, else
+        to that of the first job. `delay` applies to the first job. The other options and the errors are those of
+        `dispatch`. `find_chain(result.chain)` returns the chain's progress.
         """
         options = Options(queue, connection, delay, after_commit, session=session)
         return self.state.workflows.chain(jobs, catch, options)
@@ -355,11 +357,11 @@ class Jobs:
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Batch:
-        """Store jobs that run in any order and are counted together.
+        """Dispatch jobs that run in any order and are tracked as a group.
 
         `then` runs when all are done, `catch` at the first failure, `finally_` when none is left, each once. Without
-        `allow_failures` the first failure cancels the batch: jobs that have not started end without running. The other
-        options and the errors are those of `dispatch`.
+        `allow_failures` the first failure cancels the batch: jobs that have not started are skipped. The other options
+        and the errors are those of `dispatch`.
         """
         state = self.state
         options = Options(queue, connection, delay, after_commit, session=session)
@@ -443,9 +445,9 @@ class Jobs:
     def push_again(self, error: StoreError, *, connection: str | None = None) -> list[Dispatched]:
         """Push the jobs that a dispatch or a commit could not store, and cancel those that it could not cancel.
 
-        Each goes to the connection that it was for, unless the call names one. Safe to repeat, also if some of the jobs
-        were stored: each job is stored once by its id. Raises `InvalidArgument` if the error has no jobs, because the
-        call that raised it had sent nothing.
+        Each goes to the connection it was dispatched to, unless the call names one. Safe to repeat, even if some of the
+        jobs were stored: each job is stored once by its id. Raises `InvalidArgument` if the error has no jobs, because
+        the call that raised it had sent nothing.
         """
         return [push.answer for push in self.state.dispatcher.push_again(error, Options(connection=connection))]
 
@@ -464,8 +466,8 @@ class Jobs:
         """Within the block jobs of the current app are recorded instead of stored.
 
         `only` names the jobs to record, by class, task or registered name; `connection` names one or several
-        connections. All others go their usual way. A chain or batch is recorded as a whole if `only` names one of its
-        jobs.
+        connections. All others are dispatched normally. A chain or batch is recorded as a whole if `only` names one of
+        its jobs.
         """
         from .testing.fake import FakeQueue
 
@@ -492,7 +494,7 @@ class Jobs:
         """Run one attempt of a job as a worker would, and return its result. For tests.
 
         `attempt` is the number of the attempt, so that a test can also try the last one. `scheduled_for` is the tick
-        that `current_job` tells, as if a schedule had made the job.
+        that `current_job` reports, as if a schedule had dispatched the job.
 
         `resume` makes the job yield at every checkpoint. `crash_at` ends one attempt just before that step or cursor is
         stored. In both cases the job continues in a fresh context.
@@ -506,8 +508,8 @@ class Jobs:
     def work_one(self, *queues: str, connection: str | None = None) -> Result | None:
         """Run one due job of these queues as a worker would, and return its result. None if no job is due.
 
-        The most urgent queue comes first; without a name it is the connection's own. For tests and scripts: the call
-        waits for no job and starts no process. Raises `ConnectionLost` if the store does not answer.
+        Queues are in priority order and default to the connection's queue. For tests and scripts: the call waits for no
+        job and starts no process. Raises `ConnectionLost` if the store does not respond.
         """
         from .testing.run import work_one
 

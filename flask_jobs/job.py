@@ -57,33 +57,34 @@ class Job:
     __slots__ = ()
 
     max_attempts: int = 3
-    """How many times the body may start; 0 means no limit."""
+    """The maximum number of attempts; 0 means no limit."""
 
     max_exceptions: int | None = None
-    """After how many errors the job fails for good; None means no limit."""
+    """The number of exceptions after which the job fails permanently; None means no limit."""
 
     backoff: Backoff = None
     """Seconds before the next attempt: a number, a list with one for each attempt (the last repeats), or a method that
     takes the attempt's number. None: exponential with jitter, see `policy.default_backoff`."""
 
     retry_until: Deadline = None
-    """Until when failed attempts are repeated; the first attempt may start later. Fixed at dispatch. Alone, it replaces
-    `max_attempts`."""
+    """The deadline for retries; the first attempt may start later. Fixed at dispatch. If set on its own, it replaces
+    `max_attempts`.
+    """
 
     timeout: float | None = None
     """Time limit of one attempt in seconds; 0 means no limit, None the worker's limit."""
 
     fail_on_timeout: bool = False
-    """Whether a timeout fails the job at once."""
+    """Whether a timeout fails the job without a retry."""
 
     prefetch: int | None = None
     """1: a worker never fetches the job together with others; None: the connection's setting."""
 
     max_releases: int | None = None
-    """How often the job may be released before its body has started; None means no limit."""
+    """How many times the job may be released before its body has started; None means no limit."""
 
     max_interruptions: int = 20
-    """How often stopping workers may interrupt the job before it fails."""
+    """How many times stopping workers may interrupt the job before it fails."""
 
     queue: str | None = None
     """The queue, unless the dispatch names one; None: the connection's queue."""
@@ -99,13 +100,13 @@ class Job:
     (True), or until its body starts."""
 
     unique_for: float | dt.timedelta | None = None
-    """Seconds after the dispatch until another job may take the unique key in any case; None: no such limit."""
+    """Seconds after the dispatch until the unique key expires; None: no such limit."""
 
     partition_stops: bool = False
-    """Whether the other jobs of the partition also wait while this one has failed: until it is retried or forgotten."""
+    """Whether a permanent failure blocks the job's partition until the job is retried or forgotten."""
 
     delete_when_missing: bool | None = None
-    """Whether the job ends quietly if a database row that it refers to is gone; None: what the row's model says."""
+    """Whether the job is skipped if a database row that it refers to no longer exists; None: the model's setting."""
 
     # These three have no value here, which a dataclass field of the same name would inherit as its default.
     keep_result: ClassVar[float | dt.timedelta | None]
@@ -144,12 +145,12 @@ class Job:
     def partition_key(self) -> str | int | uuid.UUID | None:
         """Return the key of the job's partition, such as "customer:7", or None. Called once, at dispatch.
 
-        Jobs of one queue with the same key run one at a time, in the order of their dispatch. Operators see the key.
+        Jobs of one queue with the same key run one at a time, in dispatch order. Operators see the key.
         """
         return None
 
     def failed(self, error: BaseException) -> None:
-        """Called once, after the job has failed for good and the failure is stored."""
+        """Called once, after the job has failed permanently and the failure is stored."""
 
     def display_name(self) -> str:
         """Return a name that operators see after the registered one, such as "invoice 17". Called once, at dispatch."""
@@ -244,7 +245,7 @@ def require_no_arguments(cls: type[Job]) -> None:
         signature_of(handle, follow_wrapped=False).bind("self")
     except TypeError as error:
         raise InvalidArgument(
-            f"{cls.__qualname__}.handle() must take self alone, because a worker calls it without arguments: {error}. "
+            f"{cls.__qualname__}.handle() must take only self, because a worker calls it without arguments: {error}. "
             "Get what it needs inside handle(), for example from current_app, or store it in __init__()."
         ) from None
 
@@ -376,7 +377,7 @@ def _new_instance(cls: type[T]) -> T:
     try:
         return cls.__new__(cls)
     except Exception as error:  # `__new__` of the application may raise anything
-        raise UnrebuildableJob(f"{cls.__qualname__} cannot be made without arguments for its __new__.") from error
+        raise UnrebuildableJob(f"{cls.__qualname__} cannot be created without arguments for its __new__.") from error
 
 
 def _set_field(value: object, name: str, field: object) -> None:
@@ -405,7 +406,7 @@ def _default_of(field: dataclasses.Field[Any]) -> object:
     try:
         return field.default_factory() if callable(field.default_factory) else None
     except Exception as error:  # a factory of the application may raise anything
-        raise UnrebuildableJob(f"The default of the field {field.name!r} cannot be made.") from error
+        raise UnrebuildableJob(f"The default of the field {field.name!r} cannot be created.") from error
 
 
 def _check_arguments(cls: type[TaskJob], arguments: Mapping[str, object]) -> None:
@@ -512,7 +513,7 @@ def _watch(job: object, name: str, code: CodeType, offset: int) -> None:
         frame = sys._getframe(1)
         if frame.f_code is code and frame.f_lasti == offset:
             warnings.warn(
-                f"{name}(...) has made a job, and nothing has dispatched it. Write jobs.dispatch({name}(...)), or "
+                f"{name}(...) created a job that was never dispatched. Write jobs.dispatch({name}(...)), or "
                 f"{name}.call(...) to run the function now.",
                 RuntimeWarning,
                 stacklevel=2,

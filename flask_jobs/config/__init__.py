@@ -165,7 +165,7 @@ class Config:
             return self.connections[wanted]
         except (KeyError, TypeError):
             raise InvalidArgument(
-                f"There is no connection {masked_repr(wanted)}; known are {_listed(self.connections)}."
+                f"There is no connection {masked_repr(wanted)}; the choices are {_listed(self.connections)}."
             ) from None
 
 
@@ -177,8 +177,8 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
     default = source.get("JOBS_DEFAULT", "database")
     if default not in connections:
         raise ConfigurationError(
-            f"JOBS_DEFAULT names the connection {masked_repr(default)}, which JOBS_CONNECTIONS lacks; "
-            f"known are {_listed(connections)}."
+            f"JOBS_DEFAULT names the connection {masked_repr(default)}, which JOBS_CONNECTIONS lacks; the choices are "
+            f"{_listed(connections)}."
         )
     return Config(
         default=default,
@@ -205,7 +205,7 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
         return value
     raise ConfigurationError(
         f"JOBS_STORE names the store {masked_repr(value)}: give the name of a connection ({_listed(known)}), "
-        f"{MEMORY!r}, or None for the one beside each job's own connection."
+        f"{MEMORY!r}, or None to use each job's own connection."
     )
 
 
@@ -213,7 +213,9 @@ def _refuse_misspelled(source: Mapping[str, Any]) -> None:
     """Raise for near misses only: other `JOBS_…` keys are the app's own, or command options from the environment."""
     for key in source:
         if key not in KEYS and (meant := next((known for known in KEYS if _is_misspelling(key, known)), None)):
-            raise ConfigurationError(f"There is no setting {key}. Did you mean {meant!r}? Known are {_listed(KEYS)}.")
+            raise ConfigurationError(
+                f"There is no setting {key}. Did you mean {meant!r}? The choices are {_listed(KEYS)}."
+            )
 
 
 def _is_misspelling(key: str, known: str) -> bool:
@@ -235,8 +237,8 @@ def _connections(given: object, driver_keys: DriverKeys) -> dict[str, Connection
 def _connection(name: object, given: object, driver_keys: DriverKeys, *, is_behind_broker: bool) -> ConnectionSettings:
     if not isinstance(name, str) or "\0" in name:
         raise ConfigurationError(
-            f"JOBS_CONNECTIONS has the name {name!r}, which no --connection can give. Use 1 to 80 letters, digits, "
-            "dots, dashes or underscores (A-Z a-z 0-9 . - _)."
+            f"JOBS_CONNECTIONS has the name {name!r}, which cannot be passed to --connection. Use 1 to 80 letters, "
+            "digits, dots, dashes or underscores (A-Z a-z 0-9 . - _)."
         )
     where = f"JOBS_CONNECTIONS[{name!r}]"
     if not isinstance(given, Mapping):
@@ -259,17 +261,17 @@ def _connection(name: object, given: object, driver_keys: DriverKeys, *, is_behi
         if key not in COMMON and key != "driver" and key not in own:
             known = [*COMMON, "driver", *sorted(own)]
             raise ConfigurationError(
-                f"{where} has no setting {key!r}.{did_you_mean(key, known)} Known are {_listed(known)}."
+                f"{where} has no setting {key!r}.{did_you_mean(key, known)} The choices are {_listed(known)}."
             )
     return _settings(name, where, merged, own)
 
 
 def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[str]) -> ConnectionSettings:
     if merged["clock"] not in ("store", "local", None):
-        raise ConfigurationError(f'{where}[\'clock\'] is "store" or "local", not {masked_repr(merged["clock"])}.')
+        raise ConfigurationError(f'{where}[\'clock\'] must be "store" or "local", not {masked_repr(merged["clock"])}.')
     if merged["push_failed"] not in ("raise", "log"):
         raise ConfigurationError(
-            f'{where}[\'push_failed\'] is "raise" or "log", not {masked_repr(merged["push_failed"])}.'
+            f'{where}[\'push_failed\'] must be "raise" or "log", not {masked_repr(merged["push_failed"])}.'
         )
     keep_failed = merged["keep_failed"]
     retry_after = _duration(merged["retry_after"], f"{where}['retry_after']")
@@ -315,7 +317,7 @@ def _prefetch(value: object, what: str) -> int | None:
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
         return value
     raise ConfigurationError(
-        f'{what} is "auto" or how many short jobs a worker may take at a time, not {masked_repr(value)}.'
+        f'{what} must be "auto" or the number of short jobs to prefetch, not {masked_repr(value)}.'
     )
 
 
@@ -335,7 +337,7 @@ def _version(value: object) -> str | None:
     if value is None or (isinstance(value, str) and 0 < len(value) <= 100):
         return value
     raise ConfigurationError(
-        f"JOBS_VERSION is text of 1 to 100 characters, such as a commit, not {masked_repr(value)}."
+        f"JOBS_VERSION must be a string of 1 to 100 characters, such as a commit, not {masked_repr(value)}."
     )
 
 
@@ -345,7 +347,7 @@ def _trace(value: object) -> Literal["link", "parent"] | None:
             return None
         case "link" | "parent":
             return value
-    raise ConfigurationError(f'JOBS_TRACE is "link", "parent" or False, not {masked_repr(value)}.')
+    raise ConfigurationError(f'JOBS_TRACE must be "link", "parent" or False, not {masked_repr(value)}.')
 
 
 def _trace_url(value: object) -> str | None:
@@ -354,7 +356,7 @@ def _trace_url(value: object) -> str | None:
     if isinstance(value, str) and value.startswith(("http://", "https://")) and "{trace}" in value:
         return value
     raise ConfigurationError(
-        f"JOBS_TRACE_URL must be like 'https://traces.example/{{trace}}', not {masked_repr(value)}."
+        f"JOBS_TRACE_URL must be a URL like 'https://traces.example/{{trace}}', not {masked_repr(value)}."
     )
 
 
@@ -364,8 +366,8 @@ def _maintenance(value: object) -> Callable[[], bool]:
     if callable(value) and not inspect.iscoroutinefunction(value) and _takes_nothing(value):
         return value
     raise ConfigurationError(
-        f"JOBS_MAINTENANCE must be True, False, or a plain function without arguments that says which, "
-        f"not {masked_repr(value)}."
+        "JOBS_MAINTENANCE must be True, False, or a plain function without arguments that returns a boolean, not "
+        f"{masked_repr(value)}."
     )
 
 
@@ -391,7 +393,7 @@ def _base_url(value: object) -> str | None:
         parts = urlsplit(value) if isinstance(value, str) else None
         if parts is not None and parts.scheme in ("http", "https") and parts.hostname:
             return str(value)
-    raise ConfigurationError(f"JOBS_BASE_URL must be like 'https://shop.example', not {masked_repr(value)}.")
+    raise ConfigurationError(f"JOBS_BASE_URL must be a URL like 'https://shop.example', not {masked_repr(value)}.")
 
 
 def _listed(names: Collection[str]) -> str:

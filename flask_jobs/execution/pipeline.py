@@ -262,7 +262,7 @@ class JobRun:
         job = self.job
         assert job is not None
         if self.has_started:
-            raise RuntimeError(f"{self._innermost} called call_next() twice. The body starts once in an attempt.")
+            raise RuntimeError(f"{self._innermost} called call_next() twice. The body can run only once per attempt.")
         if self.reservation.envelope.ties is not None:
             self._release_unique_key()
         self.has_started = True
@@ -314,7 +314,7 @@ class JobRun:
             raise
         except BaseException:  # the timer interrupted the call, or the method raised control flow such as ReleaseJob
             envelope = self.reservation.envelope
-            message = "backoff() of job %s (%s) failed; using its earlier answer or the default delay."
+            message = "backoff() of job %s (%s) failed; using its previous return value or the default delay."
             log.exception(logger, message, envelope.id, envelope.name)
         finally:
             self._scoreboard.timer_stopped()

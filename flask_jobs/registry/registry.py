@@ -72,8 +72,8 @@ class _Names:
         other = self.names.get(cls, name)
         if other != name:
             raise ConfigurationError(
-                f"{_path(cls)} is registered as {other!r} already and cannot be {name!r}, too. "
-                "Put names of already stored jobs into aliases."
+                f"{_path(cls)} is already registered as {other!r} and cannot also be {name!r}. Put names of already "
+                "stored jobs into aliases."
             )
         self.classes[name] = cls
         self.names[cls] = name
@@ -118,7 +118,7 @@ class JobNames:
         for option in options:
             if option not in OPTIONS:
                 hint = FOREIGN_OPTIONS.get(option) or did_you_mean(option, OPTIONS)
-                raise InvalidArgument(f"A job has no option {option!r}.{hint} Known are {', '.join(OPTIONS)}.")
+                raise InvalidArgument(f"A job has no option {option!r}.{hint} The choices are {', '.join(OPTIONS)}.")
 
         def add(function: Callable[P, R]) -> Task[P, R]:
             if not inspect.isfunction(function):
@@ -155,9 +155,9 @@ class JobNames:
         found = self._jobs.classes.get(name) or self._jobs.classes.get(self._aliases.get(name, name))
         if found is None:
             raise UnknownJob(
-                f"No job is registered under {name!r}. Is the module with its class imported when the app is made? "
-                "If the job is new, restart the workers: they run the code with which they were started. "
-                "If it was renamed, register the new name with the old one in aliases."
+                f"No job is registered under {name!r}. Is the module with its class imported when the app is created? "
+                "If the job is new, restart the workers: they run the code with which they were started. If it was "
+                "renamed, register the new name with the old one in aliases."
             )
         return found
 
@@ -185,7 +185,7 @@ class JobNames:
         for alias in aliases:
             self._check_alias(checked_name(alias), name)
         if name in self._aliases:
-            raise ConfigurationError(f"{name!r} is an alias of the job {self._aliases[name]!r} already.")
+            raise ConfigurationError(f"{name!r} is already an alias of the job {self._aliases[name]!r}.")
         self._jobs.add(name, cls)
         kept = {alias: target for alias, target in self._aliases.items() if target != name}
         self._aliases = kept | dict.fromkeys(aliases, name)
@@ -194,7 +194,7 @@ class JobNames:
         owner = alias if alias in self._jobs.classes else self._aliases.get(alias, name)
         if owner != name or alias == name:
             raise ConfigurationError(
-                f"{alias!r} cannot be an alias of {name!r}: {alias!r} names the job {owner!r} already."
+                f"{alias!r} cannot be an alias of {name!r}: {alias!r} already names the job {owner!r}."
             )
 
     def _check_version(self, cls: type[Job]) -> None:
@@ -246,7 +246,7 @@ class ModelNames:
         found = self._by_name.get(name)
         if found is None:
             raise UnrebuildableJob(
-                f"No model is registered under {name!r}. Is its module imported when the app is made?"
+                f"No model is registered under {name!r}. Is its module imported when the app is created?"
             )
         return found
 

@@ -182,8 +182,8 @@ class Encoder:
         if key is None or cls in _SCALARS or isinstance(key, Enum) or self._registry.base_codec_of(cls):
             return self._value(key, depth, scope)
         raise InvalidValue(
-            f"is a key of type {cls.__qualname__}; a key must be a value without parts, such as a string, a number or "
-            "an enum member."
+            f"is a key of type {cls.__qualname__}; a key must be a scalar value, such as a string, a number or an "
+            "enum member."
         )
 
     def _enum(self, value: Enum, depth: int, scope: Scope) -> JSON:

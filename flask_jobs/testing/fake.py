@@ -259,7 +259,7 @@ class FakeQueue:
 
     @property
     def failed(self) -> list[FailedJob]:
-        """The jobs that failed for good in `drain()`, oldest first."""
+        """The jobs that failed permanently in `drain()`, oldest first."""
         kept = [job for driver in self._drivers.values() for job in driver.failed(limit=driver.count_failed())]
         return sorted(kept, key=lambda job: job.failed_at)
 
@@ -285,7 +285,7 @@ class FakeQueue:
         """Move the fake's clock, and dispatch the jobs of all schedules that are due meanwhile.
 
         `to` is a number of seconds or a timedelta from now, or an aware datetime. Each tick fires, at most the last 100
-        of a schedule. On the way back to an earlier time nothing fires.
+        of a schedule. Moving backwards fires nothing.
         """
         target, now = when(to, what="to"), self._recording.now()
         replacement = self._replacement
@@ -421,7 +421,7 @@ def queue_of(state: AppState, connection: str | None) -> FakeQueue:
         return FakeQueue(state, driver.recording)
     settings = state.connections.settings(connection)
     raise ConfigurationError(
-        f"The connection {settings.name!r} is no fake (driver {settings.driver!r}), so it records nothing. Use "
+        f"The connection {settings.name!r} is not a fake (driver {settings.driver!r}), so it records nothing. Use "
         'jobs.fake(), or a connection with "driver": "fake".'
     )
 
@@ -430,7 +430,7 @@ def _class_named(registry: Registry, name: str) -> type[Job]:
     try:
         return registry.job_class(name)
     except UnknownJob:
-        question = did_you_mean(name, registry.jobs()) or " Is its module imported when the app is made?"
+        question = did_you_mean(name, registry.jobs()) or " Is its module imported when the app is created?"
         raise UnknownJob(f"No job is registered under {name!r}.{question}") from None
 
 
@@ -439,4 +439,4 @@ def _title(job: JobKind) -> str:
 
 
 def _condition_text(where: Condition | None) -> str:
-    return "" if where is None else " such that the condition is true"
+    return "" if where is None else " matching the condition"

@@ -144,7 +144,7 @@ def test_without_a_context_one_error_says_that_the_app_is_missing(make_app: Make
     thread.start()
     thread.join()
 
-    assert [str(error).partition(".")[0] for error in errors] == ["There is no app here to dispatch for"]
+    assert [str(error).partition(".")[0] for error in errors] == ["Working outside of an application context"]
 
 
 def test_a_worker_process_started_with_a_factory_runs_the_blueprints_jobs(make_app: Make) -> None:

@@ -60,7 +60,7 @@ def test_jobs_of_a_bind_are_stored_in_its_transactions(tmp_path, kind):
 @pytest.mark.parametrize(
     ("kind", "options", "message"),
     [
-        ("flask_sqlalchemy", {"bind": "shop"}, r"\['bind'\] is 'shop', .* has no such bind; known are: none"),
+        ("flask_sqlalchemy", {"bind": "shop"}, r"\['bind'\] is 'shop', .* has no such bind; the choices are: none"),
         ("scoped_session", {"bind": "shop"}, r"\['bind'\] is 'shop'"),
         ("flask_sqlalchemy", {"bind": "shop", "url": "sqlite:///x.db"}, "has url and bind: give one of them"),
     ],

@@ -154,7 +154,7 @@ def test_a_transaction_that_only_read_is_waited_for_only_if_the_call_says_so(
 
 
 def test_an_unknown_connection_is_named_with_those_that_exist(jobs_shop: Shop) -> None:
-    with pytest.raises(InvalidArgument, match=r"no connection 'redsi'; known are database, redis, sync"):
+    with pytest.raises(InvalidArgument, match=r"no connection 'redsi'; the choices are database, redis, sync"):
         jobs_shop.jobs.dispatch(Note("x"), connection="redsi")
 
 
@@ -673,12 +673,12 @@ def test_an_app_without_jobs_is_named() -> None:
 
 
 def test_an_app_of_another_jobs_object_is_named(jobs_shop: Shop) -> None:
-    with pytest.raises(ConfigurationError, match="'shop' was initialised with another Jobs object"):
+    with pytest.raises(ConfigurationError, match="'shop' was initialised with a different Jobs object"):
         Jobs().dispatch(Note("x"))
 
 
 def test_an_app_is_given_its_jobs_once(jobs_shop: Shop) -> None:
-    with pytest.raises(ConfigurationError, match="has its Jobs already"):
+    with pytest.raises(ConfigurationError, match="is already initialised"):
         Jobs().init_app(jobs_shop.app)
 
 

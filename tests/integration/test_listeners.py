@@ -302,7 +302,7 @@ def test_a_signal_without_any_app_says_what_is_missing(open_shop: Callable[..., 
     @shop.jobs.listen(order_placed, "welcome")
     def welcome(sender: None) -> None: ...
 
-    with pytest.raises(ConfigurationError, match="There is no app here"):
+    with pytest.raises(ConfigurationError, match="Working outside of an application context"):
         order_placed.send(None)
 
 

@@ -87,7 +87,7 @@ def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: Shop, 
     queue.assert_not_pushed(Note, lambda job: job.word == "loud")
     message = refused(queue.assert_pushed, Note, lambda job: job.word == "loud")
 
-    assert message.startswith("Note was not pushed such that the condition is true.\n")
+    assert message.startswith("Note was not pushed matching the condition.\n")
     assert (
         "The closest match is note(word='soft') on queue 'default' of 'database': the condition is false for it."
         in message
@@ -98,7 +98,7 @@ def test_a_job_that_should_not_be_there_is_shown(jobs_shop: Shop, queue: FakeQue
     jobs_shop.jobs.dispatch(Note("x"))
 
     assert "note(word='x')" in refused(queue.assert_not_pushed, Note)
-    assert "such that the condition is true" in refused(queue.assert_not_pushed, Note, lambda job: True)
+    assert "matching the condition" in refused(queue.assert_not_pushed, Note, lambda job: True)
     assert refused(queue.assert_nothing_pushed).startswith("1 jobs were pushed, not 0:\n  1. note(word='x')")
     assert refused(queue.assert_count, 2).startswith("1 jobs were pushed, not 2:")
 
@@ -206,7 +206,7 @@ def test_a_misspelt_name_of_a_job_is_answered_with_the_nearest_one(queue: FakeQu
 
     assert str(misspelt.value) == "No job is registered under 'noet'. Did you mean 'note'?"
     assert str(unlike.value) == (
-        "No job is registered under 'warehouse.pack'. Is its module imported when the app is made?"
+        "No job is registered under 'warehouse.pack'. Is its module imported when the app is created?"
     )
 
 
@@ -656,7 +656,7 @@ def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: Shop,
 
     queue.assert_cancelled(Note, lambda job: job.word == "gone")
     assert [push.id for push in queue.cancelled()] == [gone.id]
-    with pytest.raises(AssertionError, match="Note was not cancelled such that the condition is true"):
+    with pytest.raises(AssertionError, match="Note was not cancelled matching the condition"):
         queue.assert_cancelled(Note, lambda job: job.word == "stays")
     queue.drain()
     assert jobs_shop.noted == ["stays"]

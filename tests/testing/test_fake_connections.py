@@ -122,7 +122,7 @@ def test_time_that_was_skipped_stays_skipped(shop: Shop) -> None:
 
 
 def test_a_connection_that_stores_its_jobs_has_no_fake_queue(shop: Shop) -> None:
-    with pytest.raises(ConfigurationError, match=r"The connection 'database' is no fake.*jobs\.fake\(\)"):
+    with pytest.raises(ConfigurationError, match=r"The connection 'database' is not a fake.*jobs\.fake\(\)"):
         shop.jobs.fake_queue()
     with pytest.raises(InvalidArgument, match="no connection 'fkae'"):
         shop.jobs.fake_queue("fkae")

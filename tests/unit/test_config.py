@@ -66,13 +66,13 @@ def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
         ({"JOBS_CONECTIONS": {}}, "Did you mean 'JOBS_CONNECTIONS'"),
         ({"JOBS_DEFAULT": "redsi"}, "JOBS_DEFAULT names the connection 'redsi'"),
         ({"JOBS_CONNECTIONS": []}, "JOBS_CONNECTIONS must be a dict"),
-        ({"JOBS_CONNECTIONS": {1: {"driver": "sync"}}}, "the name 1, which no --connection can give"),
-        ({"JOBS_CONNECTIONS": {"a\0b": {"driver": "sync"}}}, "which no --connection can give"),
+        ({"JOBS_CONNECTIONS": {1: {"driver": "sync"}}}, "the name 1, which cannot be passed to --connection"),
+        ({"JOBS_CONNECTIONS": {"a\0b": {"driver": "sync"}}}, "which cannot be passed to --connection"),
         ({"JOBS_CONNECTIONS": {"database": "sqlite://"}}, r"JOBS_CONNECTIONS\['database'\] must be a dict"),
         ({"JOBS_CONNECTIONS": {"database": {"ulr": "x"}}}, "no setting 'ulr'. Did you mean 'url'"),
         ({"JOBS_CONNECTIONS": {"mail": {}}}, r"JOBS_CONNECTIONS\['mail'\] needs a \"driver\""),
         ({"JOBS_CONNECTIONS": {"databaze": {}}}, r"needs a \"driver\".* Did you mean 'database'\?"),
-        ({"JOBS_CONNECTIONS": {"database": {"prefetch": 0}}}, r"\['prefetch'\] is \"auto\" or how many"),
+        ({"JOBS_CONNECTIONS": {"database": {"prefetch": 0}}}, r"\['prefetch'\] must be \"auto\" or the number of"),
         ({"JOBS_CONNECTIONS": {"database": {"prefetch": True}}}, r"\['prefetch'\] is"),
         ({"JOBS_CONNECTIONS": {"database": {"prefetch": "all"}}}, r"\['prefetch'\] is"),
         ({"JOBS_CONNECTIONS": {"mail": {"driver": "smoke"}}}, r"\['driver'\]: There is no driver 'smoke'"),
@@ -81,21 +81,21 @@ def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
         ({"JOBS_CONNECTIONS": {"database": {"retry_after": float("nan")}}}, r"\['retry_after'\]"),
         ({"JOBS_CONNECTIONS": {"database": {"renew": "maybe"}}}, r"\['renew'\] must be True or False"),
         ({"JOBS_CONNECTIONS": {"database": {"queue": "a b"}}}, r"\['queue'\]: 'a b' is not a valid queue name"),
-        ({"JOBS_CONNECTIONS": {"database": {"clock": "sun"}}}, r"\['clock'\] is"),
+        ({"JOBS_CONNECTIONS": {"database": {"clock": "sun"}}}, r"\['clock'\] must be"),
         ({"JOBS_STORE": "sync"}, "JOBS_STORE names the store 'sync'"),
         ({"JOBS_SIGN": 2}, "JOBS_SIGN must be True or False"),
         ({"JOBS_MAX_PAYLOAD": "1MB"}, "JOBS_MAX_PAYLOAD must be a whole number"),
-        ({"JOBS_BASE_URL": "shop.example"}, "JOBS_BASE_URL must be like"),
-        ({"JOBS_BASE_URL": "https://"}, "JOBS_BASE_URL must be like"),
-        ({"JOBS_BASE_URL": "https:///shop"}, "JOBS_BASE_URL must be like"),
-        ({"JOBS_BASE_URL": "http://[::1"}, "JOBS_BASE_URL must be like"),
-        ({"JOBS_BASE_URL": "ftp://shop.example"}, "JOBS_BASE_URL must be like"),
+        ({"JOBS_BASE_URL": "shop.example"}, "JOBS_BASE_URL must be a URL like"),
+        ({"JOBS_BASE_URL": "https://"}, "JOBS_BASE_URL must be a URL like"),
+        ({"JOBS_BASE_URL": "https:///shop"}, "JOBS_BASE_URL must be a URL like"),
+        ({"JOBS_BASE_URL": "http://[::1"}, "JOBS_BASE_URL must be a URL like"),
+        ({"JOBS_BASE_URL": "ftp://shop.example"}, "JOBS_BASE_URL must be a URL like"),
         ({"JOBS_MAINTENANCE": 2}, "JOBS_MAINTENANCE must be True, False, or a plain function"),
         ({"JOBS_MAINTENANCE": "soon"}, "JOBS_MAINTENANCE must be"),
         ({"JOBS_MAINTENANCE": lambda app: True}, "JOBS_MAINTENANCE must be"),
         ({"JOBS_MAINTENANCE": later}, "JOBS_MAINTENANCE must be"),
         ({"JOBS_TIMEZONE": "Berlin"}, "JOBS_TIMEZONE: There is no time zone 'Berlin'. Did you mean 'Europe/Berlin'"),
-        ({"JOBS_BASE_URL": 7}, "JOBS_BASE_URL must be like"),
+        ({"JOBS_BASE_URL": 7}, "JOBS_BASE_URL must be a URL like"),
         ({"JOBS_LATE_AFTER": "5 months"}, "JOBS_LATE_AFTER must be a number of seconds"),
         ({"JOBS_LATE_AFTER": {"mail": -1}}, r"JOBS_LATE_AFTER\['mail'\] must be a finite number"),
     ],
@@ -141,7 +141,7 @@ def test_an_error_of_a_function_for_maintenance_reaches_the_caller() -> None:
 
 
 def test_an_unknown_connection_is_named_with_the_known_ones() -> None:
-    with pytest.raises(InvalidArgument, match="no connection 'redsi'; known are database, redis, sync"):
+    with pytest.raises(InvalidArgument, match="no connection 'redsi'; the choices are database, redis, sync"):
         read().connection("redsi")
 
 

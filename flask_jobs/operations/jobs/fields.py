@@ -48,7 +48,7 @@ def make_job(cls: type[Job], name: str, fields: Mapping[str, object]) -> Job:
     except (TypeError, ValueError) as error:  # raised by constructors for invalid arguments
         known = f". Its fields are: {', '.join(_field_names(cls)) or 'none'}." if isinstance(error, TypeError) else ""
         raise InvalidArgument(
-            f"{name} cannot be made with these fields: {type(error).__name__}: {error}{known}"
+            f"{name} cannot be created with these fields: {type(error).__name__}: {error}{known}"
         ) from error
 
 
@@ -243,11 +243,11 @@ def _convert(kind: Any, given: object) -> object:
     value = given.value if isinstance(given, FieldText) else given
     if (collection := _COLLECTIONS.get(origin or kind)) is not None:
         if not isinstance(value, list):
-            raise _ConversionError('a list in JSON, such as ["a", "b"]')
+            raise _ConversionError('a JSON array, such as ["a", "b"]')
         return _convert_items(collection, parts, value)
     if origin in (dict, abc.Mapping):
         if not isinstance(value, dict):
-            raise _ConversionError('an object in JSON, such as {"a": 1}')
+            raise _ConversionError('a JSON object, such as {"a": 1}')
         return {_convert(parts[0], key): _convert(parts[1], item) for key, item in value.items()}
     if not isinstance(kind, type):
         return value

@@ -167,12 +167,12 @@ def test_a_job_that_waits_for_commits_is_sent_all_the_same(shop: Any) -> None:
         (["shop.nope"], "No job is registered under 'shop.nope'."),
         (["shop.not", "--field", "text=x"], "Similar names: shop.note"),
         (["jobs.Note", "--field", "text=x"], "Similar names: shop.note."),
-        (["shop.note", "--field", "txt=x"], "shop.note cannot be made with these fields: TypeError: "),
+        (["shop.note", "--field", "txt=x"], "shop.note cannot be created with these fields: TypeError: "),
         (["shop.note", "--field", "txt=x"], "'txt'. Its fields are: text, token."),
         (["shop.tidy", "--field", "text=x"], "Its fields are: none."),
         (["shop.note"], "missing 1 required positional argument: 'text'"),
         (["shop.note", "--field", 'text=""'], "ValueError: a note needs a text"),
-        (["shop.add", "--field", "c=1"], "shop.add cannot be made with these fields: TypeError: "),
+        (["shop.add", "--field", "c=1"], "shop.add cannot be created with these fields: TypeError: "),
     ],
 )
 def test_a_job_that_cannot_be_made_ends_with_1_and_the_reason(shop: Any, arguments: list[str], message: str) -> None:

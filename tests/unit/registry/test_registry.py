@@ -73,7 +73,7 @@ def test_a_handle_that_no_worker_can_call_is_refused(registry: Registry) -> None
         def handle() -> None: ...  # type: ignore[misc]
 
     for cls, why in ((Mail, "'mailer'"), (Post, "'stamp'"), (type("Child", (Mail,), {}), "'mailer'"), (Parcel, "many")):
-        with pytest.raises(InvalidArgument, match=rf"handle\(\) must take self alone, .*{why}.* inside handle\(\)"):
+        with pytest.raises(InvalidArgument, match=rf"handle\(\) must take only self, .*{why}.* inside handle\(\)"):
             registry.register("mail")(cls)
     assert registry.jobs() == {}
 
@@ -125,7 +125,7 @@ def test_a_name_given_twice_is_an_error_that_names_both_classes(registry: Regist
 def test_a_class_has_one_name(registry: Registry) -> None:
     registry.register("mail")(SendMail)
 
-    with pytest.raises(ConfigurationError, match=r"registered as 'mail' already and cannot be 'post', too.*aliases"):
+    with pytest.raises(ConfigurationError, match=r"registered as 'mail' and cannot also be 'post'.*aliases"):
         registry.register("post")(SendMail)
 
 
@@ -351,7 +351,7 @@ def test_stored_arguments_are_passed_on_in_any_stored_order(registry: Registry) 
 
 def test_an_unknown_option_is_named_with_the_nearest_one(registry: Registry) -> None:
     with pytest.raises(
-        InvalidArgument, match=r"no option 'max_atempts'. Did you mean 'max_attempts'\? Known are max_a"
+        InvalidArgument, match=r"no option 'max_atempts'. Did you mean 'max_attempts'\? The choices are max_a"
     ):
         registry.task("reports.nightly", max_atempts=1)
 
