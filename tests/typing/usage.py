@@ -302,7 +302,9 @@ class Total(Job):
     atomic = True
 
     async def handle(self) -> Decimal:
-        return Decimal(assert_type(await current_job.step("count", count_rows.call), int))
+        count = await current_job.step("count", count_rows.call)
+        assert_type(count, int)
+        return Decimal(count)
 
 
 def export_status(job_id: str) -> dict[str, object]:
