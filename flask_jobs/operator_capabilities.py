@@ -114,6 +114,14 @@ class Promotable(Driver):
         """Make a delayed job due now. False if the job is not there, is due already, or is reserved."""
 
 
+class RetriesInPlace(StoresFailedJobs):
+    """Retries a failed job with edited arguments, keeping its place in its partition."""
+
+    @abstractmethod
+    def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
+        """Retry as `StoresFailedJobs` does. `body` replaces the job's body in the same atomic step."""
+
+
 class SpreadsRetries(StoresFailedJobs):
     """Retries many failed jobs with due times at equal distances, to spare what has just recovered."""
 

@@ -20,6 +20,7 @@ from ..operations.formatting import iso
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_wanted, listed_jobs
 from ..operations.jobs.bulk import Selection, select_failed_of_batch
 from ..operations.jobs.checkpoints import summarize_record
+from ..operations.jobs.edit import place_lost_by_editing
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
 from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
 from ..operations.jobs.retries import latest_error
@@ -29,7 +30,7 @@ from ..operations.records.finished import EndedJob, FinishedBodies, find_finishe
 from ..operations.records.notes import store_time
 from ..operations.records.queue_sizes import count_failed, measure_queues, recent_queue_sizes
 from ..operations.records.remote_control import read_commands
-from ..operator_capabilities import ListsInOrder, Promotable, RemembersEnds
+from ..operator_capabilities import FindsStoppedPartitions, ListsInOrder, Promotable, RemembersEnds
 from ..redaction import HIDDEN
 from ..serializer.metadata import display_name
 from ..stored import FailedJob, State, StoredJob
@@ -174,6 +175,8 @@ def job(visit: Visit, job_id: str) -> Response:
     found = found if visit.access.may_act else _hide_partition_key(found)
     report = report_on(driver, found)
     details = documents.job_details(found, visit.state.serializer.describe(found.envelope))
+    if found.envelope.partition is not None and isinstance(driver, FindsStoppedPartitions):
+        details["waiting_behind"] = driver.waiting_behind(found.envelope)
     record = summarize_record(visit.bound, found, hide_values=not visit.access.may_act)
     document = visit.permitted({**details, **documents.job_report(report), **record.document()})
     return visit.show(
@@ -188,6 +191,7 @@ def job(visit: Visit, job_id: str) -> Response:
         has_failed=isinstance(found, FailedJob),
         cause=cause_of(found.name, found.error) if isinstance(found, FailedJob) else None,
         where=place_of(found.error) if isinstance(found, FailedJob) else "",
+        can_edit=place_lost_by_editing(driver, found.envelope) is None,
         editable=editable(visit.state.serializer.open_fields(found.envelope)) if visit.access.may_act else {},
         command=dispatch_command(visit.bound, found.envelope) if visit.access.may_act else None,
         trace_url=visit.state.config.address_of_trace(details["trace"]) if details["trace"] else None,

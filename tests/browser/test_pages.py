@@ -28,6 +28,7 @@ def addresses(site: Site, page: Page) -> list[str]:
     paths = ["", "failures", f"jobs/{failed}", "jobs", "queues/low", "workers"]
     paths += [f"jobs/{waiting}", f"jobs/{finished}", "jobs?state=finished", "failures?by=job", "queues", "queues/new"]
     paths += ["batches", f"batches/{batch}", "schedules", "locks", "log", "jobs?q=no-such-job"]
+    paths += ["retries", "search?q=order"]
     return [urljoin(page.url, path) for path in paths]
 
 

@@ -1285,6 +1285,14 @@ WHERE flask_jobs_failed.seq < :before
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT 0, :limit;
 
+-- retry: replaces the body of a job that is retried with changes.
+-- [_FailedStatements.set_body]
+--   :new_body  the signed body with the edited arguments
+--   :job_id    id of the job
+UPDATE flask_jobs_failed
+SET body=:new_body
+WHERE flask_jobs_failed.id = :job_id;
+
 -- find_failed: reads a failed job.
 -- [_FailedStatements.find]
 --   :job_id  id of the job

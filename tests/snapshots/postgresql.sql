@@ -2257,6 +2257,14 @@ ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit::INTEGER
 OFFSET 0;
 
+-- retry: replaces the body of a job that is retried with changes.
+-- [_FailedStatements.set_body]
+--   :new_body  the signed body with the edited arguments
+--   :job_id    id of the job
+UPDATE flask_jobs_failed
+SET body=:new_body::VARCHAR
+WHERE flask_jobs_failed.id = :job_id::VARCHAR;
+
 -- find_failed: reads a failed job.
 -- [_FailedStatements.find]
 --   :job_id  id of the job

@@ -123,6 +123,7 @@ STATEMENTS: Mapping[str, str] = {
     "_BatchStatements.delete": "prune_batches: deletes a batch.",
     # failed jobs
     "_FailedStatements.page": "failed: reads a page of failed jobs.",
+    "_FailedStatements.set_body": "retry: replaces the body of a job that is retried with changes.",
     "_FailedStatements.find": "find_failed: reads a failed job.",
     "_FailedStatements.count": "count_failed: counts failed jobs.",
     "_OperatorStatements.was_cancelled": "was_cancelled: asks whether the id is that of a cancelled or cleared job.",
@@ -317,6 +318,7 @@ ARGUMENTS: Mapping[str, str] = {
     "cause_now": "The cause of the failed job.",
     "name": "name of the job",
     "_BatchStatements.insert:name": "name of the batch",
+    "new_body": "the signed body with the edited arguments",
     "new_id": "id of the job that takes its place",
     "note_at": "the instant that the note is about",
     "note_before": "text that the note must have now",

@@ -12,7 +12,7 @@ from ... import history
 from ...causes import cause_of
 from ...driver import PORTION
 from ...envelope import Counters, ErrorRecord, Hook
-from ...operator_capabilities import GroupsFailedJobs, SpreadsRetries
+from ...operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
 from ...stored import FailedJob, FailureCause
 from ...validation import queue_name, seconds
 from ..transitions import key_held, moved_deadline, retried
@@ -31,7 +31,7 @@ _ID = parameter("job_id", sa.String)
 _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 
 
-class FailedJobs(Records, Diagnostics, GroupsFailedJobs, SpreadsRetries):
+class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
     """Keeps failed jobs until they are retried or forgotten."""
 
     keys: UniqueKeys
@@ -119,13 +119,15 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, SpreadsRetries):
             return int(transaction.rows(self._failed_statements.newest, {})[0][0])
 
     @retry_on_conflict
-    def retry(self, job_id: str, new_id: str) -> bool:
+    def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
         """Push the failed job again as `new_id`, in one transaction. Return False if there is no such failed job."""
         has_records = self.has_records_table()
         with self.writing() as transaction:
             found = [
                 _Retried._make(row) for row in transaction.rows(self._failed_statements.to_retry, {"job_id": job_id})
             ]
+            if found and body is not None:
+                transaction.run(self._failed_statements.set_body, {"job_id": job_id, "new_body": body})
             retried_ids, holder = self._put_back(transaction, found, lambda: new_id)
             if holder is not None:
                 raise key_held(self._load(transaction, job_id).envelope, holder)
@@ -331,6 +333,7 @@ class _FailedStatements:
         self.forgettable = compile_(for_update(sa.select(failed.c.id, failed.c.ties).where(of_id)))
         self.forget = compile_(sa.delete(failed).where(of_id))
         self.remove = compile_(sa.delete(failed).where(_ROW))
+        self.set_body = compile_(sa.update(failed).where(of_id).values(body=parameter("new_body", sa.Text)))
         self.note_hook = compile_(sa.update(failed).where(of_id).values(hook=parameter("hook_now", sa.String)))
         key = {"unique_key": failed.c.unique_key, "key_until": compile_.instant("key")}
         # By whether the jobs are delayed.

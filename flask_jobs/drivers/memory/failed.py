@@ -15,6 +15,7 @@ from ...operator_capabilities import (
     GroupsFailedJobs,
     JobState,
     ReportsJobStates,
+    RetriesInPlace,
     SpreadsRetries,
 )
 from ...stored import FailedJob, FailureCause, State, StoppedPartition
@@ -24,7 +25,7 @@ from .records import Records
 from .storage import FailedRecord, JobRecord
 
 
-class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries, FindsStoppedPartitions, ReportsJobStates):
+class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, FindsStoppedPartitions, ReportsJobStates):
     """Keeps failed jobs, the oldest first, until they are retried or deleted."""
 
     def failed(
@@ -76,13 +77,13 @@ class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries, FindsStoppedPartitio
         with self.lock:
             return max((failure.position for failure in self.failures.values()), default=0)
 
-    def retry(self, job_id: str, new_id: str) -> bool:
+    def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
         """Put the failed job back into its queue under `new_id`. Returns false if there is no such failed job."""
         with self.lock:
             failure = self.failures.get(job_id)
             if failure is None:
                 return False
-            holder = self._retry(failure, new_id)
+            holder = self._retry(failure, new_id, body=body)
             if holder is not None:
                 raise key_held(failure.job.envelope, holder)
             return True
@@ -182,10 +183,12 @@ class FailedJobs(Records, GroupsFailedJobs, SpreadsRetries, FindsStoppedPartitio
             if _matches(failure.job.envelope, queue, name) and cause in (None, failure.cause)
         )
 
-    def _retry(self, failure: FailedRecord, new_id: str, due: float | None = None) -> str | None:
+    def _retry(
+        self, failure: FailedRecord, new_id: str, due: float | None = None, *, body: str | None = None
+    ) -> str | None:
         """Retry the job, or return the id of the job that holds its unique key. It is due at once, or at `due`."""
         old, now = failure.job, self.now()
-        envelope = replace(old.envelope, id=new_id, retried_from=old.envelope.id)
+        envelope = replace(old.envelope, id=new_id, body=body or old.envelope.body, retried_from=old.envelope.id)
         holder = self.take_key(envelope, now)
         if holder is not None:
             return holder

@@ -9,7 +9,7 @@ from typing import Any
 from ...causes import cause_of
 from ...driver import PORTION
 from ...envelope import Hook
-from ...operator_capabilities import GroupsFailedJobs, SpreadsRetries
+from ...operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
 from ...stored import FailedJob, FailureCause
 from ...validation import queue_name
 from ..transitions import key_held
@@ -21,7 +21,7 @@ from .values import decoded, failed_job
 _GROUPED_AT_ONCE = 200
 
 
-class RedisFailedJobs(GroupsFailedJobs, SpreadsRetries):
+class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
     """Keeps failed jobs until they are retried or deleted."""
 
     _server: Server
@@ -78,9 +78,9 @@ class RedisFailedJobs(GroupsFailedJobs, SpreadsRetries):
         newest, _ = self._scripts.run("failed", "", "", "", "", "-inf", "+inf", "1", 1, "")
         return int(newest or 0)
 
-    def retry(self, job_id: str, new_id: str) -> bool:
+    def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
         """Put the failed job back into its queue under `new_id`, in one script."""
-        done, held = self._scripts.run("retry", "", "", 1, job_id, new_id)
+        done, held = self._scripts.run("retry", "", "", body or "", 1, job_id, new_id)
         if held and (failed := self.find_failed(job_id)) is not None:
             raise key_held(failed.envelope, decoded(held[1]))
         return bool(done)
@@ -101,7 +101,7 @@ class RedisFailedJobs(GroupsFailedJobs, SpreadsRetries):
         times = (repr(float(delay)), repr(float(every))) if delay or every else ("", "")
         for old in self._oldest(queue, name, cause, high=str(upto), limit=limit):
             pairs = [(job_id, new_id()) for job_id in old]
-            done, _ = self._scripts.run("retry", *times, len(pairs), *[part for pair in pairs for part in pair])
+            done, _ = self._scripts.run("retry", *times, "", len(pairs), *[part for pair in pairs for part in pair])
             if done:
                 return [pairs[number] for number in done]
             # Other jobs hold the unique keys of this portion, or its jobs were retried meanwhile. Try the next portion.

@@ -8,11 +8,12 @@ from dataclasses import dataclass, replace
 
 from ...app_state import BoundConnection
 from ...dispatch.results import Options
-from ...driver import Inspectable, KeepsRecords, StoresFailedJobs
+from ...driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs
 from ...drivers.transitions import key_held
 from ...envelope import Envelope
 from ...errors import InvalidArgument
 from ...job import Job, TaskJob, advice_on_missing_field, fields_of, rebuild
+from ...operator_capabilities import RetriesInPlace
 from ...pushes import Push
 from ...stored import FailedJob
 from ..records.audit_log import Action, record_action
@@ -37,7 +38,7 @@ def retry_edited(
     including hidden ones, keep their values.
 
     A crash between the two steps leaves both jobs. Repeating the call then deletes the failed one, and stores no second
-    job as long as the store remembers its id.
+    job as long as the store remembers its id. A job that stops its partition is replaced atomically, in place.
 
     Raises `InvalidArgument` for an unknown field, for a job whose place in a chain, a batch or a stopped partition a
     new job cannot take, and for one that was retried or deleted meanwhile, and `KeyHeld` if another job holds the
@@ -45,12 +46,26 @@ def retry_edited(
     """
     driver = bound.require(StoresFailedJobs)
     old = job.envelope
-    if (whole := _holds_place_in(old)) is not None:
+    if (whole := place_lost_by_editing(driver, old)) is not None:
         raise InvalidArgument(
             f"The job {old.id} belongs to a {whole}, and would lose its place there. Retry it without changes."
         )
     # Use a separate context, so that the job's carried values do not leak to the caller.
     push = Context().run(_changed, bound, job, fields)
+    if old.stops_partition and isinstance(driver, RetriesInPlace):
+        _retry_in_place(driver, old, push.envelope)
+    elif not _push_and_forget(driver, old, push):
+        return push.envelope.id
+    new_id = push.envelope.id
+    bound.events.of_connection.retried(new_id, retried_from=old.id)
+    if by is not None:
+        what = f"job {old.id}, with changed {', '.join(fields)}"
+        record_action(driver, Action(by, "retry", what, 1, (old.id,), why=why))
+    return new_id
+
+
+def _push_and_forget(driver: StoresFailedJobs, old: Envelope, push: Push) -> bool:
+    """Replace the failed job with a new one. Return False if an earlier call has already stored it."""
     (pushed,) = driver.push([push])
     if pushed.holder not in (None, pushed.id):
         raise key_held(replace(push.envelope, id=old.id), pushed.holder)
@@ -58,24 +73,40 @@ def retry_edited(
         driver.move_record(old.id, pushed.id)
     is_first = driver.forget(old.id)
     if not pushed.stored:
-        return pushed.id
+        return False
     if not is_first and isinstance(driver, Inspectable) and driver.cancel(pushed.id):
         if isinstance(driver, KeepsRecords):  # the other retry looks for it under the old id
             driver.move_record(pushed.id, old.id)
-        raise InvalidArgument(f"The job {old.id} was retried or deleted in the meantime, so it was not retried again.")
-    bound.events.of_connection.retried(pushed.id, retried_from=old.id)
-    if by is not None:
-        what = f"job {old.id}, with changed {', '.join(fields)}"
-        record_action(driver, Action(by, "retry", what, 1, (old.id,), why=why))
-    return pushed.id
+        raise _already_handled(old)
+    return True
 
 
-def _holds_place_in(envelope: Envelope) -> str | None:
+def _retry_in_place(driver: RetriesInPlace, old: Envelope, new: Envelope) -> None:
+    if _keys(new) != _keys(old):
+        raise InvalidArgument(
+            f"These changes would give job {old.id} a different partition key or unique key, so it cannot keep its "
+            "place. Dispatch a new job and delete this one instead."
+        )
+    if not driver.retry(old.id, new.id, body=new.body):
+        raise _already_handled(old)
+
+
+def _keys(envelope: Envelope) -> tuple[object, object]:
+    key = None if envelope.ties is None else envelope.ties.key
+    return envelope.partition and envelope.partition.number, key and key.digest
+
+
+def _already_handled(old: Envelope) -> InvalidArgument:
+    return InvalidArgument(f"The job {old.id} was retried or deleted in the meantime, so it was not retried again.")
+
+
+def place_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
+    """Return "chain", "batch" or "partition" if an edited job would lose its place there, else None."""
     ties = envelope.ties
     if ties is None:
         return None
-    stops_partition = ties.partition is not None and ties.partition.stops
-    return "chain" if ties.chain else "batch" if ties.batch else "partition" if stops_partition else None
+    loses_partition = envelope.stops_partition and not isinstance(driver, RetriesInPlace)
+    return "chain" if ties.chain else "batch" if ties.batch else "partition" if loses_partition else None
 
 
 def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object]) -> Push:

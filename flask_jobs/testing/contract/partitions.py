@@ -19,7 +19,7 @@ from ...driver import (
 )
 from ...envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...ids import new_id
-from ...operator_capabilities import FindsStoppedPartitions, MeasuresQueues, SpreadsRetries
+from ...operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
 from ...pushes import BatchPush, ChainPush, Push, Role
 from ...stored import PlaceInLine, Sizes, State
 from .support import (
@@ -190,6 +190,21 @@ class RunsPartitionsContract(Contract):
         assert run_all(driver) == retried[:1]
         dues = [found.due - began for found in map(driver.find, retried[1:]) if found and found.due]
         assert dues == pytest.approx([1_000.0, 2_000.0, 3_000.0], abs=100.0)
+
+    def test_a_job_retried_with_a_new_body_keeps_its_place(self, driver: Driver) -> None:
+        if not isinstance(driver, RetriesInPlace):
+            pytest.skip("The driver cannot replace the body of a failed job.")
+        jobs = [partitioned(stops=True) for _ in range(2)]
+        driver.push(jobs)
+        driver.settle([fail(pop_one(driver))])
+
+        retried = [driver.retry(jobs[0].envelope.id, new_id(), body=body) for body in ("edited", "too late")]
+        first = pop_one(driver)
+        driver.settle([Ack(first)])
+
+        assert retried == [True, False]
+        assert first.envelope.body == "edited"
+        assert run_all(driver) == ids_of(jobs[1:])
 
     def test_after_a_failure_the_next_job_runs_and_a_retried_one_joins_at_the_end(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(3)]

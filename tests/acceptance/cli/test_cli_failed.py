@@ -410,7 +410,7 @@ def test_a_retry_with_a_field_that_is_newer_than_the_job_says_how_to_add_it(
     assert misspelt == "Error: The stored job shop.note has no field 'txt'. It has text, token.\n"
 
 
-@pytest.mark.parametrize("place", ["chain", "batch", "partition"])
+@pytest.mark.parametrize("place", ["chain", "batch"])
 def test_a_job_whose_place_a_new_one_cannot_take_is_not_retried_with_changes(shop: Any, place: str) -> None:
     module = shop.module
     with shop.app.app_context():
@@ -419,8 +419,6 @@ def test_a_job_whose_place_a_new_one_cannot_take_is_not_retried_with_changes(sho
                 module.jobs.chain([module.Note("a"), module.Note("b")])
             case "batch":
                 module.jobs.batch([module.Note("a")])
-            case _:
-                module.jobs.dispatch(module.Step("7"))
     (reserved,) = shop.reserve()
     with shop.driver() as driver:
         driver.settle([Fail(reserved, ErrorRecord("builtins.ValueError", "broken", ""), Counters(attempts=1))])

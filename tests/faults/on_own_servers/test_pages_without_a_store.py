@@ -85,7 +85,7 @@ def test_a_page_tells_what_it_knew_of_a_store_that_is_away(shop: Shop, server_of
     for answer in (silent, gone):
         assert answer.status_code == 503
         assert answer.headers["Retry-After"] == "5"
-        assert "The store of connection jobs does not answer" in answer.text
+        assert "Store unavailable" in answer.text
         assert "Queues as of" in answer.text
         assert "letters" in answer.text
     assert spared.status_code == 503

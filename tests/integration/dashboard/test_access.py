@@ -103,7 +103,7 @@ def test_without_authorize_it_opens_only_for_this_machine_in_debug_mode(
     )
 
     assert answer.status_code == status
-    assert status == 200 or "jobs.dashboard(authorize=may)" in answer.text
+    assert status == 200 or "jobs.dashboard(authorize=authorize)" in answer.text
 
 
 def test_a_response_of_authorize_is_passed_on_as_it_is(ops: Shop) -> None:
@@ -141,8 +141,8 @@ def test_the_role_view_sees_no_fields_and_may_do_nothing(ops: Shop, caplog: pyte
 
     assert "word [hidden]" in page.text
     assert '"word": "[hidden]"' in document.html
-    assert list(page.buttons) == ["Find"]
-    assert (refused.status, "needs the role 'act'" in refused.text) == (403, True)
+    assert list(page.buttons) == ["Search"]
+    assert (refused.status, "requires the 'act' role" in refused.text) == (403, True)
     assert "bo@shop was refused /ops/jobs/retry" in caplog.text
 
 
@@ -182,4 +182,4 @@ def test_a_retry_without_the_secret_key_says_what_is_missing(open_shop: Callable
         answer = browser.press(page, "Retry selected", ticked=page.boxes)
 
     assert answer.status == 403
-    assert "the app needs a SECRET_KEY" in answer.text
+    assert "the app has a SECRET_KEY" in answer.text

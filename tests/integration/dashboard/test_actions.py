@@ -13,10 +13,11 @@ import pytest
 
 from flask_jobs import job_retried, pushes
 from flask_jobs.cli.dashboard import private_app
-from flask_jobs.envelope import Room
+from flask_jobs.envelope import At, Room
 from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.bulk import once
 from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerReport
+from flask_jobs.operations.records.notes import HEARTBEATS, store_time
 from flask_jobs.operations.records.remote_control import ControlCommand, read_commands
 from flask_jobs.store import Holder
 from flask_jobs.stored import State
@@ -97,7 +98,7 @@ def test_a_queue_is_paused_for_a_while_and_resumed(ops: Shop, browser: Browser) 
 
     assert "Queue default is paused for 60 min." in paused.text
     assert until is not None
-    assert "Queue default is resumed." in resumed.text
+    assert "Queue default resumed." in resumed.text
     assert ops.driver().paused() == {}
 
 
@@ -108,10 +109,10 @@ def test_a_schedule_is_run_now_paused_and_resumed(ops: Shop, browser: Browser) -
     paused = browser.press(ran, "Pause")
     resumed = browser.press(paused, "Resume")
 
-    assert "The job of reports/weekly is dispatched." in ran.text
+    assert "Job dispatched for schedule reports/weekly." in ran.text
     assert len(ops.driver().jobs("default")) == before + 1
-    assert "The schedule reports/weekly is paused." in paused.text
-    assert "The schedule reports/weekly is resumed." in resumed.text
+    assert "Schedule reports/weekly paused." in paused.text
+    assert "Schedule reports/weekly resumed." in resumed.text
 
 
 @pytest.mark.parametrize("form", [{"queue": "a b"}, {}, {"queue": "mail", "seconds": "soon"}])
@@ -136,7 +137,7 @@ def test_the_command_serves_it_to_those_who_have_the_address(ops: Shop) -> None:
 
     assert (without.status, wrong.status, opened.status) == (403, 403, 200)
     assert "Open the whole address" in without.html
-    assert opened.text.startswith("In order · shop")
+    assert opened.text.startswith("Healthy · shop")
     assert "key" not in opened.address
     assert "2 jobs retried." in retried.text
     assert Browser(app, "/").open(headers={"Host": "shop.example"}).status == 403
@@ -153,7 +154,7 @@ def test_all_that_match_are_retried_in_portions(ops: Shop, browser: Browser, mon
     while "Continue" in after.buttons:
         after = browser.press(after, "Continue")
 
-    assert "2 jobs retried The rest follows" in first.text
+    assert "2 jobs retried Keep this page open" in first.text
     assert "2 jobs retried." in after.text
     assert len(ops.driver().failed()) == 1
 
@@ -164,7 +165,7 @@ def test_all_waiting_jobs_of_a_queue_are_cancelled_after_a_question(ops: Shop, b
     question = browser.press(browser.open("jobs?q=queue:mail"), "Cancel all 60")
     after = browser.press(question, "Cancel 60 jobs")
 
-    assert "Cancel 60 waiting jobs that match “queue:mail”?" in question.text
+    assert "Cancel 60 waiting jobs matching “queue:mail”?" in question.text
     assert "60 jobs cancelled." in after.text
     assert ops.driver().jobs("mail") == []
 
@@ -189,15 +190,31 @@ def test_a_delayed_job_runs_now(ops: Shop, browser: Browser) -> None:
     assert ops.driver().jobs("default", state=State.DELAYED) == []
 
 
-def test_workers_are_told_to_leave(ops: Shop, browser: Browser) -> None:
+def test_workers_are_shut_down_after_a_confirmation(ops: Shop, browser: Browser) -> None:
     report = SupervisorReport("web-1", 4711, ("default",), 60, workers=(WorkerReport(1, 4712),))
     ops.driver().write_notes([pushes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
-    after = browser.press(browser.open("workers"), "Shut down")
+    confirmation = browser.press(browser.open("workers"), "Shut down")
+    assert not read_commands(ops.driver()).workers
+    after = browser.press(confirmation, "Shut down")
 
-    assert "The workers of supervisor 4711 on web-1 will leave after the present job." in after.text
+    assert "The workers of supervisor 4711 on web-1 will shut down after the current job." in after.text
     (order,) = read_commands(ops.driver()).workers
     assert (order.command, order.by) == (ControlCommand.LEAVE, "ada@shop")
+
+
+def test_only_a_dead_host_can_be_dismissed(ops: Shop, browser: Browser) -> None:
+    for host, age in (("dead", 600), ("live", 0)):
+        report = SupervisorReport(host, 4711, ("default",), 60)
+        at = At(store_time(ops.driver()) - age)
+        ops.driver().write_notes([HEARTBEATS.note(report.key, json.dumps(asdict(report)), at)])
+    address, fields = browser.open("workers").buttons["Dismiss"]
+
+    browser.open(address, method="POST", data={**dict(fields), "worker": "live"})
+    after = browser.open(address, method="POST", data=dict(fields))
+
+    assert "Dismissed dead:4711." in after.text
+    assert [one["host"] for one in json.loads(browser.open("workers?json").html)["supervisors"]] == ["live"]
 
 
 def test_the_log_tells_who_did_what(ops: Shop, browser: Browser) -> None:
@@ -218,7 +235,7 @@ def test_a_failed_job_is_retried_with_another_value(ops: Shop, browser: Browser)
     after = browser.open(address, method="POST", data={**dict(fields), "field.word": "three"})
 
     assert "1 job retried." in after.text
-    assert "Fields word three" in after.text
+    assert "Arguments word three" in after.text
 
 
 @pytest.mark.parametrize(
@@ -281,8 +298,8 @@ def test_a_lock_is_freed_after_a_question(ops: Shop, browser: Browser) -> None:
     after = browser.press(question, "Release lock")
 
     assert "Release lock printer?" in question.text
-    assert "The lock printer is free." in after.text
-    assert "No job holds a lock." in after.text
+    assert "Lock printer released." in after.text
+    assert "No locks are held." in after.text
 
 
 def test_a_batch_is_cancelled_after_a_question(ops: Shop, browser: Browser) -> None:
@@ -291,7 +308,7 @@ def test_a_batch_is_cancelled_after_a_question(ops: Shop, browser: Browser) -> N
     question = browser.press(browser.open(f"batches/{batch.id}"), "Cancel")
     after = browser.press(question, "Cancel the batch")
 
-    assert "Its 2 jobs that have not ended will end without running." in question.text
+    assert "This batch has 2 jobs pending." in question.text
     assert "Batch cancelled." in after.text
     assert ops.driver().batch(batch.id).cancelled_at is not None
 
@@ -352,7 +369,7 @@ def test_the_address_of_a_failed_job_leads_to_its_retry_or_says_who_deleted_it(o
     browser.press(browser.press(browser.open(f"jobs/{deleted}"), "Delete"), "Delete the job")
 
     assert browser.open(f"jobs/{retried}").address == after.address
-    assert f"retry of {retried}" in browser.open(f"jobs/{retried}").text
+    assert f"Retry of {retried}" in browser.open(f"jobs/{retried}").text
     assert json.loads(browser.open(f"jobs/{retried}?json").html)["retried_from"] == retried
     assert "ada@shop deleted it now" in browser.open(f"jobs/{deleted}").text
 

@@ -41,7 +41,7 @@ def test_a_locked_file_is_said_with_the_last_levels(ops: Shop, browser: Browser)
     back = browser.open("queues")
 
     assert [page.status for page in (unknown, fresh, shown, away, document, back)] == [200, 503, 200, 503, 503, 200]
-    assert "This process has not read the queues yet." in fresh.text
+    assert "No earlier queue sizes are available." in fresh.text
     assert "stayed locked" in away.text
     assert "Queues as of" in away.text
     assert "default" in away.text

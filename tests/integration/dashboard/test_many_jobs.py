@@ -13,6 +13,7 @@ from benchmarks.dashboard import Amounts, addresses, counted, fill
 from flask_jobs import Access, clock
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.causes import cause_of
+from flask_jobs.envelope import After, Entry, Event, Release, Room
 from flask_jobs.execution.attempt_log import FAILED, EndedAttempt
 from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.actions import pause_queue
@@ -148,6 +149,22 @@ def test_a_retry_of_all_that_another_browser_continues_moves_each_job_once(
     assert desk.driver.count_failed() == 0
     retried = [origin for origin in _origins(desk.driver) if origin is not None]
     assert len(retried) == len(set(retried)) == total
+
+
+@pytest.mark.parametrize("amounts", [Amounts(130, 130, 0, queues=2)], ids=str)
+def test_run_all_now_finds_every_retry_among_other_delayed_jobs(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
+    queues, browser = desk.amounts.names, desk.browser()
+    error = Entry(Event.ERROR, clock.now() - 60, 1, "ConnectionError: refused")
+    while popped := desk.driver.pop(queues, new_id(), Room(1_000, 1e9, {desk.job.name: 1e-6})).reservations:
+        desk.driver.settle([Release(job, After(600), job.counters, error) for job in popped])
+
+    page = browser.press(browser.open("retries"), "Run all now")
+    while "Continue" in page.buttons:
+        page = browser.press(page, "Continue")
+
+    assert "130 jobs queued to run now." in page.text
+    assert [(size.ready, size.delayed) for size in map(desk.driver.size, queues)] == [(65, 65), (65, 65)]
 
 
 def _origins(driver: Any) -> Iterator[str | None]:

@@ -149,7 +149,7 @@ def test_a_job_says_why_it_is_where_it_is(ops: Shop, browser: Browser) -> None:
     assert "after 3 attempts with ValueError: burst" in page.text
     assert re.search(r"attempt 1 raised an error \(ValueError: burst[^)]*\) after [0-9.]+ m?s; delayed by", page.text)
     assert "Traceback (most recent call last)" in page.text
-    assert "Fields word" in page.text
+    assert "Arguments word" in page.text
 
 
 def test_a_job_that_has_just_ended_is_not_called_unknown(ops: Shop, browser: Browser) -> None:
@@ -166,12 +166,12 @@ def test_a_job_that_has_just_ended_is_not_called_unknown(ops: Shop, browser: Bro
 def test_the_first_page_says_what_needs_attention_and_what_to_do(
     ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "All queues are healthy 2 failed jobs are kept" in browser.open().text
+    assert "All queues are healthy 2 failed jobs are waiting" in browser.open().text
     monkeypatch.setattr("flask_jobs.operations.queues.UNSERVED_AFTER", 0.0)
 
     page = browser.open()
 
-    assert "One thing needs attention No worker serves queue default" in page.text
+    assert re.search("1 problem needs attention Critical: .* no workers No worker serves queue default", page.text)
     assert "flask jobs work --queue default" in page.text
 
 
@@ -184,7 +184,7 @@ def test_the_first_page_names_the_jobs_that_have_failed_although_nothing_is_unus
 
     assert "2 jobs failed in the last hour" in page.text
     assert "billing.charge-order 2 times." in page.text
-    assert "in order" not in page.text
+    assert "healthy" not in page.text
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)
     assert "All queues are healthy" in browser.open().text
@@ -197,7 +197,7 @@ def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: Shop
 
     page = browser.open("failures")
 
-    assert "Failures 2 in the last hour No failed job is left: all were retried or deleted." in page.text
+    assert "Failures 2 in the last hour All failed jobs have been retried or deleted." in page.text
 
 
 def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: Shop, browser: Browser) -> None:
@@ -207,8 +207,7 @@ def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: Shop, b
 
     page = browser.open()
 
-    assert "All queues are healthy" not in page.text
-    assert "failed 0 retried after an error 3" in page.text
+    assert "Failed 0 Retried 3" in page.text
 
 
 def test_the_workers_show_their_time_limit_memory_and_jobs(ops: Shop, browser: Browser) -> None:
@@ -219,7 +218,7 @@ def test_the_workers_show_their_time_limit_memory_and_jobs(ops: Shop, browser: B
     page = browser.open("workers")
 
     assert re.search(r"shop.note default 1 [12]\d s of 30 s 124 MB 38,204 4712", page.text)
-    assert "waits for work – – – – 4713" in page.text
+    assert "Idle – – – – 4713" in page.text
 
 
 def test_a_search_finds_jobs_by_name_and_queue(browser: Browser) -> None:
@@ -254,7 +253,7 @@ def test_a_search_for_an_id_opens_the_job_the_chain_or_the_batch(ops: Shop, brow
     assert f"jobs/{link.envelope.id}" in browser.open(f"jobs?q={link.envelope.ties.chain}").address
     assert f"batches/{batch}" in browser.open(f"jobs?q={batch}").address
     missing = browser.open(f"jobs?q={new_id()}")
-    assert (missing.status, "it has ended, or never existed" in missing.text) == (404, True)
+    assert (missing.status, "was not found" in missing.text) == (404, True)
 
 
 def test_no_address_leads_to_an_error(browser: Browser) -> None:
@@ -308,7 +307,7 @@ def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: Shop, brows
     assert second.id in listed
     assert first.id not in listed
     assert f"it waits behind job {first.id} of customer:7, second in line" in page
-    assert "partition customer:7" in page
+    assert "Partition customer:7" in page
 
 
 def test_a_store_that_is_away_is_said_with_a_way_to_try_again(
@@ -365,8 +364,8 @@ def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: Shop, bro
     ended(ops, DONE, 600)
 
     rates = [
-        re.search(r' data-label="out a minute">(\d+)<', browser.open().html),
-        re.search(r"<dt>out a minute</dt><dd>(\d+)<", browser.open("queues/default").html),
+        re.search(r' data-label="jobs/min">(\d+)<', browser.open().html),
+        re.search(r"<dt>Jobs/min</dt><dd>(\d+)<", browser.open("queues/default").html),
     ]
 
     assert all(rate is not None and 90 < int(rate[1]) < 130 for rate in rates)
@@ -385,7 +384,7 @@ def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: Shop
 
     failures, overview = browser.open("failures"), browser.open()
 
-    assert "3 in the last hour, 1 kept" in failures.text
+    assert "3 in the last hour, 1 total" in failures.text
     assert "since version <4f2c1e>" in failures.text
     assert '<svg class="spark failed"' in failures.html
     assert "&lt;4f2c1e&gt;</text>" in overview.html

@@ -94,3 +94,25 @@ def test_editing_one_entry_in_the_form_leaves_the_others_unchanged(ops: Shop, br
     ops.work()
 
     assert received == [repr({**order, "currency": "EUR"})]
+
+
+def test_an_edited_job_stays_first_in_its_stopped_partition(ops: Shop, browser: Browser) -> None:
+    posted: list[int] = []
+
+    @ops.jobs.task("post", max_attempts=1, partition_stops=True, partition_key=lambda account, amount: account)
+    def post(account: int, amount: int) -> None:
+        assert amount > 0
+        posted.append(amount)
+
+    first, *_ = [ops.jobs.dispatch(post(7, amount)).id for amount in (-1, 2, 3)]
+    ops.work()
+    page = browser.open(f"jobs/{first}")
+    address, fields = page.forms["jobs/change"]
+
+    moved = browser.open(address, method="POST", data={**dict(fields), "edited.account": "8"})
+    browser.open(address, method="POST", data={**dict(fields), "edited.amount": "1"})
+    ops.work()
+
+    assert "2 jobs waiting behind this one" in page.text
+    assert "a different partition key" in moved.text
+    assert posted == [1, 2, 3]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -12,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 
 from flask_jobs import Access
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Shop
+from tests.support.apps import Burst, Note, Shop
 from tests.support.searches import any_search
 
 from .conftest import Browser
@@ -27,7 +28,10 @@ def found(browser: Browser, search: str, page: str = "jobs", *, state: str = "")
 @settings(max_examples=15, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(text=any_search())
 def test_any_search_is_answered_with_a_page(browser: Browser, text: str) -> None:
-    addresses = [f"{page}q={quote(text, errors='replace')}" for page in ("jobs?", "jobs?state=finished&", "failures?")]
+    addresses = [
+        f"{page}q={quote(text, errors='replace')}"
+        for page in ("jobs?", "jobs?state=finished&", "failures?", "search?", "retries?")
+    ]
 
     assert {browser.open(address).status for address in addresses} <= {200}
 
@@ -137,3 +141,50 @@ def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Ca
 
     assert counts == [1, 1, 0, 0]
     assert "number=7" in page.text
+
+
+def test_one_search_covers_all_states_error_messages_partition_keys_and_short_ids(ops: Shop, browser: Browser) -> None:
+    @ops.jobs.task("sync", backoff=600, partition_key=lambda n: f"Account:{n}")
+    def sync(n: int) -> None:
+        raise ValueError("burst pipe")
+
+    job_id = ops.jobs.dispatch(sync(7)).id
+    ops.jobs.dispatch(Burst("fine", times=0))
+    ops.app.test_cli_runner().invoke(jobs_cli, ["work", "--in-process", "--stop-when-empty"])
+
+    def counts(text: str) -> list[int]:
+        document = json.loads(browser.open(f"search?json&q={quote(text)}").html)
+        return [len(document[state]) for state in ("jobs", "failed", "finished")]
+
+    assert counts("burst") == [1, 2, 1]
+    assert counts('error:"burst two"') == [0, 1, 0]
+    assert counts("account:7") == counts("partition:account:7") == [1, 0, 0]
+    assert counts(f"{job_id[:8]}…{job_id[-6:]}\r\n".upper()) == [1, 0, 0]
+    assert "sync n=7 ValueError burst pipe" in browser.open("search?q=burst").text
+    assert browser.open(f"search?q={job_id.upper()}").address.endswith(f"/jobs/{job_id}")
+
+
+def test_viewers_cannot_probe_partition_keys(ops: Shop) -> None:
+    ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/ops")
+    ops.jobs.dispatch(ops.jobs.task("sync", partition_key=lambda: "account:7")(lambda: None)())
+
+    assert [found(Browser(ops.app, "/ops/"), text) for text in ("sync", "account", "partition:account:7")] == [1, 0, 0]
+
+
+def test_commands_accept_ids_and_causes_as_copied(ops: Shop) -> None:
+    run = partial(ops.app.test_cli_runner().invoke, jobs_cli)
+    first, second = (job.envelope.id for job in ops.driver().failed())
+    cause = json.loads(run(["failed", "--by-cause", "--json"]).stdout)["causes"][0]["cause"]
+
+    assert first in run(["show", f"{first.upper()} \r"]).stdout
+    assert first in run(["failed", "--cause", cause[:8].upper()]).stdout
+    assert run(["show", "-"], input=f"{first} {second}").exit_code == 2
+    assert run(["retry", "-"], input="").stdout == ""
+    assert "2 retried." in run(["retry", "-"], input=f"{first}\r\n{second[:8]}…{second[-6:]}\r\n").stdout
+
+
+def test_forms_and_options_share_one_duration_syntax(ops: Shop, browser: Browser) -> None:
+    address, fields = browser.open("queues").forms["queues/pause"]
+
+    assert "for 90 min" in browser.open(address, method="POST", data={**dict(fields), "seconds": "1H30m"}).text
+    assert "0 failed jobs" in ops.app.test_cli_runner().invoke(jobs_cli, ["flush", "--hours=1w", "--force"]).stdout

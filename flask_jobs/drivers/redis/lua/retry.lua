@@ -2,13 +2,13 @@
 -- takes long.
 --
 -- Arguments: in how many seconds the first job is due, and how many seconds lie between two jobs (both empty: all are due
--- now); count, then old and new id of each.
+-- now); a new body, or '' to keep the old one; count, then old and new id of each.
 -- Returns the indexes of the retried jobs; then the index of each job whose unique key is held, with the job that
 -- holds it.
 -- uses: common job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records unique_keys(unique_keys)
 -- uses: partitions(partitions) job_records
 local MAX_BYTES = 8000000
-local delay, every = next_number(), next_number()
+local delay, every, new_body = next_number(), next_number(), next_argument()
 local done, held, bytes, woken = {}, {}, 0, {}
 
 -- Gives the unique key and the place in the chain to the new job.
@@ -31,6 +31,9 @@ local function reset(fields, old)
     fields[counter] = '0'
   end
   fields[PUSHED], fields[ORIGIN] = NOW, old
+  if new_body ~= '' then
+    fields[#fields] = new_body
+  end
 end
 
 -- Retries the job and returns nil, or returns the job that holds its unique key.
