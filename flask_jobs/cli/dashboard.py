@@ -32,7 +32,7 @@ def dashboard(*, port: int) -> None:
     server.serve_forever()
 
 
-_NO_KEY = "Open the whole address that `flask jobs dashboard` has printed, with its ?key=...\n"
+_NO_KEY = "Open the full URL that `flask jobs dashboard` printed, with its ?key=...\n"
 
 
 def private_app(state: AppState, key: str) -> Flask:

@@ -47,7 +47,7 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
         show_json({**document, "waiting": [_turn(turn) for turn in waiting]})
         return
     if not held and not waiting:
-        say("No lock is held, and no job waits for a rate limit.")
+        say("No locks are held, and no jobs are waiting for a rate limit.")
         return
     now = clock.now()
     rows = [

@@ -32,7 +32,7 @@ _WAIT_SECONDS, _LOOK_EVERY = 15.0, 0.25
 _ORDERED = {
     ControlCommand.PAUSE: "will take no jobs until they are resumed",
     ControlCommand.RESUME: "will take jobs again",
-    ControlCommand.LEAVE: "will leave after the present job",
+    ControlCommand.LEAVE: "will shut down after the current job",
 }
 
 

@@ -280,7 +280,7 @@ def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None 
     if isinstance(job, FailedJob):
         return f"failed {relative(job.failed_at, now)}"
     if stop is not None:
-        return f"stopping, as {stop.by} has ordered"
+        return f"stopping, as requested by {stop.by}"
     if job.leased_until is not None:
         return f"{STATES[job.state]}, lease {_end(job.leased_until, now)}"
     if job.state in (State.RESERVED, State.WAITING):

@@ -122,7 +122,7 @@ def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, stop
         return _sentence(_abandoned(job, lease_ends, pause, now), unserved)
     match job.state:
         case State.RESERVED:
-            stopping = "" if stopped_by is None else f"it is stopping, as {_one_line(stopped_by)} has ordered"
+            stopping = "" if stopped_by is None else f"it is stopping, as requested by {_one_line(stopped_by)}"
             return _sentence(_reserved(job, now), stopping)
         case State.READY:
             return _sentence(_origin(job, now), _ready(job, pause, now), unserved, _deadline(job, now))
@@ -177,7 +177,7 @@ def _in_line(job: StoredJob) -> str:
     place = f"of {said}, {_ordinal(job.line.place)} in line"
     if job.line.has_failed:
         return f"it is waiting behind the failed job {job.line.first} {place}, until that one is retried or forgotten"
-    return f"it waits behind job {job.line.first} {place}"
+    return f"it is waiting behind job {job.line.first} {place}"
 
 
 def _ordinal(place: int) -> str:

@@ -209,9 +209,9 @@ def misspelt_words(search: Search) -> Iterator[str]:
         match _nearest(kind, (*QUALIFIERS, "state")):
             case "state":
                 state = _nearest(value, _STATES) or "one"
-                yield f"A search has no {kind!r}: choose the state above the list, such as {state!r}."
+                yield f"Unknown search filter {kind!r}: choose the state above the list, such as {state!r}."
             case str(meant):
-                yield f"A search has no {kind!r}. Did you mean '{meant}:{value}'?"
+                yield f"Unknown search filter {kind!r}. Did you mean '{meant}:{value}'?"
 
 
 def _nearest(text: str, known: Collection[str]) -> str | None:

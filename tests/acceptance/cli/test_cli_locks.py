@@ -62,4 +62,4 @@ def test_a_lock_that_is_free_is_reported(shop: Any, key: str) -> None:
 
 
 def test_nothing_that_holds_jobs_back_is_said_in_a_sentence(shop: Any) -> None:
-    assert shop.invoke("locks").output == "No lock is held, and no job waits for a rate limit.\n"
+    assert shop.invoke("locks").output == "No locks are held, and no jobs are waiting for a rate limit.\n"

@@ -14,7 +14,7 @@ def waiting(shop: Any) -> list[str]:
 def test_explain_names_the_first_job_and_the_place_in_line(shop: Any, waiting: list[str]) -> None:
     explained = shop.invoke("explain", waiting[2]).output
 
-    assert f"it waits behind job {waiting[0]} of customer:7, third in line" in explained
+    assert f"it is waiting behind job {waiting[0]} of customer:7, third in line" in explained
     assert "partition" in shop.invoke("show", waiting[0]).output
 
 

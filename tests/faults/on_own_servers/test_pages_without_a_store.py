@@ -113,6 +113,6 @@ def test_the_server_itself_ends_what_takes_a_page_too_long(kind: str, shop: Shop
     engine.dispose()
 
     assert answer.status_code == 503
-    assert "took longer than its limit" in answer.text
+    assert "timed out" in answer.text
     assert still_waiting == []
     assert shop.answers_again()

@@ -136,7 +136,7 @@ def test_the_command_serves_it_to_those_who_have_the_address(ops: Shop) -> None:
     retried = browser.press(failures, "Retry selected", ticked=failures.boxes)
 
     assert (without.status, wrong.status, opened.status) == (403, 403, 200)
-    assert "Open the whole address" in without.html
+    assert "Open the full URL" in without.html
     assert opened.text.startswith("Healthy · shop")
     assert "key" not in opened.address
     assert "2 jobs retried." in retried.text
@@ -177,7 +177,7 @@ def test_a_running_job_is_told_to_stop(ops: Shop, browser: Browser) -> None:
     after = browser.press(browser.press(job, "Stop"), "Stop the job")
 
     assert "1 job asked to stop." in after.text
-    assert "it is stopping, as ada@shop has ordered" in after.text
+    assert "it is stopping, as requested by ada@shop" in after.text
     assert "Stop" not in after.buttons
 
 

@@ -56,4 +56,4 @@ def test_a_statement_that_takes_a_page_too_long_is_ended(ops: Shop, browser: Bro
     page = browser.open("jobs")
 
     assert page.status == 503
-    assert "took longer than its limit" in page.text
+    assert "timed out" in page.text

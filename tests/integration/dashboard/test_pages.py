@@ -306,7 +306,7 @@ def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: Shop, brows
 
     assert second.id in listed
     assert first.id not in listed
-    assert f"it waits behind job {first.id} of customer:7, second in line" in page
+    assert f"it is waiting behind job {first.id} of customer:7, second in line" in page
     assert "Partition customer:7" in page
 
 

@@ -91,7 +91,7 @@ def test_a_search_that_is_half_understood_offers_no_action_on_all(browser: Brows
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
-        ("nname:x", "A search has no 'nname'. Did you mean 'name:x'?"),
+        ("nname:x", "Unknown search filter 'nname'. Did you mean 'name:x'?"),
         ("state:fail", "choose the state above the list, such as 'failed'"),
         ("queue:dfault", "There are no jobs in queue 'dfault'. Did you mean 'default'?"),
         ("queue:elsewhere", ""),

@@ -162,7 +162,7 @@ def translate(error: sqlite3.Error, file: str) -> JobsError | None:
                 "Look for a transaction that stays open during slow work; if it is your own, commit it first."
             )
         case sqlite3.SQLITE_INTERRUPT:
-            return StoreRefused(f"Reading {file} took longer than its limit.")
+            return StoreRefused(f"Reading {file} timed out.")
         case sqlite3.SQLITE_FULL:
             return StoreRefused(f"No space is left for {file}; nothing was written. Free space on its disk.")
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM:

@@ -218,8 +218,8 @@ _ADVICE = {
     1301: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
     1021: "no space is left on its disk. Free up space",
     1114: "no space is left for the table. Free up space",
-    3024: "a statement took longer than its limit. Look for locks that are held long, and for a server that is busy",
-    1969: "a statement took longer than its limit. Look for locks that are held long, and for a server that is busy",
+    3024: "a statement timed out. Check for long-held locks or an overloaded server",
+    1969: "a statement timed out. Check for long-held locks or an overloaded server",
 }
 
 _ERROR_CODES = ErrorCodes(

@@ -51,7 +51,7 @@ NOT_AS_PREPARED = {"26000", "0A000"}
 """The session has no prepared statement of this name, or the table has changed since."""
 
 _ADVICE = {
-    "57014": "a statement took longer than its limit. Look for locks that are held long, and for a server that is busy",
+    "57014": "a statement timed out. Check for long-held locks or an overloaded server",
     "55P03": "another transaction held a lock for too long. Look for one that stays open during slow work",
     "53100": "no space is left on its disk. Free up space",
 }
