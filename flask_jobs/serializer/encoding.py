@@ -234,7 +234,7 @@ class Encoder:
 
     def _enter(self, depth: int, parts: int) -> int:
         if depth >= DEPTH:
-            raise InvalidValue(f"is nested deeper than {DEPTH} levels, or holds itself.")
+            raise InvalidValue(f"is nested deeper than {DEPTH} levels, or contains itself.")
         self._use_characters(parts)
         return depth + 1
 

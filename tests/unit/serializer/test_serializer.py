@@ -226,7 +226,7 @@ def test_a_codec_is_for_exactly_its_class(registry: Registry, serializer: Serial
     [
         (lambda m: m.nothing, "value is of type Money, and encode of its codec 'money' raised"),
         (lambda m: [1j], r"value→money\[0\] is of type complex"),
-        (lambda m: m, "is nested deeper than 32 levels, or holds itself"),
+        (lambda m: m, "is nested deeper than 32 levels, or contains itself"),
     ],
 )
 def test_a_codec_that_gives_nothing_storable_is_told(

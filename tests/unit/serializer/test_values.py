@@ -170,7 +170,7 @@ def test_32_levels_are_stored_and_33_refused(serializer: Serializer, round_trip:
 
 
 def test_a_value_that_holds_itself_is_refused(serializer: Serializer) -> None:
-    with pytest.raises(UnserializableJob, match=r"holds itself"):
+    with pytest.raises(UnserializableJob, match=r"contains itself"):
         serializer.encode(Echo(cycle()))
 
 
