@@ -45,6 +45,7 @@ def find(target: CommandTarget, given: str) -> Found:
     if id_ is None:
         _end_with_unknown(target, given, None)
     driver = target.require(Inspectable)
+    found: Found | str | None
     found = find_job(target, id_) or _find_chain(target, id_) or _find_batch(target, id_) or trace_job(driver, id_)
     if isinstance(found, str):
         found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
