@@ -40,12 +40,12 @@ from .target import CommandTarget, connection_option
 def clear(
     *, queues: list[str] | None, option: list[str] | None, force: bool, connection: str | None, as_json: bool
 ) -> None:
-    """Delete the waiting jobs of each QUEUE, by default of the connection's own queue. Running jobs are not affected.
+    """Delete the waiting jobs of each QUEUE, or of the connection's default queue. Running jobs are not affected.
 
     All names are checked before the first queue is emptied.
     """
     if queues is not None and option is not None:
-        raise click.UsageError("QUEUE and --queue mean the same: give only one of them.")
+        raise click.UsageError("QUEUE and --queue are equivalent: pass only one of them.")
     target = CommandTarget.of(connection)
     driver = target.require(Clearable)
     names = queues or option or [target.settings.queue]
@@ -128,7 +128,7 @@ def cancel(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
 @connection_option
 @json_option
 def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> None:
-    """Let delayed jobs run now, also those that wait for their next attempt."""
+    """Run delayed jobs now, including those waiting for a retry."""
     target = CommandTarget.of(connection)
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     report = promote_jobs(target, whole_ids, by=target.operator)
@@ -143,9 +143,9 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
     for given in report.unknown:
         complain(f"No waiting job has the id {given!r} on connection {target.name!r}.")
     for job_id in running:
-        complain(f"{job_id} is running already.")
+        complain(f"{job_id} is already running.")
     for job_id in waiting:
-        complain(f"{job_id} waits for another job of its partition: see `flask jobs explain {job_id}`.")
+        complain(f"{job_id} is waiting for another job in its partition: see `flask jobs explain {job_id}`.")
     end_with(output.ERROR if report.unknown or report.kept else output.OK)
 
 

@@ -49,5 +49,5 @@ def test_run_now_cannot_break_the_order(shop: Any, waiting: list[str]) -> None:
     refused = shop.invoke("run-now", waiting[1])
 
     assert refused.exit_code == 1
-    assert f"{waiting[1]} waits for another job of its partition" in refused.stderr
+    assert f"{waiting[1]} is waiting for another job in its partition" in refused.stderr
     assert shop.json("run-now", waiting[1], exit_code=1)["waiting"] == waiting[1:2]
