@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import Any
@@ -10,6 +11,7 @@ from flask import Response, request
 
 from ..driver import PORTION, Inspectable, StoresFailedJobs
 from ..operations.jobs.browsing import first_wanted
+from ..operations.jobs.lookup import find_stored_job, trace_job
 from ..operator_capabilities import ListsAllJobs
 from ..validation import split_short_id
 from .answers import Visit
@@ -26,7 +28,8 @@ _ID_PREFIX = 8
 def search(visit: Visit) -> Response:
     """Show the first matches in each state. A full id opens its job, chain or batch."""
     driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
-    if (address := page_of_id(visit, driver, text)) is not None:
+    address = page_of_id(visit, driver, text)
+    if address is not None and not _is_foreign_id(driver, text):
         return Response(status=303, headers={"Location": address})
     query = visit.search(text)
     prefix, _ = split_short_id(text) or ("", "")
@@ -48,3 +51,9 @@ def search(visit: Visit) -> Response:
         "problem": query.problem or None,
     }
     return visit.show("search.html", document, text=text, search=query, found=found)
+
+
+def _is_foreign_id(driver: Inspectable, text: str) -> bool:
+    """Whether a UUID is one of the app's own, such as a partition key. Generated job ids have version 7."""
+    given = uuid.UUID(text)
+    return given.version != 7 and not (find_stored_job(driver, str(given)) or trace_job(driver, str(given)))

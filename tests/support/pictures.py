@@ -15,7 +15,7 @@ FOLDER = Path(__file__).parents[2] / "docs" / "pictures"
 
 # By the name of the file: the page, the width and height of the window, and the colours.
 PICTURES = {
-    "overview": ("", 1080, 800, "light"),
+    "overview": ("", 1080, 940, "light"),
     "failures": ("failures", 1080, 438, "light"),
     "phone": ("", 360, 640, "dark"),
 }

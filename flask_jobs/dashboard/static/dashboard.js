@@ -9,9 +9,6 @@ const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const remember = (name, value) => (document.cookie = `flask_jobs_${name}=${value}; path=/; max-age=31536000; samesite=lax`);
 if (zone) remember("zone", zone);
 
-// On a narrow screen the present page may lie beyond the edge of the menu.
-document.querySelector("header nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-
 // Buttons: tick all jobs of a list, copy a text, show the keys.
 document.addEventListener("click", (event) => {
   const button = event.target.closest("button");

@@ -188,7 +188,7 @@ def select_failed(
 
 def select_failed_of_batch(driver: StoresFailedJobs, batch_id: str) -> Selection:
     """Select the failed members and callbacks of a batch."""
-    return select_failed(driver, text=validation.job_id(batch_id))
+    return select_failed(driver, text=f"batch:{validation.job_id(batch_id)}")
 
 
 def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: str | None = None) -> Selection:

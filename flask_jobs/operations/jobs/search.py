@@ -22,7 +22,7 @@ from ..records.heartbeats import read_heartbeats
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
 
-QUALIFIERS = ("name", "queue", "error", "tag", "partition", "since", "until")
+QUALIFIERS = ("name", "queue", "error", "tag", "partition", "batch", "since", "until")
 """The prefixes that may precede a colon."""
 
 _LONGEST = 200
@@ -150,6 +150,8 @@ def _is_in(word: str, envelope: Envelope, *, error: str, partition: str) -> bool
         tags = read_metadata(envelope.body).get("tags")
         return type(tags) is list and value in [str(tag).lower() for tag in tags]
     ties = envelope.ties
+    if kind == "batch" and validation.normalized_id(value):
+        return ties is not None and ties.batch == value
     ids = [envelope.id] if ties is None else [envelope.id, ties.chain or "", ties.batch or ""]
     texts = (name, (display_name(envelope) or "").lower(), error, partition)
     start, end = validation.split_short_id(word) or (word, "")

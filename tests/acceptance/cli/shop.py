@@ -126,22 +126,6 @@ class Import(Job):
 jobs.limiter("imports", lambda job: Limit.per_hour(1).by("of customer", job.customer))
 
 
-@jobs.register("shop.step")
-class Step(Job):
-    """The steps of a customer run in order, and wait for one that has failed."""
-
-    partition_stops = True
-
-    def __init__(self, customer: str) -> None:
-        self.customer = customer
-
-    def partition_key(self) -> str:
-        return self.customer
-
-    def handle(self) -> None:
-        note(f"step of {self.customer}")
-
-
 @jobs.register("shop.tidy")
 class Tidy(Job):
     """Runs for a while, and cleans up if it is cut short."""

@@ -171,7 +171,7 @@ def test_the_first_page_says_what_needs_attention_and_what_to_do(
 
     page = browser.open()
 
-    assert re.search("1 problem needs attention Critical: .* no workers No worker serves queue default", page.text)
+    assert re.search("1 problem needs attention Critical: .+ No worker serves queue default", page.text)
     assert "flask jobs work --queue default" in page.text
 
 

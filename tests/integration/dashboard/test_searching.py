@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import uuid
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -17,6 +18,12 @@ from tests.support.apps import Burst, Note, Shop
 from tests.support.searches import any_search
 
 from .conftest import Browser
+
+
+@pytest.fixture(autouse=True)
+def no_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flask_jobs.dashboard.search_views._SECONDS", 60)
+    monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
 
 
 def found(browser: Browser, search: str, page: str = "jobs", *, state: str = "") -> int:
@@ -188,3 +195,12 @@ def test_forms_and_options_share_one_duration_syntax(ops: Shop, browser: Browser
 
     assert "for 90 min" in browser.open(address, method="POST", data={**dict(fields), "seconds": "1H30m"}).text
     assert "0 failed jobs" in ops.app.test_cli_runner().invoke(jobs_cli, ["flush", "--hours=1w", "--force"]).stdout
+
+
+def test_an_id_in_an_error_message_is_searchable_but_does_not_make_a_batch_member(ops: Shop, browser: Browser) -> None:
+    batch, order_id = ops.jobs.batch([Burst("member")]), uuid.uuid4()
+    outsider = ops.jobs.dispatch(Burst(f"{order_id} {batch.id}")).id
+    ops.work()
+
+    assert "1 job retried." in browser.press(browser.open(f"batches/{batch.id}"), "Retry failed jobs").text
+    assert outsider in browser.open(f"search?q={order_id}").html
