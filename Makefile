@@ -25,7 +25,7 @@ test-sample: $(READY)  ## Some slow tests of each file; JOBS_TEST_ROTATION selec
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m sampled
 
 test-matrix: $(READY)  ## The built wheel on other Pythons, libraries and servers; ROWS selects some
-	$(BIN)/nox $(if $(ROWS),--keywords '$(ROWS)')
+	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)"))
 
 test-quick: $(READY)  ## Without a server or a process of its own
 	$(BIN)/python -m pytest -n $(WORKERS) -m "not slow and not volume and not alone and not repeated" tests/unit tests/testing example_app/tests

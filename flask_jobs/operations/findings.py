@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-
 # Jobs are lost, fail or do not run. A cause ranks above its symptoms.
 _URGENT = {
     "store": "The store needs attention",
