@@ -33,7 +33,7 @@ def test_an_export_can_be_downloaded_once_it_is_done(client: FlaskClient, jobs_f
     jobs_fake.drain()
 
     with client.get(f"{page}/orders.csv") as download:
-        assert download.text.startswith("order,")
+        assert download.get_data(as_text=True).startswith("order,")
 
 
 def test_a_waiting_export_can_be_cancelled(client: FlaskClient, jobs_fake: FakeQueue) -> None:
