@@ -9,7 +9,6 @@ import datetime as dt
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
 from werkzeug.local import LocalProxy
@@ -259,7 +258,7 @@ class JobContext:
         If the function raises, the session is rolled back. For a coroutine function, await the step. The job may yield
         before a new step, and resume from the top.
         """
-        return cast("T", self.run.open_checkpoints().step(name, partial(function, *args, **kwargs)))
+        return cast("T", self.run.open_checkpoints().step(name, function, args=args, kwargs=kwargs))
 
     def cursor(self, name: str, *, start: T) -> Cursor[T]:
         """Return a cursor at the position that an earlier attempt committed under this name, or at `start`."""

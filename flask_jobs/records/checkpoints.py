@@ -30,7 +30,7 @@ from ..execution.executor import outcome_of_rebuilding
 from ..execution.outcome import Done, Interrupted, NewerThanWorker, Outcome, Raised, Unretryable, Yielded
 from ..execution.pipeline import JobRun
 from ..execution.policy import YIELDED
-from ..job import body_of
+from ..job import Job, Task, body_of
 from ..registry.options import RecordOptions
 from ..serializer.codec import JSON
 from ..serializer.records import RecordData, size_of
@@ -94,8 +94,19 @@ class Checkpoints:
                 transactions.watch(self._state.sessions.current())
         return None if self._ending is None else self._ending[0]
 
-    def step(self, name: str, call: partial[Any]) -> Any:
+    def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the stored value of the step, or make the call and store its value."""
+        if isinstance(function, Task) or (isinstance(function, Job) and not callable(function)):
+            self._refuse(
+                f"The step {name!r} needs a function, not a task or job. Use step({name!r}, task.call, ...) to run a "
+                f"task here, or step({name!r}, jobs.dispatch, job) to queue a job."
+            )
+        if not callable(function):  # after step("charge", charge(order)), every retry would charge again
+            self._refuse(
+                f"The step {name!r} needs a function, not {type(function).__name__}. Pass the function without "
+                f"calling it: step({name!r}, function, *args)."
+            )
+        call = partial(function, *args, **kwargs)
         if inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(inspect.unwrap(call.func)):
             return self._async_step(name, call)
         if self._has_completed(name):

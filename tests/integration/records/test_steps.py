@@ -214,6 +214,8 @@ MISTAKES = {
     "would repeat": lambda shop: (add(shop, "early"), shop.session.flush(), current_job.cursor("a", start=0)),
     "awaitable": lambda shop: current_job.step("a", lambda: asyncio.sleep(0)),
     "non-empty string": lambda shop: current_job.step(1, int),
+    "without calling it": lambda shop: current_job.step("a", add(shop, "called too early")),
+    "jobs.dispatch": lambda shop: current_job.step("a", shop.jobs.task("inner")(lambda: None)),
 }
 
 
