@@ -13,9 +13,12 @@ from flask import Response, request
 from .. import clock, validation
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs
 from ..operations import documents
+from ..operations.findings import worst_first
 from ..operations.formatting import iso
+from ..operations.health.attempts import check_attempts
 from ..operations.health.checks import check_server
 from ..operations.health.metrics import metrics_of_all_hosts
+from ..operations.health.partitions import check_queue_partitions
 from ..operations.health.status import STATUS_NOTES, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.bulk import Selection
@@ -119,11 +122,16 @@ def queue(visit: Visit, queue: str) -> Response:
         if job.queue == name and not supervisor.is_silent
     ]
     rates = read_rates(driver, now=upto, supervisors=supervisors)
+    findings = [
+        *check_queues([status], late_after=visit.state.config.queue_is_late_after, rates=rates),
+        *check_attempts(driver, [status], minutes, now=upto),
+        *check_queue_partitions(driver, status, now=upto),
+    ]
     return visit.show(
         "queue.html",
         {**documents.queue(status), "next": [{**row["document"], "state_text": row["state"]} for row in ready]},
         queue=status,
-        findings=check_queues([status], late_after=visit.state.config.queue_is_late_after, rates=rates),
+        findings=worst_first(findings),
         is_late=bool(_late(visit, [status])),
         rate=rates.get(name),
         figures=documents.stats(sum_stats(minutes.values()).total(queue=name)) if minutes else None,

@@ -9,12 +9,12 @@ from dataclasses import asdict
 from itertools import groupby
 from operator import attrgetter
 
-from ...driver import Driver
+from ...driver import Driver, Inspectable, StoresFailedJobs
 from ...operator_capabilities import FindsStoppedPartitions
 from ...stored import StoppedPartition
 from ..findings import Finding
 from ..formatting import relative
-from ..queues import QueueStatus
+from ..queues import QueueStatus, read_queues
 from ..records.notes import STOPPED_PARTITIONS, NoteStore
 
 SCANNED = 1_000
@@ -40,6 +40,19 @@ def check_partitions(
     if waiting > SCANNED and is_leader:
         notes.write_if_possible(STOPPED_PARTITIONS, {"latest": json.dumps([asdict(finding) for finding in findings])})
     return findings
+
+
+def check_queue_partitions(driver: Inspectable, queue: QueueStatus, *, now: float) -> list[Finding]:
+    """Return the alert for one queue, if it has stopped partitions."""
+    if not queue.size.waiting or not isinstance(driver, StoresFailedJobs):
+        return []
+    # A scan covers the whole store, so the sizes of all queues decide whether to use the leader's result.
+    findings = check_partitions(driver, read_queues(driver), NoteStore(driver), now=now, is_leader=False)
+    return [
+        finding
+        for finding in findings
+        if finding.subject and (job := driver.find_failed(finding.subject)) and job.envelope.queue == queue.name
+    ]
 
 
 def _describe(stopped: Sequence[StoppedPartition], now: float) -> Finding:

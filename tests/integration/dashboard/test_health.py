@@ -109,6 +109,21 @@ def test_a_stopped_partition_is_reported_until_its_job_is_retried(ops: Shop) -> 
     assert findings(ops) == []
 
 
+def test_a_queue_page_reports_only_its_own_incidents(ops: Shop, browser: Browser) -> None:
+    stop_partition(ops)
+    dispatch_retrying(ops)
+    record(ops, "crm.sync", retried=30)
+    ordered = ops.jobs.task("ordered", queue="mail", partition_key=lambda: "key")(lambda: None)
+    for _ in range(2):
+        ops.jobs.dispatch(ordered())
+
+    affected, other = browser.open("queues/default").text, browser.open("queues/mail").text
+
+    for title in ("Stopped partition", "crm.sync keeps failing"):
+        assert title in affected
+        assert title not in other
+
+
 def test_only_the_leader_scans_large_partitions(ops: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partitions, "SCANNED", 2)
     first = stop_partition(ops)
