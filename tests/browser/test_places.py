@@ -59,5 +59,5 @@ def test_each_of_two_dashboards_works_below_prefixes_in_a_protected_app(address:
         page.get_by_role("button", name="for an hour").click()
         expect(page.get_by_role("status")).to_have_text("Queue default is paused for 60 min.")
         page.get_by_role("button", name="Resume default").click()
-        expect(page.get_by_role("status")).to_have_text("Queue default is resumed.")
+        expect(page.get_by_role("status")).to_have_text("Queue default resumed.")
         assert page.url == f"{address}/{name}/queues"

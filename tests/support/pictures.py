@@ -39,6 +39,7 @@ def main() -> int:
                 )
                 page.goto(f"{address}/?key=key")
                 page.goto(f"{address}/{path}")
+                page.wait_for_selector("[data-count]:not(:empty)")
                 page.screenshot(path=FOLDER / f"{name}.png")
                 page.close()
     return 0
