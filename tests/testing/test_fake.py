@@ -353,7 +353,7 @@ def test_drain_runs_what_was_recorded_with_retries(jobs_shop: Shop, queue: FakeQ
     results = queue.drain()
 
     assert sorted(jobs_shop.noted) == ["always"] * 3 + ["always failed: ValueError"] + ["twice"] * 3
-    assert sorted(str(result).partition(" ")[0] for result in results) == ["done", "failed", "put", "put", "put", "put"]
+    assert sorted(str(result).partition(" ")[0] for result in results) == ["done", "failed", *["released"] * 4]
     assert [failed.name for failed in queue.failed] == ["burst"]
     assert queue.drain() == []
     queue.assert_count(2)

@@ -59,6 +59,7 @@ class InspectableContract(Contract):
     """Showing jobs, and cancelling single jobs."""
 
     capability = Inspectable
+    extensions = (ReportsJobStates,)
 
     def test_the_states_of_many_jobs_are_reported_at_once(self, driver: Inspectable, advance: Advance) -> None:
         if not isinstance(driver, ReportsJobStates):

@@ -69,6 +69,7 @@ class RunsPartitionsContract(Contract):
     """The tests for the capability `RunsPartitions`."""
 
     capability = RunsPartitions
+    extensions = (FindsStoppedPartitions, RetriesInPlace)
 
     def test_only_the_first_job_of_a_partition_can_be_popped_and_its_end_lets_the_next_one_run(
         self, driver: Driver, second: Driver

@@ -181,11 +181,15 @@ class CapabilityContract(Contract):
 
     capability: ClassVar[type[Driver]]
 
+    extensions: ClassVar[tuple[type[Driver], ...]]
+    """Further capabilities that these tests cover if the driver has them."""
+
     def test_every_claimed_capability_is_proven_and_no_other(self, driver: Driver) -> None:
         claimed = {capability for capability in CAPABILITIES if isinstance(driver, capability)}
         proven = {tests.__dict__["capability"] for tests in type(self).__mro__ if "capability" in tests.__dict__}
+        optional = {extension for tests in type(self).__mro__ for extension in tests.__dict__.get("extensions", ())}
 
-        assert claimed == proven
+        assert claimed - optional == proven
 
 
 T = TypeVar("T")

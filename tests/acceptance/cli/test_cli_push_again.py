@@ -112,7 +112,7 @@ def test_a_bad_line_is_refused_with_its_place_and_keeps_no_other_from_being_push
     places = [each["place"].rpartition(", ")[2] for each in document["refused"]]
     reasons = " ".join(each["reason"] for each in document["refused"])
     assert places == ["line 2", "line 3", "line 5"]
-    assert re.search("cut off.*not signed with this app's SECRET_KEY.*has 1 of the 2 jobs of this chain", reasons)
+    assert re.search("truncated.*not signed with this app's SECRET_KEY.*has 1 of the 2 jobs of this chain", reasons)
     assert chain.id not in document["pushed"]
 
 

@@ -417,7 +417,7 @@ def test_two_models_of_one_name_and_two_names_for_one_model_are_errors(registry:
 
     with pytest.raises(ConfigurationError, match=r"model name 'order' is used twice: .*Order and .*Money"):
         registry.model("order")(Money)
-    with pytest.raises(ConfigurationError, match="registered as 'order' already"):
+    with pytest.raises(ConfigurationError, match="already registered as 'order'"):
         registry.model("purchase")(Order)
 
 
@@ -449,7 +449,7 @@ def test_two_codecs_of_one_name_and_two_names_for_one_class_are_errors(registry:
 
     with pytest.raises(ConfigurationError, match="codec name 'money' is used twice"):
         registry.codec(Weight, "money", repr, eval)
-    with pytest.raises(ConfigurationError, match="registered as 'money' already"):
+    with pytest.raises(ConfigurationError, match="already registered as 'money'"):
         registry.codec(Money, "cash", repr, eval)
 
 
