@@ -193,6 +193,7 @@ _SETTINGS: _Converters = {
     "JOBS_SIGN": _boolean,
     "JOBS_MAX_PAYLOAD": _integer,
     "JOBS_BASE_URL": _url,
+    "JOBS_MIDDLEWARE": _text,
     "JOBS_RELEASES_SPEND_ATTEMPTS": _boolean,
     "JOBS_MAINTENANCE": _boolean,
     "JOBS_TIMEZONE": _timezone,
