@@ -95,6 +95,14 @@ class Unique(Labelled):
         return self.key
 
 
+class NoteAdmission:
+    """The innermost middleware. Records that the others, which can be slow, have let the job through."""
+
+    def handle(self, job: Labelled, call_next: Callable[[], None]) -> None:
+        ledger().note("admitted", label=job.label, attempt=current_job.attempt)
+        call_next()
+
+
 @jobs.limiter("chaos")
 def limit(_job: Job) -> Limit:
     return Limit.every(1, 60)
@@ -103,7 +111,7 @@ def limit(_job: Job) -> Limit:
 @jobs.register("chaos.limited")
 class Limited(Labelled):
     def middleware(self) -> list[Any]:
-        return [RateLimited("chaos")]
+        return [RateLimited("chaos"), NoteAdmission()]
 
 
 @jobs.register("chaos.exclusive")
@@ -115,7 +123,7 @@ class Exclusive(Labelled):
         self.key = key
 
     def middleware(self) -> list[Any]:
-        return [WithoutOverlapping(self.key, release_after=0.1)]
+        return [WithoutOverlapping(self.key, release_after=0.1), NoteAdmission()]
 
 
 @jobs.register("chaos.ordered")

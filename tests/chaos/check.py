@@ -172,11 +172,11 @@ class Check:
         return "; ".join(self._story.after(line) for line in taken) or "no worker had taken it"
 
     def _unseen(self, told: Told, attempts: Collection[int]) -> int:
-        """How many of these attempts were taken by a process that died before their first word."""
+        """How many of these attempts were killed on entering `handle()`, before its first ledger line."""
         begun = {(line["attempt"], line["pid"]) for line in told.begins}
         unseen = {
             line["attempt"]
-            for line in told.taken
+            for line in (*told.taken, *told.admitted)
             if (line["attempt"], line["pid"]) not in begun and self._story.was_struck_amid(line)
         }
         return len(unseen & set(attempts) - {line["attempt"] for line in told.begins})

@@ -38,6 +38,7 @@ class Told:
 
     made: Line
     taken: list[Line] = field(default_factory=list)
+    admitted: list[Line] = field(default_factory=list)
     begins: list[Line] = field(default_factory=list)
     ends: list[Line] = field(default_factory=list)
     hooks: list[Line] = field(default_factory=list)
@@ -69,7 +70,7 @@ class Story:
         self._last: dict[int, float] = {}
         self._struck: dict[int, list[Strike]] = defaultdict(list)
         self._lists = {"taken": "taken", "begin": "begins", "end": "ends", "hook": "hooks", "cancelled": "cancels"}
-        self._lists |= {"page": "pages", "checkpoint": "checkpoints"}
+        self._lists |= {"page": "pages", "checkpoint": "checkpoints", "admitted": "admitted"}
         for line in sorted(lines, key=lambda line: float(line["at"])):
             self._take(line)
 
