@@ -4,36 +4,36 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 DEMO_READY := $(VENV)/.demo-ready
 WORKERS ?= 3
-# How often each contender of the benchmarks is measured.
+# Number of benchmark runs per library.
 RUNS ?= 3
 # Tests start many processes, each of which would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: demo test test-all test-sample test-matrix test-quick test-volume chaos lint format types docs bench bench-quick lock clean
 
-demo: $(DEMO_READY)  ## The main job at work, on SQLite
+demo: $(DEMO_READY)  ## Run the demo on SQLite
 	$(BIN)/python -m example_app.demo
 
-test: $(READY)  ## The driver contract on every store, and every other quick test once
+test: $(READY)  ## Run the driver contract on every store, and the other fast tests once
 	$(BIN)/python -m pytest -n $(WORKERS) -m "not slow and not volume and not alone and not repeated"
 
-test-all: test  ## Also those that take many seconds, measure time, or repeat a test on another store
+test-all: test  ## Also run slow tests, timing tests and the remaining store variants
 	$(BIN)/python -m pytest -n $(WORKERS) -m "(slow or repeated) and not volume and not alone"
 	$(BIN)/python -m pytest -m "alone and not volume"
 
-test-sample: $(READY)  ## Some slow tests of each file; JOBS_TEST_ROTATION selects which
+test-sample: $(READY)  ## Run a sample of each file's slow tests; JOBS_TEST_ROTATION selects which
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m sampled
 
-test-matrix: $(READY)  ## The built wheel on other Pythons, libraries and servers; ROWS selects some
+test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions
 	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)"))
 
-test-quick: $(READY)  ## Without a server or a process of its own
+test-quick: $(READY)  ## Run tests that need no server or subprocess
 	$(BIN)/python -m pytest -n $(WORKERS) -m "not slow and not volume and not alone and not repeated" tests/unit tests/testing example_app/tests
 
-test-volume: $(READY)  ## Large amounts of data and of processes; takes long
+test-volume: $(READY)  ## Run high-volume tests (slow)
 	$(BIN)/python -m pytest -m volume --timeout 1200
 
-chaos: $(READY)  ## Faults at random under load, on each store in turn; CHAOS_SECONDS each, CHAOS_SEED repeats one
+chaos: $(READY)  ## Inject random faults under load for CHAOS_SECONDS per store; CHAOS_SEED repeats a run
 	CHAOS_SECONDS=$${CHAOS_SECONDS:-120} $(BIN)/python -m tests.chaos
 
 lint: $(READY)
@@ -56,7 +56,7 @@ bench: $(READY)  ## Compare with peers on the shop workload and on empty jobs, R
 	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md
 	$(BIN)/python -m benchmarks.run --runs $(RUNS) --write benchmarks/RESULTS.md
 
-bench-quick: $(READY)  ## Beside the bare loop only
+bench-quick: $(READY)  ## Compare with the bare loop only
 	$(BIN)/python -m benchmarks.run --quick --runs 1 --only flask_jobs --only "bare loop"
 
 $(DEMO_READY): requirements-dev.lock pyproject.toml
@@ -72,7 +72,7 @@ $(READY): requirements-dev.lock pyproject.toml
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
 	@touch $(READY) $(DEMO_READY)
 
-lock: $(READY)  ## Renew requirements-dev.lock
+lock: $(READY)  ## Regenerate requirements-dev.lock
 	$(BIN)/python -m pip install --quiet pip-tools
 	$(BIN)/pip-compile --quiet --strip-extras --no-emit-index-url --no-emit-trusted-host --no-emit-find-links --no-header --extra dev --output-file requirements-dev.lock pyproject.toml
 

@@ -57,7 +57,7 @@ class FailJob(BaseException):
 
 
 class JobFailed(JobsError):
-    """The error of a job that called `fail()` with a text instead of an error."""
+    """The error of a job that called `fail()` with a string instead of an exception."""
 
 
 class JobTimeout(BaseException):
@@ -156,7 +156,7 @@ class Run(Protocol):
         """Whether the worker is stopping or the time limit is near."""
 
     def report(self, progress: Progress) -> None:
-        """Store how far the job is."""
+        """Report the job's progress."""
 
     def scheduled_for(self) -> dt.datetime:
         """Return the tick that the job was made for, or when it was dispatched if no schedule has made it."""
@@ -224,9 +224,9 @@ class JobContext:
 
     @property
     def scheduled_for(self) -> dt.datetime:
-        """The tick for which a schedule has made the job, in the time zone of the schedule.
+        """The scheduled time of this run, in the schedule's time zone.
 
-        Also in a later attempt or after a retry. For a job that no schedule has made, the time of its dispatch.
+        It stays the same across attempts and retries. For an unscheduled job, it is the dispatch time.
         """
         return self.run.scheduled_for()
 
@@ -247,7 +247,7 @@ class JobContext:
         return self.run.should_stop()
 
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
-        """Store how far the job is, for ``flask jobs show``."""
+        """Report the job's progress, for ``flask jobs show``."""
         if not isinstance(done, int | float) or not isinstance(total, int | float | None):
             raise InvalidArgument("progress() takes numbers: done, and total if it is known.")
         self.run.report(Progress(done, total, redact(str(message))))
@@ -265,15 +265,15 @@ class JobContext:
         return self.run.open_checkpoints().cursor(name, start)
 
     def release(self, delay: float = 0) -> NoReturn:
-        """Stop here and put the job back into its queue, due in `delay` seconds. The attempt is spent."""
+        """Stop and release the job to run again in `delay` seconds. This uses an attempt."""
         raise ReleaseJob(delay)
 
     def fail(self, error: BaseException | str) -> NoReturn:
-        """Stop here and fail the job for good."""
+        """Stop and fail the job permanently."""
         raise FailJob(error)
 
     def delete(self) -> NoReturn:
-        """Stop here and end the job without an error."""
+        """Stop and end the job without an error."""
         raise DiscardJob("deleted by the job")
 
 

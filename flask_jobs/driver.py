@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
 
 PORTION = 1_000
-"""The most jobs that one atomic step touches: in `push`, and in the steps for operators even with a higher `limit`."""
+"""The maximum number of jobs in one atomic step of `push` or a bulk operation, even with a higher `limit`."""
 
 UNFINISHED_RECORD = 7 * 86_400.0
 """Seconds from the first claim or the latest checkpoint until a record is due for deletion."""
@@ -48,26 +48,26 @@ class Driver(ABC):
 
     @abstractmethod
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs, each once by its id, and return when they are stored.
+        """Store the jobs, deduplicated by id, and return when they are stored.
 
-        Jobs are stored in portions of `PORTION`, each portion completely or not at all (on SQL one transaction holds
-        all of them). An id that was used within the connection's `remember_ids` is not stored again, even if that job
-        has ended. The answer may call such a job stored all the same, unless the push `is_named`.
+        Jobs are stored in chunks of `PORTION`, each chunk atomically (on SQL one transaction holds all of them). An id
+        that was used within the connection's `remember_ids` is not stored again, even if that job has ended. Such a job
+        may still be reported as stored, unless the push `is_named`.
         """
 
     @abstractmethod
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Reserve due jobs in one atomic step, by the priority of their queues. Looks once, never waits.
+        """Reserve due jobs in one atomic step, by the priority of their queues. Never blocks.
 
         The caller chooses a new `token` for each pop, and can `recover` the jobs of a lost reply with that token. A pop
-        first takes jobs back whose leases have expired, in bounded portions. A job that was popped alone keeps the
-        attempt counted. Jobs that were popped together get the attempt back, count one interruption, and are only
-        popped alone from then on.
+        first reclaims jobs whose leases have expired, in bounded chunks. A job that was popped alone keeps the attempt
+        counted. Jobs that were popped together get the attempt back, count one interruption, and are only popped alone
+        from then on.
         """
 
     @abstractmethod
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Settle reservations, each completely or not at all, and say which settlements came too late.
+        """Settle reservations, each atomically, and report the stale settlements.
 
         What follows from a settlement (the next job of a chain, a callback of a batch) is stored in the same step. A
         settlement that was applied before is reported as applied again, and nothing follows from it a second time.
@@ -80,17 +80,17 @@ class Driver(ABC):
 
     @abstractmethod
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Return the jobs that the pop with this token still holds to the heads of their queues, and their attempts.
+        """Requeue the jobs still reserved under this token at the front, and refund their attempts.
 
-        Jobs whose ids are in `keep` stay reserved. Returns how many jobs went back.
+        Jobs whose ids are in `keep` stay reserved. Returns how many jobs were requeued.
         """
 
     @abstractmethod
     def held(self, token: str) -> list[Reservation]:
         """Return the reservations that the pop with this token still holds, in the order of the pop or last renewal.
 
-        Each reservation is the one that the pop gave, with the store's present time as `now`. A reservation with an
-        expired lease is included until another pop takes the job back. Changes nothing.
+        Each reservation is the one that the pop gave, with the store's current time as `now`. A reservation with an
+        expired lease is included until another pop reclaims the job. Changes nothing.
         """
 
     @abstractmethod
@@ -105,14 +105,14 @@ class Driver(ABC):
         """Get the store ready for a worker or an operator: tables, modes, checks. Safe to repeat."""
 
     def problems(self) -> list[str]:
-        """Return what an operator should change in the store, each with what to do; nothing if all is well.
+        """Return a message for each problem with the store, including how to fix it.
 
-        Changes nothing. `flask jobs check` and `flask jobs status` show the sentences.
+        Changes nothing. `flask jobs check` and `flask jobs status` show the messages.
         """
         return []
 
     def close(self) -> None:
-        """Close the connections that the driver opened itself. They open again at the next use."""
+        """Close the connections that the driver opened itself. They reopen on next use."""
 
 
 class Renewable(Driver):
@@ -145,8 +145,8 @@ class RunsInline(Driver):
 class HoldsKeys(Driver):
     """Holds unique keys: a job is not stored while another job holds its key.
 
-    The push that stores a job takes the key, and the step that ends the job gives the key back. A push that finds the
-    key held stores nothing and names the holder.
+    The push that stores a job takes the key, and the step that ends the job releases it. A push that finds the key held
+    stores nothing and names the holder.
     """
 
     @abstractmethod
@@ -155,10 +155,10 @@ class HoldsKeys(Driver):
 
     @abstractmethod
     def give_back_key(self, reservation: Reservation) -> bool:
-        """Give back the key of a running job for good; false if the reservation is no longer valid."""
+        """Permanently release a running job's unique key; false if the reservation is no longer valid."""
 
     def duplicate_dropped(self, push: Push, holder: str) -> None:
-        """Note that a dispatch has dropped this job because `holder` has its key. By default nothing is done."""
+        """Note that a dispatch has dropped this job because `holder` has its key. Does nothing by default."""
 
 
 class RunsChains(Driver):
@@ -180,17 +180,17 @@ class RunsBatches(Driver):
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
         """Store the batch and push its members, in order. A batch whose id is stored already is not stored again.
 
-        A member whose unique key is held counts as skipped. Where members are pushed in portions, no callback runs
-        before the last portion is stored.
+        A member whose unique key is held counts as skipped. Where members are pushed in chunks, no callback runs before
+        the last chunk is stored.
         """
 
     @abstractmethod
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
         """Push more members; None if there is no such batch or it has finished.
 
-        Where members are pushed in portions, the batch does not finish between two portions. `by` is the running job
-        that adds the members, if there is one. If that job or its worker ends before the last portion, the batch stops
-        waiting for the missing portions.
+        Where members are pushed in chunks, the batch does not finish between two chunks. `by` is the running job that
+        adds the members, if there is one. If that job or its worker ends before the last chunk, the batch stops waiting
+        for the missing chunks.
         """
 
     @abstractmethod
@@ -203,13 +203,13 @@ class RunsBatches(Driver):
 
     @abstractmethod
     def cancel_batch(self, batch_id: str) -> bool:
-        """Let members that have not started end without running; false if it is unknown, cancelled or finished."""
+        """Skip members that have not started; false if the batch is unknown, cancelled or finished."""
 
     @abstractmethod
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
         """Delete up to `limit` batches that finished at least `older_than` seconds ago and that no job refers to.
 
-        A batch stays while one of its callbacks is stored, or a failed member has neither been retried with success nor
+        A batch stays while one of its callbacks is stored, or a failed member has neither been retried successfully nor
         forgotten.
         """
 
@@ -219,7 +219,7 @@ class RunsPartitions(Driver):
 
     Only the first job of a partition is in its queue. The others wait in a state of their own, in which no pop sees
     them. The step that ends the first job puts the next one into the queue, behind the jobs that are due already, so
-    that the partitions of a queue take turns. A job that is put back, or whose lease expires, stays the first. After a
+    that the partitions of a queue take turns. A job that is released, or whose lease expires, stays first. After a
     failure the next job runs, unless the partition `stops`: then the others wait until the failed job is forgotten, or
     retried as the first again. Any other retried job joins at the end.
     """
@@ -256,14 +256,14 @@ class Inspectable(Driver):
 
     @abstractmethod
     def cancel(self, job_id: str) -> bool:
-        """Remove a job that is not reserved, and say whether it was there. A job with an expired lease can go, too."""
+        """Remove a job that is not reserved, or whose lease has expired, and return whether it was removed."""
 
     def was_cancelled(self, job_id: str) -> bool:
         """Whether the id is remembered as that of a cancelled or cleared job. False if the driver cannot tell."""
         return False
 
     def cancel_many(self, job_ids: Sequence[str]) -> list[bool]:
-        """Do the same with up to `PORTION` jobs, not necessarily in one step."""
+        """Cancel up to `PORTION` jobs, not necessarily atomically."""
         return [self.cancel(job_id) for job_id in job_ids]
 
 
@@ -284,25 +284,25 @@ class Pausable(Driver):
 
     @abstractmethod
     def resume(self, queue: str) -> bool:
-        """End the queue's pause; says whether the queue was paused."""
+        """Resume the queue, and return whether it was paused."""
 
     @abstractmethod
     def paused(self) -> Mapping[str, float | None]:
-        """Return the paused queues, each with the instant at which its pause ends by itself, or None."""
+        """Return the paused queues, each with the time at which it resumes automatically, or None."""
 
 
 class StoresFailedJobs(Driver):
     """Keeps failed jobs until they are retried or forgotten, or for `keep_failed` seconds."""
 
     keep_failed: float | None = None
-    """After how many seconds pops delete a failed job; None: never."""
+    """The retention of failed jobs in seconds, or None to keep them indefinitely."""
 
     _delete_next_at = 0.0
 
     def delete_old_failed(self) -> None:
         """Delete some of the failed jobs that are older than `keep_failed`. Every `pop` calls this first.
 
-        Looks once a minute, and at each call while there are more.
+        Runs once a minute, or on every call while there is a backlog.
         """
         if self.keep_failed is None or clock.monotonic() < self._delete_next_at:
             return
@@ -354,7 +354,7 @@ class StoresFailedJobs(Driver):
 
     @abstractmethod
     def forget(self, job_id: str) -> bool:
-        """Delete the failed job; says whether it was there."""
+        """Delete the failed job, and return whether it existed."""
 
     @abstractmethod
     def flush(self, *, older_than: float | None = None, queue: str | None = None, limit: int = PORTION) -> int:
@@ -383,15 +383,15 @@ class Transactional(Driver):
 
     @abstractmethod
     def push_within(self, connection: sa.Connection, packages: Sequence[Package]) -> list[Pushed]:
-        """Store the jobs through the application's own connection: they appear with its commit, or never.
+        """Store the jobs through the application's own connection: they become visible only if it commits.
 
-        Returns one answer for each pushed job: of a chain for the first job, of a batch for each member.
+        Returns one result per pushed job: the first job of a chain, or each member of a batch.
         """
 
     def committed(self, packages: Sequence[Package]) -> None:
         """Wake workers for these jobs, if the driver has to, now that the application's transaction is committed.
 
-        Does not raise. The session reports the commit. By default nothing is done.
+        Does not raise. The session reports the commit. Does nothing by default.
         """
 
 
@@ -403,7 +403,7 @@ class CancelsWithin(Transactional, Inspectable):
 
     @abstractmethod
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
-        """Cancel each job as `cancel` does, but through the application's own connection: with its commit, or never."""
+        """Cancel each job as `cancel` does, but within the application's transaction."""
 
 
 class KeepsLocks(Driver):
@@ -425,29 +425,29 @@ class KeepsNotes(Driver):
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
         """Write up to `PORTION` notes, and return the store's time. A note replaces the one with its kind and key.
 
-        Writing the same notes again changes nothing more, so a call whose outcome is unknown can be repeated. Each call
-        also deletes, in portions, notes that have ended, and of the written kinds all but the newest `keep` notes.
+        Writes are idempotent, so a call whose outcome is unknown can be repeated. Each call also deletes, in chunks,
+        expired notes and all but the newest `keep` notes of each kind written.
         """
 
     @abstractmethod
     def notes(
         self, kind: str, *, since: float | None = None, before: tuple[float, str] | None = None, limit: int = 50
     ) -> list[StoredNote]:
-        """Return a page of the notes of this kind that have not ended, newest first.
+        """Return a page of unexpired notes of this kind, newest first.
 
         `since` leaves out all with an earlier `at`. `before` has `at` and `key` of the last note on the previous page.
         """
 
     def newest_notes(self, limits: Mapping[str, int]) -> Mapping[str, list[StoredNote]]:
-        """Return the newest notes of several kinds, of each kind at most as many as its limit.
+        """Return the newest notes of several kinds, up to each kind's limit.
 
-        A store that takes many questions at once is asked once.
+        Uses one round trip if the store supports it.
         """
         return {kind: self.notes(kind, limit=limit) for kind, limit in limits.items()}
 
     @abstractmethod
     def find_note(self, kind: str, key: str) -> StoredNote | None:
-        """Return the note, or None if there is none or it has ended."""
+        """Return the note, or None if it is missing or has expired."""
 
     @abstractmethod
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
@@ -459,10 +459,10 @@ class KeepsSchedules(KeepsNotes):
 
     @abstractmethod
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Take up to `PORTION` steps in order, each completely or not at all.
+        """Take up to `PORTION` steps in order, each atomically.
 
-        The answer to a step is False if the note has another text than the step expects: then nothing was written.
-        Otherwise it is that of the push, or True for a step without one.
+        A step's result is False, and nothing is written, if the note's text is not the expected one. Otherwise it is
+        that of the push, or True for a step without one.
         """
 
 
@@ -530,9 +530,9 @@ class KeepsTables(Driver):
     """Keeps jobs in tables, which `prepare` creates."""
 
     def create_tables(self) -> None:
-        """Create the tables, and add to those of an earlier release what they lack, or raise an error.
+        """Create the tables, or upgrade those of an earlier release. Raises if that fails.
 
-        A worker calls `prepare` instead, which goes on if the additions are refused. By default both do the same.
+        A worker calls `prepare` instead, which continues if the upgrade is rejected. By default both do the same.
         """
         self.prepare()
 

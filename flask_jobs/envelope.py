@@ -26,7 +26,7 @@ def fast_dataclass(cls: type[T]) -> type[T]:
 
 @fast_dataclass
 class After:
-    """A delay: this many seconds after the store's present time."""
+    """A delay: this many seconds after the store's current time."""
 
     seconds: float
 
@@ -44,7 +44,7 @@ NOW = After(0.0)
 
 
 def instant(when: When, now: float) -> float:
-    """Return the instant that `when` means if the store's present time is `now`."""
+    """Return the instant that `when` means if the store's current time is `now`."""
     match when:
         case After(seconds):
             return now + seconds
@@ -56,8 +56,8 @@ def instant(when: When, now: float) -> float:
 class Key:
     """A unique key, held by one job at a time.
 
-    Stores compare `digest`; people read `said`. The job holds the key until the job has
-    ended, or with `until_processing` until its body starts, and never longer than `seconds`.
+    Stores compare `digest`; `said` is for display. The job holds the key until the job has ended, or with
+    `until_processing` until its body starts, and never longer than `seconds`.
     """
 
     digest: str
@@ -70,7 +70,7 @@ class Key:
 class Partition:
     """The partition of a job: its jobs run one at a time, in the order of their dispatch.
 
-    Stores compare `number`, which is made from the queue and the key (see `partition_of`); people read `said`. With
+    Stores compare `number`, which is made from the queue and the key (see `partition_of`); `said` is for display. With
     `stops` the other jobs also wait while this one is stored as a failed job.
     """
 
@@ -84,7 +84,7 @@ class Partition:
 class Ties:
     """What else changes when the job ends: its unique key, its chain and its place there (from 1), its batch.
 
-    `is_callback`: the job is no part of the chain or batch itself, but runs when one of those jobs has ended. The end
+    `is_callback`: the job is not part of the chain or batch itself, but runs when one of those jobs has ended. The end
     also lets the next job of the `partition` run.
     """
 
@@ -137,7 +137,7 @@ class Counters:
     interruptions: int = 0
 
     def plus(self, *, attempts: int = 0, errors: int = 0, releases: int = 0, interruptions: int = 0) -> Counters:
-        """Return the counters with these numbers added; negative numbers give some back."""
+        """Return the counters with these numbers added; negative numbers subtract."""
         return Counters(
             self.attempts + attempts,
             self.errors + errors,
@@ -147,7 +147,7 @@ class Counters:
 
 
 class Event(Enum):
-    """The kinds of entries in a job's history: everything that keeps an attempt from ending the job well."""
+    """The kinds of entries in a job's history: everything that keeps an attempt from succeeding."""
 
     RELEASED = "released"
     ERROR = "error"
@@ -212,13 +212,13 @@ class Reservation:
 
     @property
     def due_since(self) -> float:
-        """The instant from which on a worker could take the job: the end of its delay, or its push."""
+        """When the job became due: the end of its delay, or its push."""
         return self.pushed_at if self.due is None else max(self.due, self.pushed_at)
 
 
 @fast_dataclass
 class Ack:
-    """Settlement: the job has ended and leaves the store. `skipped`: it ended quietly, without its work being done."""
+    """Settlement: the job has ended and leaves the store. `skipped`: it ended without doing its work."""
 
     reservation: Reservation
     skipped: bool = False
@@ -236,7 +236,7 @@ class Release:
 
 @fast_dataclass
 class Fail:
-    """Settlement: the job has failed for good. Its record is written and the job removed in one step."""
+    """Settlement: the job has failed permanently. Its record is written and the job removed in one step."""
 
     reservation: Reservation
     error: ErrorRecord
@@ -274,7 +274,7 @@ class Room:
 
 @fast_dataclass
 class Popped:
-    """The answer to a pop. `next_due` is when the next delayed job or lease falls due, if no job was due now."""
+    """The result of a pop. `next_due` is when the next delayed job or lease falls due, if no job was due now."""
 
     reservations: tuple[Reservation, ...]
     now: float
@@ -284,7 +284,7 @@ class Popped:
 
 @fast_dataclass
 class Reclaimed:
-    """A job whose lease had expired and which this pop took back. `charged`: its attempt stays counted."""
+    """A job whose lease had expired and which this pop reclaimed. `charged`: its attempt stays counted."""
 
     envelope: Envelope
     attempt: int
@@ -305,7 +305,7 @@ class Followed:
 
 @fast_dataclass
 class Settled:
-    """The answer to `settle`: the settlements that came too late, and the jobs that followed from the others."""
+    """The result of `settle`: the stale settlements, and the jobs that followed from the others."""
 
     stale: tuple[Settlement, ...] = ()
     followed: tuple[Followed, ...] = ()
@@ -313,14 +313,14 @@ class Settled:
 
 @fast_dataclass
 class Exchange:
-    """The answer to `exchange`: those of a `settle` and a `pop`."""
+    """The result of `exchange`: those of a `settle` and a `pop`."""
 
     settled: Settled
     popped: Popped
 
     @property
     def stale(self) -> tuple[Settlement, ...]:
-        """The settlements that came too late."""
+        """The stale settlements."""
         return self.settled.stale
 
 

@@ -516,11 +516,11 @@ class Jobs:
         return work_one(self.state, queues, connection)
 
     def dashboard(self, *, authorize: Authorize | None = None, back_url: str | None = None) -> Blueprint:
-        """Return a blueprint with pages for operators, for ``app.register_blueprint(…, url_prefix="/ops")``.
+        """Return the dashboard blueprint, for ``app.register_blueprint(…, url_prefix="/ops")``.
 
-        `authorize` is called before each request. It returns `Access(who, role)`, None for a refusal, or any response,
-        such as a redirect to a login page. Without it the pages open only on this machine, while the app is in debug
-        mode. `back_url` adds a "Back to app" link to every page.
+        `authorize` is called before each request. It returns `Access(who, role)`, None to deny access, or any response,
+        such as a redirect to a login page. Without it, the dashboard is only available from localhost in debug mode.
+        `back_url` adds a "Back to app" link to every page.
         """
         from .dashboard.blueprint import create_blueprint
 

@@ -1,7 +1,7 @@
-"""What operators' tools ask of a driver beyond `driver.Inspectable` and `driver.StoresFailedJobs`.
+"""Capabilities for the CLI and dashboard, beyond `driver.Inspectable` and `driver.StoresFailedJobs`.
 
-Each class is a capability, as those of `driver` are. Without it a command or page says that it cannot do something,
-leaves it out, or takes longer with many jobs.
+Each is optional. Without it, a command or page reports the feature as unsupported, omits it, or is slower with many
+jobs.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ JobState = Literal["waiting", "running", "failed"]
 
 
 class MeasuresQueues(Inspectable):
-    """Tells how full and how late a queue is in a time that does not grow with the queue."""
+    """Reports a queue's size and latency, at a cost independent of its size."""
 
     counts_all: ClassVar[bool] = False
     """Whether `levels` ignores the bound `upto`, because the store knows the exact counts."""
@@ -30,12 +30,12 @@ class MeasuresQueues(Inspectable):
         """Count the jobs of each state as `size` does, but only to about `upto`, and find the oldest due job."""
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
-        """Do the same for several queues. A store that takes many questions at once is asked once."""
+        """Like `levels`, for several queues. Uses one round trip if the store supports it."""
         return {queue: self.levels(queue, upto=upto) for queue in queues}
 
 
 class ListsAllJobs(Inspectable):
-    """Lists the jobs of all queues together in a time that does not grow with the queues."""
+    """Lists the jobs of all queues together, at a cost independent of their sizes."""
 
     @abstractmethod
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
@@ -43,7 +43,7 @@ class ListsAllJobs(Inspectable):
 
 
 class ListsInOrder(Inspectable):
-    """Lists jobs in the order in which the store holds them, in a time that grows with the page only."""
+    """Lists jobs in the order in which the store holds them, at a cost that depends only on the page size."""
 
     @abstractmethod
     def jobs_in_order(
@@ -55,10 +55,10 @@ class ListsInOrder(Inspectable):
         limit: int = 50,
         backwards: bool = False,
     ) -> list[tuple[str, StoredJob]]:
-        """Return a page of the jobs of one queue or all queues, each job after its place.
+        """Return a page of the jobs of one queue or all queues, as (cursor, job) pairs.
 
-        The next page begins `after` the last place. A place is a text that only the driver reads. It stays valid when
-        the job moves on; a place that the driver cannot read raises `InvalidArgument`.
+        The next page begins `after` the last cursor. A cursor is an opaque string. It stays valid when the job moves
+        on; an invalid cursor raises `InvalidArgument`.
 
         Running jobs come first, then those that are ready, delayed, and waiting for their partitions. Ready jobs have
         the order in which workers take them, but those whose delay or lease has ended come last. Delayed jobs have the
@@ -68,7 +68,7 @@ class ListsInOrder(Inspectable):
 
     @staticmethod
     def check_order(queue: str | None, *, backwards: bool) -> None:
-        """Raise `InvalidArgument` for an invalid name of a queue, and for the jobs of all queues backwards."""
+        """Raise `InvalidArgument` for an invalid queue name, or for `backwards` without a queue."""
         if queue is not None:
             queue_name(queue)
         elif backwards:
@@ -123,7 +123,7 @@ class RetriesInPlace(StoresFailedJobs):
 
 
 class SpreadsRetries(StoresFailedJobs):
-    """Retries many failed jobs with due times at equal distances, to spare what has just recovered."""
+    """Retries many failed jobs with evenly spaced due times, to avoid overloading a recovering service."""
 
     @abstractmethod
     def retry_many(
@@ -143,19 +143,19 @@ class SpreadsRetries(StoresFailedJobs):
 class GroupsFailedJobs(StoresFailedJobs):
     """Groups failed jobs by their cause, which `causes.cause_of` gives.
 
-    A failed job gets its cause by `group_failed` and not before, so that recording a failure takes no longer.
+    A failed job is assigned its cause later, by `group_failed`, to keep recording a failure cheap.
     """
 
     @abstractmethod
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Give their causes to up to `limit` failed jobs that have none, the oldest first, and return how many.
+        """Assign causes to up to `limit` failed jobs that have none, the oldest first, and return how many.
 
         May do less in one call. 0 means that none is left.
         """
 
     @abstractmethod
     def causes(self, *, limit: int = 50) -> list[FailureCause]:
-        """Return the causes of the failed jobs, that of the latest failure first."""
+        """Return the causes of the failed jobs, most recent first."""
 
     @abstractmethod
     def failed(
@@ -184,7 +184,7 @@ class GroupsFailedJobs(StoresFailedJobs):
         cause: str | None = None,
         limit: int = PORTION,
     ) -> list[tuple[str, str]]:
-        """Retry failed jobs as `StoresFailedJobs.retry_many` does, also those of one cause only."""
+        """Retry failed jobs as `StoresFailedJobs.retry_many` does, optionally filtered by cause."""
 
     @abstractmethod
     def flush(
@@ -195,4 +195,4 @@ class GroupsFailedJobs(StoresFailedJobs):
         cause: str | None = None,
         limit: int = PORTION,
     ) -> int:
-        """Delete failed jobs as `StoresFailedJobs.flush` does, also those of one cause only."""
+        """Delete failed jobs as `StoresFailedJobs.flush` does, optionally filtered by cause."""

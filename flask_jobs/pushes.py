@@ -1,4 +1,4 @@
-"""What is on its way into a store: single jobs, chains, batches and notes."""
+"""Values written to a store: single jobs, chains, batches and notes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ __all__ = [
 
 @fast_dataclass
 class Pushed:
-    """The answer to one push.
+    """The result of one push.
 
     `stored` is false if nothing was added: either the id was stored before, or `holder` is the id of the job that holds
     the unique key.
@@ -51,15 +51,15 @@ def pushes_in(package: Package) -> Sequence[Push]:
 _NAME = re.compile(r"[!-~]{1,150}")
 
 LONGEST_NOTE = 65_536
-"""The most characters of a note's text."""
+"""The maximum length of a note's text, in characters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
     """A small document for other processes, such as the state of a supervisor. Its `key` is unique within its `kind`.
 
-    `at` is the instant that the note is about, and orders the notes of a kind. The note ends `seconds` after that.
-    `kind` and `key` are 1 to 150 ASCII characters without blanks, and `text` is ASCII, as `json.dumps` writes it. Any
+    `at` is the instant that the note is about, and orders the notes of a kind. The note expires `seconds` after that.
+    `kind` and `key` are 1 to 150 ASCII characters without spaces, and `text` is ASCII, as `json.dumps` writes it. Any
     other value raises `InvalidArgument`.
     """
 

@@ -1,10 +1,10 @@
 """The store interface: locks, rate limits and counts that running jobs share.
 
 Each operation is one atomic step by the store's own clock (the local one, where a connection asks for it). Its cost is
-bounded, however many keys there are. Nothing stays for ever: each operation also removes a few expired entries. If the
-store does not answer, an operation raises `ConnectionLost` or `StoreRefused`.
+bounded, however many keys there are. Each operation also removes a few expired entries. If the store is unavailable, an
+operation raises `ConnectionLost` or `StoreRefused`.
 
-A key is any text but the empty one, compared exactly. Locks, limits and counts have separate keys.
+A key is any non-empty string, compared exactly. Locks, limits and counts have separate keys.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from .errors import InvalidArgument
 from .turns import Quota
 
 READABLE = 100
-"""The longest key that is stored as it is, in characters. A longer key, or one with blanks or non-ASCII, is hashed."""
+"""The longest key that is stored as it is, in characters. A longer key, or one with spaces or non-ASCII, is hashed."""
 
 _AS_IT_IS = re.compile(rf"[!-\"$-~][!-~]{{0,{READABLE - 1}}}")
 
@@ -39,8 +39,8 @@ class Holder:
     """The owner of a lock: one reservation of a job.
 
     With `delivery`, the reservation itself, the lock lasts exactly as long as that reservation's lease; the reservation
-    must belong to the connection that the store stands beside. Without `delivery` the lock has an end of its own, which
-    `extend` moves.
+    must belong to the connection that provides the store. Without `delivery` the lock has its own expiry, which
+    `extend` postpones.
     """
 
     job_id: str
@@ -55,12 +55,12 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """Answer to `acquire`: the caller holds the lock."""
+    """Result of `acquire`: the caller holds the lock."""
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Answer to `acquire`: a reservation of this job holds the lock, for now until this instant (store's clock)."""
+    """Result of `acquire`: a reservation of this job holds the lock, which expires at `until` (store's clock)."""
 
     job_id: str
     until: float
@@ -76,14 +76,14 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """Answer to `book`: the job may start now, and each rate limit has counted one start."""
+    """Result of `book`: the job may start now, and each rate limit has counted one start."""
 
     places: tuple[Place, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """Answer to `book`: the job may start at this instant, in `wait` seconds.
+    """Result of `book`: the job may start at this instant, in `wait` seconds.
 
     `blocker` is the index of the rate limit that makes the job wait.
     """
@@ -95,7 +95,7 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """A count; it ends at the instant `ends`, in `left` seconds. Without a count `count` is 0 and its end is now."""
+    """A counter that expires at `ends`, in `left` seconds. A missing counter is 0 and expires now."""
 
     count: int
     ends: float
@@ -118,7 +118,7 @@ class Store(ABC):
 
     @abstractmethod
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's own place and no other; says whether there was one."""
+        """Release the holder's own place and no other, and return whether it existed."""
 
     @abstractmethod
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
@@ -132,22 +132,22 @@ class Store(ABC):
 
     @abstractmethod
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Give back all turns that the owner (if one is named) has booked, and these granted starts that were not used.
+        """Cancel the turns booked by `owner`, if given, and refund these unused starts.
 
-        Says whether the owner had booked anything.
+        Returns whether the owner had booked anything.
         """
 
     @abstractmethod
     def tally(self, key: str, add: int = 1, *, seconds: float) -> Tally:
-        """Add to a count that ends `seconds` after it began, and return the count. Adding 0 only reads it."""
+        """Increment and return a counter that expires `seconds` after its creation. Adding 0 only reads it."""
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
-        """Read several counts, each 0 if it has ended. A store that takes many questions at once is asked once."""
+        """Read several counters; expired ones are 0. Uses one round trip if the store supports it."""
         return {key: self.tally(key, 0, seconds=1.0).count for key in keys}
 
     @abstractmethod
     def clear(self, key: str) -> bool:
-        """End the count; says whether there was one."""
+        """Reset the counter, and return whether it existed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +166,7 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class BookedTurn:
-    """The turn for which a job waits, because a rate limit has no room before. It is over at `until` (store's clock).
+    """The turn that a rate-limited job is waiting for. It expires at `until` (store's clock).
 
     `key` is that of the limit's quota, as the store has it.
     """
@@ -185,8 +185,8 @@ class InspectableStore(Store):
 
     @abstractmethod
     def free(self, hold: Hold) -> bool:
-        """Release the place in the name of its holder; false if that holder has no place any more."""
+        """Release the place on behalf of its holder; false if it is no longer held."""
 
     @abstractmethod
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the booked turns that are not over, those that end first."""
+        """Return the unexpired booked turns, earliest expiry first."""

@@ -1,4 +1,4 @@
-"""What operators see of a store: jobs, failed jobs, chains, batches, notes and records."""
+"""Values read from a store: jobs, failed jobs, chains, batches, notes and records."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Sizes:
 
 @dataclass(frozen=True, slots=True)
 class PlaceInLine:
-    """Where a waiting job stands in its partition: the id of the first job, and the own place, from 2.
+    """A waiting job's position in its partition, starting at 2, and the id of the first job.
 
     `has_failed`: the first job has failed, and stops the partition until it is retried or forgotten.
     """
@@ -59,10 +59,10 @@ class StoppedPartition:
 
 @dataclass(frozen=True, slots=True)
 class Levels:
-    """How full and how late a queue is.
+    """A queue's size and latency.
 
-    `oldest` is for how many seconds its oldest due job has been due, as far as the order of the queue shows that; 0 if
-    no job is due.
+    `oldest` is how many seconds its oldest due job has been due, as far as the order of the queue shows that; 0 if no
+    job is due.
     """
 
     sizes: Sizes
@@ -95,9 +95,9 @@ class StoredJob:
 
 @dataclass(frozen=True, slots=True)
 class FailedJob:
-    """A job that has failed for good, kept with its body so that it can be retried.
+    """A job that has failed permanently, kept with its body so that it can be retried.
 
-    `position` orders the failed jobs, for reading them page by page.
+    `position` orders the failed jobs, for pagination.
     """
 
     envelope: Envelope
@@ -119,7 +119,7 @@ class FailedJob:
 class FailureCause:
     """The failed jobs that have one cause: see `causes.cause_of`, whose result is the `key`.
 
-    `name` is that of the jobs. The other fields but `first_at` are those of the job that has failed last.
+    `name` is that of the jobs. Except for `first_at`, the other fields describe the latest failure.
     """
 
     key: str
@@ -172,7 +172,7 @@ class StoredBatch:
 
 @dataclass(frozen=True, slots=True)
 class StoredNote:
-    """A note as it was read (see `pushes.Note`). `age` is the number of seconds from `at` to the store's present."""
+    """A note as it was read (see `pushes.Note`). `age` is the seconds since `at`, by the store's clock."""
 
     kind: str
     key: str

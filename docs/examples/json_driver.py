@@ -62,7 +62,7 @@ class Row:
         return Reservation(envelope, counters, self.token, now, self.pushed_at, self.retry_until, past, self.due)
 
     def put_back(self, state: str, at: float) -> None:
-        """End the reservation, and let the job wait."""
+        """End the reservation and requeue the job."""
         self.state, self.at, self.token = state, at, ""
 
 
@@ -117,14 +117,14 @@ class JsonFileDriver(Driver):
         self._remember_ids = remember_ids
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs, each once by its id."""
+        """Store the jobs, deduplicated by id."""
         queues = {queue_name(push.envelope.queue) for push in pushes}
         with self._changing() as contents:
             heads = {queue: contents.place_at_head(queue) for queue in queues}
             return [Pushed(push.envelope.id, stored=self._store(contents, push, heads)) for push in pushes]
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Put back jobs whose leases have expired, then reserve as many due jobs as `room` allows."""
+        """Reclaim jobs whose leases have expired, then reserve as many due jobs as `room` allows."""
         names = [queue_name(queue) for queue in queues]
         with self._changing() as contents:
             now = clock.now()
@@ -139,16 +139,16 @@ class JsonFileDriver(Driver):
             return Popped(tuple(row.reservation(now) for row in taken), now, next_due, tuple(reclaimed))
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Store results, and return those that came too late."""
+        """Apply the settlements, and return the stale ones."""
         with self._changing() as contents:
             now = clock.now()
             return Settled(tuple(one for one in settlements if not self._settle(contents, one, now)))
 
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Put the jobs of this pop back at the head of their queues, without costing them an attempt."""
+        """Requeue this pop's jobs at the front, and refund their attempts."""
         with self._changing() as contents:
             lost = [row for row in contents.held_by(token) if row.envelope["id"] not in keep]
-            for row in reversed(lost):  # the last one first, so that the first one comes to the head
+            for row in reversed(lost):  # in reverse, to preserve their order
                 row.counters["attempts"] -= 1
                 row.put_back(READY, contents.place_at_head(row.envelope["queue"]))
             return len(lost)
@@ -159,13 +159,13 @@ class JsonFileDriver(Driver):
             return [row.reservation(clock.now()) for row in contents.held_by(token)]
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Look every 10 ms."""
+        """Poll every 10 ms."""
         deadline = clock.monotonic() + timeout
         while not stopping() and clock.monotonic() < deadline and not self._has_work(queues):
             time.sleep(0.01)
 
     def size(self, queue: str) -> Sizes:
-        """How many jobs wait, are delayed, and are reserved."""
+        """Count the ready, delayed and reserved jobs."""
         queue_name(queue)
         with self._changing() as contents:
             now = clock.now()
@@ -262,7 +262,7 @@ class JsonFileDriver(Driver):
 
 
 class JsonFileFactory:
-    """Makes the driver of a connection with ``"driver": "json"``; `path` is its only setting."""
+    """Creates the driver for a connection with ``"driver": "json"``; `path` is its only setting."""
 
     keys = frozenset({"path"})
 

@@ -16,4 +16,4 @@ def send_statements(month: dt.datetime) -> None:
     """Send the statements of a MONTH, such as 2026-11."""
     batch = statements.send_all(month.date())
     state = batch.state()
-    click.echo(f"The {state.name}: {state.total} to send. `flask jobs batches` shows how far they are.")
+    click.echo(f"The {state.name}: {state.total} to send. Run `flask jobs batches` to see the progress.")

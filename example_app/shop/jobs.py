@@ -104,7 +104,7 @@ class ShipOrder(Job):
         self.order = order
 
     def middleware(self) -> Sequence[Middleware]:
-        """There is one label printer: while another order uses it, this job is put back for a few seconds."""
+        """There is one label printer: while another order uses it, this job is released for a few seconds."""
         return [WithoutOverlapping("label-printer")]
 
     def handle(self) -> None:
@@ -121,7 +121,7 @@ class ShipOrder(Job):
 
 @jobs.register("orders.hold")
 class HoldOrder(MailingJob):
-    """Runs when a job of an order has failed for good. The order then waits for an employee."""
+    """Runs when a job of an order has failed permanently. The order then waits for an employee."""
 
     def __init__(self, order: Order) -> None:
         self.order = order

@@ -49,14 +49,14 @@ def review_mail(order: Order) -> EmailMessage:
 
 def statement_mail(customer: Customer, month: dt.date, orders: Sequence[Order]) -> EmailMessage:
     """The mail to a customer with the orders of a month."""
-    message = _mail(customer.email, f"statement-{customer.id}-{month:%Y%m}", f"Your orders of {month:%Y-%m}")
+    message = _mail(customer.email, f"statement-{customer.id}-{month:%Y%m}", f"Your orders for {month:%Y-%m}")
     message.set_content(render_template("shop/statement_mail.txt", customer=customer, month=month, orders=orders))
     return message
 
 
 def statements_report(month: dt.date, batch: Batch) -> EmailMessage:
     """The mail to the office about the statements of a month."""
-    message = _mail(OFFICE, f"statements-{batch.id}", f"The statements of {month:%Y-%m}")
+    message = _mail(OFFICE, f"statements-{batch.id}", f"Statements for {month:%Y-%m}")
     message.set_content(render_template("shop/statements_report.txt", batch=batch.state()))
     return message
 

@@ -47,11 +47,11 @@ def read(*, name: Any, email: Any, country: Any, card: Any, quantities: Mapping[
         quantities=_quantities(quantities, problems),
     )
     if request.email and "@" not in request.email:
-        problems["email"] = "An e-mail address has an @ in it."
+        problems["email"] = "Enter a valid email address."
     if request.country and not (len(request.country) == 2 and request.country.isalpha()):
-        problems["country"] = "A country is two letters, such as DE."
+        problems["country"] = "Enter a two-letter country code, such as DE."
     if request.card and request.card not in CARDS:
-        problems["card"] = f"The payment provider knows these cards: {', '.join(CARDS)}."
+        problems["card"] = f"Choose one of these cards: {', '.join(CARDS)}."
     if problems:
         raise InvalidOrder(problems)
     return request
@@ -92,7 +92,7 @@ def _quantities(given: Mapping[str, Any], problems: dict[str, str]) -> dict[str,
     for key, value in given.items():
         quantity = _quantity(value)
         if key not in PRODUCTS or quantity is None:
-            problems["lines"] = f"Of each product on the list you can order up to {MAX_QUANTITY}."
+            problems["lines"] = f"You can order up to {MAX_QUANTITY} of each listed product."
         elif quantity:
             wanted[key] = quantity
     if not wanted:

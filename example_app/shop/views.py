@@ -68,7 +68,7 @@ def download_invoice(order_id: int) -> ResponseReturnValue:
     """Download the invoice of an order, if it is written."""
     invoice = db.get_or_404(Order, order_id).invoice
     if invoice is None or not invoice.printed:
-        abort(404, "The invoice of this order is not written yet.")
+        abort(404, "This order has no invoice yet.")
     return send_file(documents.invoice_path(invoice), mimetype="text/html", download_name=f"{invoice.number}.html")
 
 
@@ -77,7 +77,7 @@ def take_back(order_id: int) -> ResponseReturnValue:
     """Record that a parcel was returned."""
     order = db.get_or_404(Order, order_id)
     if order.status is not OrderStatus.SHIPPED:
-        abort(409, f"This order is {order.status.value}: only a shipped one can come back.")
+        abort(409, f"This order is {order.status.value}: only shipped orders can be returned.")
     order.status = OrderStatus.RETURNED
     db.session.commit()
     return redirect(url_for(".show_order", order_id=order.id), code=303)
@@ -90,9 +90,9 @@ def correct_customer(customer_id: int) -> ResponseReturnValue:
     country = request.form.get("country", customer.country).strip().upper()
     card = request.form.get("card", customer.card)
     if not (len(country) == 2 and country.isalpha()):
-        abort(400, "A country is two letters, such as DE.")
+        abort(400, "Enter a two-letter country code, such as DE.")
     if card not in CARDS:
-        abort(400, f"The payment provider knows these cards: {', '.join(CARDS)}.")
+        abort(400, f"Choose one of these cards: {', '.join(CARDS)}.")
     customer.country, customer.card = country, card
     db.session.commit()
     return redirect(url_for(".index"), code=303)
@@ -115,7 +115,7 @@ def send_statements() -> ResponseReturnValue:
     try:
         month = statements.month_of(request.form.get("month", ""))
     except ValueError:
-        abort(400, "A month is written as 2026-11.")
+        abort(400, "Enter the month as YYYY-MM, such as 2026-11.")
     batch = statements.send_all(month)
     return redirect(url_for(".show_statements", batch_id=batch.id), code=303)
 
@@ -125,7 +125,7 @@ def show_statements(batch_id: str) -> ResponseReturnValue:
     """Show the progress of the statements."""
     batch = jobs.find_batch(batch_id)
     if batch is None:
-        abort(404, "There are no such statements, or they were sent long ago.")
+        abort(404, "This batch of statements does not exist or has expired.")
     if _wants_json():
         return jsonify(_batch_as_json(batch))
     return render_template("shop/statements.html", batch=batch.state())

@@ -56,7 +56,7 @@ def test_the_form_leads_to_the_page_of_the_order(client: FlaskClient, jobs_fake:
     answer = client.post("/orders", data=FORM, follow_redirects=True)
 
     assert "Order 1" in answer.text
-    assert "a worker will do it" in answer.text
+    assert "waiting for a worker" in answer.text
     jobs_fake.assert_pushed_once("billing.charge-order")
 
 
@@ -96,7 +96,7 @@ def test_the_form_shows_what_is_wrong_and_keeps_the_rest(client: FlaskClient, jo
     answer = client.post("/orders", data=FORM | {"email": "ada"})
 
     assert answer.status_code == 400
-    assert "An e-mail address has an @ in it." in answer.text
+    assert "Enter a valid email address." in answer.text
     assert 'value="Ada Holm"' in answer.text
 
 
@@ -110,8 +110,8 @@ def test_the_page_of_orders_shows_their_states_and_invoices(client: FlaskClient,
     page = client.get("/").text
 
     assert "INV-00001" in page
-    assert "waits for an employee" in page
-    assert "a worker will do it" in page
+    assert "needs manual review" in page
+    assert "waiting for a worker" in page
     assert "Bo &lt;b&gt;Kern&lt;/b&gt;" in page
 
 

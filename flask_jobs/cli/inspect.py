@@ -176,7 +176,7 @@ def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_js
 
 def _say_retried(old_id: str | None, job: AnyJob) -> None:
     if old_id is not None:
-        say(f"{old_id} had failed and was retried as {job.envelope.id}.")
+        say(f"{old_id} failed and was retried as {job.envelope.id}.")
 
 
 def _action(action: Action) -> str:

@@ -69,7 +69,7 @@ def retry_note(target: CommandTarget, id_: str | None) -> str:
         return ""
     driver = target.require(Inspectable)
     if (new_id := id_of_retry(driver, id_)) is not None:
-        return f": it had failed and was retried as {new_id}"
+        return f": it failed and was retried as {new_id}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED
     return f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately" if is_delayed else ""

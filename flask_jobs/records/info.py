@@ -60,5 +60,6 @@ class JobInfo(Generic[R_co]):
     def value(self) -> R_co:
         """The job's return value, decoded on each access. Raises `NoResult` unless the state is `DONE`."""
         if self._decode is None:
-            raise NoResult(f"Job {self.id} has no result: its state is '{self.state}'. Check for 'done' first.")
+            advice = "See .error for the cause." if self.state is JobState.FAILED else "Check for 'done' first."
+            raise NoResult(f"Job {self.id} has no result: its state is '{self.state}'. {advice}")
         return self._decode()

@@ -114,7 +114,7 @@ class RemoteControl:
 
 def _line(command: ReceivedCommand) -> str:
     who = "all workers" if command.pid is None else f"worker with pid {command.pid}"
-    return f"{plain(command.by)} has ordered: {command.command.value}, {who}."
+    return f"Received '{command.command.value}' for {who} from {plain(command.by)}."
 
 
 def _has_returned(view: ThreadView, job: HeldEntry) -> bool:

@@ -69,7 +69,7 @@ class FakeQueue:
     """The jobs that a fake has recorded: they are serialized, kept in memory, and run on demand.
 
     In the methods, `job` is a job class, a task function or a registered name. `where` is called with the rebuilt job,
-    whose models are loaded. Of a row that is gone it can read the primary key.
+    whose models are loaded. For a deleted row, only the primary key is available.
 
     Called on the class, as in ``FakeQueue.assert_pushed(SendInvoice)``, an assertion applies to the active fake.
     """
@@ -182,7 +182,7 @@ class FakeQueue:
 
     @_hybrid
     def assert_pushed_after_commit(self, job: JobKind, where: Condition | None = None) -> None:
-        """Assert that at least one matching job was pushed after it had waited for a commit."""
+        """Assert that at least one matching job was pushed after waiting for a commit."""
         if not any(p.after_commit for p in self.pushed(job, where)):
             self._fail(
                 f"{_title(job)} was not pushed after a commit{_condition_text(where)}",
@@ -266,8 +266,8 @@ class FakeQueue:
     def drain(self, *, travel: bool = False, limit: int = 1_000) -> list[Result]:
         """Run all due jobs and their retries as a worker does, and return the results.
 
-        The clock of the test decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time
-        when no job is due. The test fails after `limit` attempts, because a job that always releases itself never ends.
+        The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
+        no job is due. The test fails after `limit` attempts, because a job that always releases itself never ends.
         """
         results: list[Result] = []
         connections, replacement = self._state.connections, self._replacement
@@ -282,10 +282,10 @@ class FakeQueue:
         return results
 
     def travel(self, to: float | timedelta | datetime) -> None:
-        """Move the fake's clock, and dispatch the jobs of all schedules that are due meanwhile.
+        """Move the fake's clock, and dispatch the jobs of all schedules that fall due in between.
 
-        `to` is a number of seconds or a timedelta from now, or an aware datetime. Each tick fires, at most the last 100
-        of a schedule. Moving backwards fires nothing.
+        `to` is a number of seconds or a timedelta from now, or an aware datetime. Every tick fires, up to the last 100
+        per schedule. Moving backwards fires nothing.
         """
         target, now = when(to, what="to"), self._recording.now()
         replacement = self._replacement

@@ -140,17 +140,17 @@ def check_timeouts(
 
 
 def _outlives_lease(source: str, timeout: float | None, retry_after: float) -> str:
-    limit = f"timeout {timeout:g} s" if timeout else "no timeout"
-    less = f" less {safety_margin(retry_after):g} s" if timeout and timeout < retry_after else ""
+    limit = f"a run time of {timeout:g} s" if timeout else "unlimited run time"
+    less = f" minus a {safety_margin(retry_after):g} s margin" if timeout and timeout < retry_after else ""
     return (
-        f"{source} has {limit}, which is not below retry_after {retry_after:g} s{less}, and renew is off: a job that "
-        "takes longer than its lease would run twice concurrently."
+        f"{source} allows {limit}, but retry_after is {retry_after:g} s{less}, and renew is off: a job that "
+        "outlasts its lease would run twice concurrently."
     )
 
 
 def _outlives_grace(job: str, timeout: float, grace: float) -> TimeoutFinding:
     problem = (
-        f"{job} may run for {timeout:g} s, but a stop interrupts running jobs after {grace:g} s, and they start again "
+        f"{job} may run for {timeout:g} s, but a shutdown interrupts running jobs after {grace:g} s, and they restart "
         "from the beginning."
     )
     advice = f"Set --grace {math.ceil(timeout)} to let them finish, or --grace {grace:g} if that is intended."

@@ -48,7 +48,7 @@ def test_a_person_finds_the_cause_retries_one_and_then_the_rest(
     site.work()
     if not options.get("java_script_enabled", True):
         page.reload()
-    expect(main).to_contain_text("It was done", timeout=_NEXT_RENEWAL)
+    expect(main).to_contain_text("It succeeded", timeout=_NEXT_RENEWAL)
     page.get_by_role("link", name="Failures").click()
     page.get_by_role("button", name=f"Retry {count - 1}, spread over 10 min").click()
     expect(said).to_have_text(f"{count - 1} jobs retried. Start times are spread over 10 min.")

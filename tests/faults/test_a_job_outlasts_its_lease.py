@@ -32,7 +32,7 @@ def test_without_renewal_a_worker_whose_limit_is_beyond_the_lease_does_not_start
     worker = site.work("--timeout", "10", "--once")
 
     assert worker.ended() == 1
-    assert "--timeout has timeout 10 s" in worker.log
-    assert "retry_after 5 s" in worker.log
+    assert "--timeout allows a run time of 10 s" in worker.log
+    assert "retry_after is 5 s" in worker.log
     assert "renew is off" in worker.log
     assert site.ledger() == []

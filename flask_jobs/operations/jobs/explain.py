@@ -60,8 +60,8 @@ def _error(job: StoredJob | FailedJob) -> str:
 
 def explain_finished(job: EndedJob, now: float) -> str:
     """Describe when, where and how a job finished."""
-    ended = "was done" if job.outcome == DONE else "was skipped"
-    waited = "" if job.waited is None else f" after a wait of {short(job.waited)}"
+    ended = "succeeded" if job.outcome == DONE else "was skipped"
+    waited = "" if job.waited is None else f" after waiting {short(job.waited)}"
     return (
         f"It {ended} {relative(job.ended_at, now)} on {job.host}; attempt {job.attempts} ran for {short(job.seconds)}"
         f"{waited}."
@@ -72,7 +72,7 @@ def explain_unknown(ended_at: float | None, now: float) -> str:
     """Say what is known of a job that is not stored: when it ended, or that it may never have existed."""
     if ended_at is None:
         return "it has ended, or never existed"
-    return f"it ended {relative(ended_at, now)}, and nothing else is known of it"
+    return f"it ended {relative(ended_at, now)}, and no details were kept"
 
 
 def transition(entry: Entry, now: float) -> str:
@@ -103,7 +103,7 @@ def explain_batch_state(batch: StoredBatch, now: float) -> str:
     """Explain how many members of a batch have ended, and how."""
     ended = batch.total - batch.pending
     return (
-        f"{ended:,} of {batch.total:,} members of the batch have ended: {batch.done:,} done, {batch.failed:,} failed, "
+        f"{ended:,} of {batch.total:,} batch members have ended: {batch.done:,} done, {batch.failed:,} failed, "
         f"{batch.skipped:,} skipped. {_latest_event(batch, now)}"
     )
 
@@ -142,7 +142,7 @@ def _reserved(job: StoredJob, now: float) -> str:
 
 def _abandoned(job: StoredJob, lease_ended: float, pause: Pause | None, now: float) -> str:
     attempt = f"attempt {job.counters.attempts} was running in a worker that no longer responds"
-    next_step = "the next worker that fetches jobs takes it over" if pause is None else _paused(job, pause, now)
+    next_step = "the next worker that fetches jobs will reclaim it" if pause is None else _paused(job, pause, now)
     return f"{attempt}; its lease expired {relative(lease_ended, now)}, and {next_step}"
 
 
@@ -150,7 +150,7 @@ def _origin(job: StoredJob, now: float) -> str:
     if job.history:
         return _event_with_reason(job.history[-1])
     if job.envelope.retried_from is not None:
-        return f"retried {relative(job.pushed_at, now)}, as failed job {job.envelope.retried_from} before"
+        return f"retried {relative(job.pushed_at, now)} from failed job {job.envelope.retried_from}"
     if (tick := tick_of(job.envelope)) is not None:
         return f"dispatched {relative(job.pushed_at, now)} by the schedule {tick.schedule}"
     return f"dispatched {relative(job.pushed_at, now)}"
@@ -253,7 +253,7 @@ def _event(entry: Entry) -> str:
         case Event.NEWER_VERSION:
             return "a worker's code was older than the job"
         case Event.RETRIED:
-            return "it had failed and was retried"
+            return "it failed and was retried"
     assert_never(entry.event)
 
 

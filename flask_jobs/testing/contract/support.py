@@ -54,7 +54,7 @@ class Contract:
     """The `remember_ids` of the tested drivers, in seconds."""
 
     answers_repeats: ClassVar[bool] = True
-    """Whether the answer to a push says that its id was used before, also if the push is not `is_named`."""
+    """Whether a push reports that its id was used before, even if the push is not `is_named`."""
 
     @pytest.fixture
     def driver(self) -> Driver:
@@ -139,7 +139,7 @@ def release(reservation: Reservation, due: When, *, counters: Counters | None = 
 
 
 def fail(reservation: Reservation, error: ErrorRecord = ERROR) -> Fail:
-    """A settlement that fails the job for good."""
+    """A settlement that fails the job permanently."""
     entry = Entry(Event.ERROR, reservation.now, reservation.attempt, "ValueError: no such customer")
     return Fail(reservation, error, reservation.counters, entry)
 

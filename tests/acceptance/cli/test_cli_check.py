@@ -83,11 +83,11 @@ def test_time_limits_are_compared_with_leases_and_with_the_grace_of_a_stop(shop:
     lease, stop = checked(app).stdout.splitlines()
     intended = checked(app, "--grace", "30", "--timeout", "0").stdout.splitlines()
 
-    assert lease.startswith("video.convert has timeout 100 s, which is not below retry_after 90 s, and renew is off")
-    assert stop.startswith("video.convert may run for 100 s, but a stop interrupts running jobs after 30 s")
+    assert lease.startswith("video.convert allows a run time of 100 s, but retry_after is 90 s, and renew is off")
+    assert stop.startswith("video.convert may run for 100 s, but a shutdown interrupts running jobs after 30 s")
     assert [line.split(",")[0] for line in intended] == [
-        "--timeout has no timeout",
-        "video.convert has timeout 100 s",
+        "--timeout allows unlimited run time",
+        "video.convert allows a run time of 100 s",
     ]
 
 

@@ -148,7 +148,7 @@ def test_a_job_that_was_retried_already_is_named_by_its_new_id(shop: Any) -> Non
     assert again.exit_code == 1
     assert again.stderr == (
         f"Error: No failed job has the id '{old}' on connection 'database': "
-        f"it had failed and was retried as {pair['new_id']}.\n"
+        f"it failed and was retried as {pair['new_id']}.\n"
     )
 
 

@@ -79,7 +79,7 @@ def test_a_finished_job_is_shown_and_explained(shop: Any) -> None:
     assert (document["id"], document["outcome"], document["attempts"]) == (job_id, "done", 1)
     assert document["fields"]["text"] == "'hello'"
     assert "secret" not in said
-    assert "It was done now on " in explained
+    assert "It succeeded now on " in explained
 
 
 def test_a_connection_that_keeps_no_finished_jobs_has_none_and_still_has_figures(shop: Any) -> None:
@@ -88,7 +88,7 @@ def test_a_connection_that_keeps_no_finished_jobs_has_none_and_still_has_figures
     shop.work()
 
     shown = shop.invoke("show", job_id)
-    assert (shown.exit_code, "and nothing else is known of it." in shown.stderr) == (1, True)
+    assert (shown.exit_code, "and no details were kept." in shown.stderr) == (1, True)
     assert "keep_finished is 0" in shop.invoke("list", "--state", "finished").stdout
     assert outcomes(shop) == {"done": 1}
 

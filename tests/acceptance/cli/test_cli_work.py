@@ -244,17 +244,17 @@ def test_a_level_that_the_app_has_set_is_kept(shop: Any) -> None:
         (
             ["--timeout", "90"],
             {"JOBS_CONNECTIONS": {"database": {"renew": False}}},
-            "--timeout has timeout 90 s, which is not below retry_after 90 s, and renew is off",
+            "--timeout allows a run time of 90 s, but retry_after is 90 s, and renew is off",
         ),
         (
             ["--timeout", "0"],
             {"JOBS_CONNECTIONS": {"database": {"renew": False}}},
-            "--timeout has no timeout, which is not below retry_after 90 s, and renew is off",
+            "--timeout allows unlimited run time, but retry_after is 90 s, and renew is off",
         ),
         (
             ["--timeout", "5"],
             {"JOBS_CONNECTIONS": {"database": {"renew": False, "retry_after": 20}}},
-            "shop.tidy has no timeout, which is not below retry_after 20 s, and renew is off",
+            "shop.tidy allows unlimited run time, but retry_after is 20 s, and renew is off",
         ),
     ],
 )

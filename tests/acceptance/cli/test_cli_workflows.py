@@ -81,7 +81,7 @@ def test_the_id_of_a_batch_shows_and_explains_its_counts(shop: Any) -> None:
     assert ["batch", batch] in shown
     assert ["done", "1"] in shown
     assert shop.invoke("explain", batch).stdout.startswith(
-        "1 of 3 members of the batch have ended: 1 done, 0 failed, 0 skipped. It was dispatched "
+        "1 of 3 batch members have ended: 1 done, 0 failed, 0 skipped. It was dispatched "
     )
 
 
@@ -110,7 +110,7 @@ def test_the_id_of_a_job_that_was_retried_leads_to_the_new_one(shop: Any, comman
     document = shop.json(command, old)
 
     assert of_old.exit_code == 0
-    assert of_old.stdout == f"{old} had failed and was retried as {new}.\n{of_new.stdout}"
+    assert of_old.stdout == f"{old} failed and was retried as {new}.\n{of_new.stdout}"
     assert (document["id"], document["retried_from"], document["state"]) == (new, old, "running")
 
 
@@ -120,7 +120,7 @@ def test_the_first_id_of_a_job_leads_to_the_latest_of_its_retries(shop: Any) -> 
     shop.fail(0)
     third = shop.json("retry", second)["retried"][0]["new_id"]
 
-    assert shop.invoke("show", first).stdout.startswith(f"{first} had failed and was retried as {third}.\n")
+    assert shop.invoke("show", first).stdout.startswith(f"{first} failed and was retried as {third}.\n")
     assert shop.json("explain", first)["id"] == third
 
 

@@ -33,7 +33,7 @@ def test_one_failed_job_is_retried_and_shown(ops: Shop, browser: Browser, caplog
     job = browser.press(failures, "Retry selected", ticked=failures.boxes[:1])
 
     assert "1 job retried." in job.text
-    assert "It had failed and was retried" in job.text
+    assert "It failed and was retried" in job.text
     assert "1 job retried." not in browser.open(job.address).text
     assert [record.getMessage() for record in caplog.records if record.name == "flask_jobs.dashboard"] == [
         f"ada@shop, on database: retried {failures.boxes[0][1]}"

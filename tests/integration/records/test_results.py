@@ -90,7 +90,7 @@ def test_the_status_follows_the_attempts(jobs):
     assert [(i.state, i.attempt) for i in seen] == [("running", 1), ("waiting", 1), ("running", 2), ("failed", 2)]
     assert [info.error for info in seen] == [None] + ["ValueError: no luck"] * 3
     assert seen[0].progress.total == 4
-    with pytest.raises(NoResult, match="'failed'"):
+    with pytest.raises(NoResult, match=r"'failed'\. See \.error"):
         _ = seen[-1].value
 
 

@@ -50,7 +50,7 @@ def entry(event: Event, reason: str = "because") -> Entry:
         (
             stored(State.READY, envelope=Envelope("2", "shop.note", "mail", "{}.x", retried_from="1")),
             None,
-            "Retried 5 min ago, as failed job 1 before; it is due and waiting for a free worker on queue 'mail'.",
+            "Retried 5 min ago from failed job 1; it is due and waiting for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY, history=(entry(Event.INTERRUPTED, "the worker had to go"),)),
@@ -104,7 +104,7 @@ def entry(event: Event, reason: str = "because") -> Entry:
             None,
             (
                 "Attempt 2 was running in a worker that no longer responds; its lease expired 60 s ago, and the next "
-                "worker that fetches jobs takes it over."
+                "worker that fetches jobs will reclaim it."
             ),
         ),
         (
