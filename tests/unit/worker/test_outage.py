@@ -27,7 +27,7 @@ def test_a_pop_that_fails_is_tried_again_and_logged_once(bench: Bench, caplog: p
     lines = [record.getMessage() for record in caplog.records if record.name == "flask_jobs.worker.outage"]
     assert [" ".join(line.split()[:4]).rstrip(";,.") for line in lines] == [
         "The store is unavailable",
-        "The store is available again",
+        "The store is available",
     ]
 
 
