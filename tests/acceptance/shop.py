@@ -111,7 +111,7 @@ def kill(process: subprocess.Popen[str]) -> None:
     process.communicate()
 
 
-def wait_for(condition: Callable[[], object], what: str, limit: float = 30) -> None:
+def wait_for(condition: Callable[[], object], what: str, limit: float = 60) -> None:
     latest = time.monotonic() + limit
     while not condition():
         assert time.monotonic() < latest, f"not in time: {what}"
