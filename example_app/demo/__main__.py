@@ -205,7 +205,7 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
         say(f"{'✓' if kept else '✗'} {promise}")
     print()
     say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in three terminals:\n")
-    print("  $ . .venv/bin/activate    # in each terminal; `make demo` installed flask there")
+    print("  $ . .venv/bin/activate    # in each terminal")
     print("  $ flask --app example_app run")
     print("  $ flask --app example_app jobs work --queue default,low")
     print("  $ flask --app example_app jobs dashboard")

@@ -36,7 +36,10 @@ def test_the_demo_ends_all_its_processes_when_it_is_stopped(tmp_path: Path, how:
     for line in demo.stdout:
         if re.search(r"workers .*started", line):
             break
-    children = [pid for child in children_of(demo.pid) for pid in [child, *children_of(child)]]
+    for _ in range(50):  # the demo may just have killed its worker
+        children = [pid for child in children_of(demo.pid) for pid in [child, *children_of(child)]]
+        if len(children) == 4:
+            break
 
     demo.send_signal(how)
     demo.communicate(timeout=30)

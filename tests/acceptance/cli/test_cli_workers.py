@@ -95,7 +95,7 @@ def test_a_running_job_is_shown_as_stopping_until_it_ends(shop: Any, monkeypatch
     asked = shop.invoke("stop", job_id)
 
     assert asked.exit_code == 1
-    assert f"{job_id} still runs" in asked.stderr
+    assert f"{job_id} is still running" in asked.stderr
     assert f"stopping, as requested by {ME}" in " ".join(shop.invoke("show", job_id).stdout.split())
     assert f"it is stopping, as requested by {ME}." in shop.invoke("explain", job_id).stdout
     assert {job["id"]: job.get("stopped_by") for job in shop.json("list")["jobs"]} == {job_id: ME, other: None}

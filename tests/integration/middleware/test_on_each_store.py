@@ -343,14 +343,14 @@ def test_a_lock_in_another_store_is_extended_while_its_job_runs(shop):
         gate.wait(20)
         note(job.word)
 
-    layers = [WithoutOverlapping("k", store="other", expire_after=1, release_after=0.3)]
+    layers = [WithoutOverlapping("k", store="other", expire_after=3, release_after=0.3)]
     slow = register(shop, layers=layers, body=body)
     shop.jobs.dispatch(slow("first"))
     threads = work_in_threads(shop, 1)
     assert inside.wait(20)
     began = time.monotonic()
     shop.jobs.dispatch(slow("second"))
-    while time.monotonic() - began < 2:
+    while time.monotonic() - began < 5:
         shop.work()
         time.sleep(0.1)
 
