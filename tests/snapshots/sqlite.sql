@@ -2008,7 +2008,7 @@ WITH RECURSIVE walk(state, queue) AS (
     SELECT 0 AS state, '' AS queue
     UNION ALL
     SELECT CASE WHEN (walk.queue IS NULL) THEN walk.state + 1 ELSE walk.state END AS anon_1,
-        CASE WHEN (walk.queue IS NULL) THEN '' ELSE CAST((
+        CASE WHEN (walk.queue IS NULL) THEN '' ELSE nullif((
         SELECT flask_jobs.queue
         FROM flask_jobs
         WHERE flask_jobs.state = walk.state
@@ -2016,7 +2016,7 @@ WITH RECURSIVE walk(state, queue) AS (
         ORDER BY flask_jobs.queue
         LIMIT 1
         OFFSET 0
-    ) AS TEXT) END AS anon_2
+    ), '') END AS anon_2
     FROM walk
     WHERE walk.state < 3
         OR walk.queue IS NOT NULL

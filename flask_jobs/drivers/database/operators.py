@@ -276,7 +276,8 @@ def _walk() -> sa.Select[Any]:
     is_over = walk.c.queue.is_(None)
     step = sa.select(
         sa.case((is_over, walk.c.state + constant(1)), else_=walk.c.state),
-        sa.case((is_over, _NO_NAME), else_=sa.cast(following, sa.Text)),
+        # NULLIF gives PostgreSQL the type text. With a CAST, SQLite would find a name stored as a BLOB again forever.
+        sa.case((is_over, _NO_NAME), else_=sa.func.nullif(following, _NO_NAME)),
     ).where(sa.or_(walk.c.state < constant(WAITING), walk.c.queue.is_not(None)))
     walk = walk.union_all(step)
     return sa.select(walk.c.state, walk.c.queue).where(walk.c.queue > _NO_NAME)
