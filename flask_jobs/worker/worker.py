@@ -242,7 +242,8 @@ class Worker:
             self._run_times.append((held_job.reservation.envelope.name, seconds))
         self._settler.add(finished)
         if not finished.can_wait:
-            self._has_interrupted |= isinstance(attempt.outcome, Interrupted)
+            # A store outage also interrupts attempts, but only a forced stop affects the exit code.
+            self._has_interrupted |= isinstance(attempt.outcome, Interrupted) and self._timer.is_interrupted
             # An interrupted job may leave a broken pool, lock or request behind, so a fresh process takes over. Without
             # a supervisor nothing would start that process.
             self._needs_new_process |= _was_aborted(attempt.outcome) and self._scoreboard.is_supervised

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from flask_jobs.control import current_job
+from flask_jobs.control import JobInterrupted, current_job
 from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
 from flask_jobs.stored import Sizes
@@ -135,3 +135,17 @@ def test_a_logging_of_the_app_that_raises_changes_nothing_in_an_outage(
     assert bench.store.size("default") == Sizes()
     assert bench.store.calls.count("recover") == 2  # after the two that failed, and none after the one that did not
     assert "a bug of the application" in capfd.readouterr().err
+
+
+def test_a_job_that_an_outage_interrupts_does_not_change_the_exit_code(bench: Bench) -> None:
+    errors = [JobInterrupted("its record is unavailable")]
+
+    def handle(self: Job) -> None:
+        if errors:
+            raise errors.pop()
+
+    bench.knows("demo", handle)
+    bench.store.add("demo")
+
+    assert bench.work().exit_code == 0
+    assert "job-interrupted" in bench.signals()
