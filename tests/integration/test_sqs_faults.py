@@ -95,6 +95,21 @@ def test_messages_stay_hidden_while_the_store_is_full(driver, faults, monkeypatc
     assert set(timeouts) == {30}
 
 
+def test_a_message_is_stored_if_the_store_recovers_right_after_refusing_it(driver, faults, monkeypatch):
+    (job_id,) = push(driver)
+    original, refusals = TableDriver.push, [StoreRefused("no space left")]
+
+    def full_once(self, pushes):
+        if refusals and pushes[0].envelope.id == job_id:
+            raise refusals.pop()
+        return original(self, pushes)
+
+    monkeypatch.setattr(TableDriver, "push", full_once)
+
+    assert pop_ids(driver, amount=1) == [job_id]
+    assert not refusals
+
+
 def test_an_empty_short_poll_is_not_trusted(driver, faults):
     faults["ReceiveMessage"] = lambda request, forward: forward(WaitTimeSeconds=0) if request["WaitTimeSeconds"] else {}
 

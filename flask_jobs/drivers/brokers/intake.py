@@ -237,7 +237,7 @@ class Intake(StoreDriver):
         self._probing.note_answer()
         self._must_probe = False
 
-    def _store_parcels(self, parcels: Sequence[Parcel], is_whole: bool) -> Sequence[Parcel]:
+    def _store_parcels(self, parcels: Sequence[Parcel], is_whole: bool, *, is_retry: bool = False) -> Sequence[Parcel]:
         """Store the jobs of these messages, and return the messages that are stored.
 
         Raises if the store is unavailable or full. Otherwise an error affects only the message that causes it.
@@ -255,6 +255,8 @@ class Intake(StoreDriver):
             self._probe_store(max(len(push.envelope.body) for push in pushes))
             if len(parcels) > 1:
                 return [parcel for parcel in parcels if self._store_parcels([parcel], is_whole)]
+            if not is_retry:  # the store may have been full until just before the probe
+                return self._store_parcels(parcels, is_whole, is_retry=True)
             message = "The store rejected a job from %s, which remains in the broker: id %r, queue %s: %s"
             log.write(logger, logging.ERROR, message, self._transport.name, parcels[0].id, parcels[0].queue, error)
             return []
