@@ -10,6 +10,7 @@ from typing import Any
 
 from playwright.sync_api import Browser, sync_playwright
 from werkzeug.serving import WSGIRequestHandler, make_server
+from werkzeug.test import run_wsgi_app
 
 _QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
 
@@ -37,7 +38,14 @@ def running_chromium(program: str) -> Iterator[Browser]:
 @contextmanager
 def served(app: Any) -> Iterator[str]:
     """Serve a WSGI app on this machine, and yield its address."""
-    server = make_server("127.0.0.1", 0, app, threaded=True, request_handler=_Silent)
+
+    def buffered(environ, start_response):
+        # Werkzeug's server leaves a response's file open if the browser resets the connection.
+        body, status, headers = run_wsgi_app(app, environ, buffered=True)
+        start_response(status, headers.to_wsgi_list())
+        return body
+
+    server = make_server("127.0.0.1", 0, buffered, threaded=True, request_handler=_Silent)
     thread = threading.Thread(target=server.serve_forever, daemon=True)
     thread.start()
     try:
