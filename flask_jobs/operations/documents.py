@@ -189,8 +189,8 @@ def stats(counted: JobStats) -> dict[str, Any]:
     waits, runs = counted.waits.quantile(0.95), counted.runs.quantile(0.95)
     return {
         **{outcome: counted.outcomes[outcome] for outcome in OUTCOMES},
-        "wait_p95": None if waits is None else round(waits, 3),
-        "run_p95": None if runs is None else round(runs, 3),
+        "wait_p95": None if waits is None else round(waits, 6),
+        "run_p95": None if runs is None else round(runs, 6),
     }
 
 
