@@ -1,4 +1,4 @@
-"""PostgreSQL and Redis skip the empty ones among many queues. Priorities, pauses, delays and leases still apply."""
+"""Drivers skip the empty ones among many queues. Priorities, pauses, delays and leases still apply."""
 
 import datetime as dt
 from contextlib import closing
@@ -6,13 +6,14 @@ from contextlib import closing
 import pytest
 import time_machine
 
+from benchmarks.dashboard import counted
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.envelope import Ack, After, Room
 from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import pop, pop_one
-from tests.support.databases import POSTGRESQL
+from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, plain_client, redis_server, required_redis
 
 from .support import job
@@ -26,11 +27,13 @@ def advance():
         yield traveller.shift
 
 
-@pytest.fixture(params=["postgresql", "redis"])
-def driver(request, databases, advance):
+@pytest.fixture(params=["sqlite", "postgresql", "mariadb", "redis"])
+def driver(request, databases, advance, tmp_path):
     options = {"retry_after": 60.0, "clock": "local"}
-    if request.param == "postgresql":
-        with closing(DatabaseDriver(open_engine(databases(POSTGRESQL, open_engine).url), **options)) as driver:
+    if request.param != "redis":
+        server = {"postgresql": POSTGRESQL, "mariadb": MARIADB}.get(request.param)
+        url = databases(server, open_engine).url if server else f"sqlite:///{tmp_path}/jobs.db"
+        with closing(DatabaseDriver(open_engine(url), **options)) as driver:
             yield driver
         return
     url = required_redis()
@@ -80,6 +83,15 @@ def test_an_exchange_pops_the_next_job_of_the_partition(driver):
     answer = driver.exchange([Ack(pop_one(driver, *QUEUES))], QUEUES, new_id(), Room())
 
     assert ids_of(answer.popped.reservations) == ids_of(jobs[1:])
+
+
+def test_empty_queues_cost_no_statements(driver):
+    driver.push([job("999")])
+
+    with counted() as asked:
+        pop_one(driver, *map(str, range(1_000)))
+
+    assert asked.statements < 30
 
 
 def test_redis_runs_fewer_commands_than_there_are_queues(tmp_path):

@@ -324,6 +324,30 @@ SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
     WHERE flask_jobs_paused.queue = :queue
 ), 0.0) AS coalesce_1;
 
+-- pop, wait: finds the next queue that has a job or a pause.
+-- [JobReserver._next_queue]
+--   :after  the last id or name of the page before, '' for the first page
+SELECT (
+    SELECT min(flask_jobs.queue) AS min_1
+    FROM flask_jobs
+    WHERE flask_jobs.queue > :after
+        AND flask_jobs.state = 0
+) AS anon_1, (
+    SELECT min(flask_jobs.queue) AS min_1
+    FROM flask_jobs
+    WHERE flask_jobs.queue > :after
+        AND flask_jobs.state = 1
+) AS anon_2, (
+    SELECT min(flask_jobs.queue) AS min_1
+    FROM flask_jobs
+    WHERE flask_jobs.queue > :after
+        AND flask_jobs.state = 2
+) AS anon_3, (
+    SELECT min(flask_jobs_paused.queue) AS min_2
+    FROM flask_jobs_paused
+    WHERE flask_jobs_paused.queue > :after
+) AS anon_4;
+
 -- pop: reads the next jobs without delay.
 -- [JobReserver._ready]
 --   :queue  name of the queue

@@ -52,6 +52,7 @@ STATEMENTS: Mapping[str, str] = {
     "JobReserver._read_state": "pop, wait: reads the time, what is next in a queue, and the end of its pause.",
     "MysqlJobReserver._due_by_now": "pop: reads the time, the end of the pause, and whether any job is due.",
     "PostgresqlJobReserver._read_many": "pop, wait: reads the same for many queues, skipping the empty ones.",
+    "JobReserver._next_queue": "pop, wait: finds the next queue that has a job or a pause.",
     "JobReserver._ready": "pop: reads the next jobs without delay.",
     "JobReserver._due": "pop: reads the next jobs whose delay is over.",
     "JobReserver._expired": "pop: reads jobs whose lease is over.",
@@ -237,7 +238,7 @@ NOT_SENT: Mapping[str, set[str]] = {
     "sqlite": {"QueueNotifier._notify", "EndedJobs._end", "EndedJobs._forget", "JobInserter._find_used_ids"}
     | {"JobInserter._remove_again"},
     "mysql": {"QueueNotifier._notify", "EndedJobs._forget_at_once", "JobReserver._reserve"} | _NEVER_ALONE,
-    "postgresql": {"EndedJobs._end", "EndedJobs._forget"}
+    "postgresql": {"EndedJobs._end", "EndedJobs._forget", "JobReserver._next_queue"}
     | _NEVER_ALONE
     | {"Partitions._lock", "Partitions._set_first", "Partitions._run", "Partitions._remove"},
 }

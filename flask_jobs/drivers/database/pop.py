@@ -21,6 +21,9 @@ from .statements import Compiler, OwnTransaction, Row, constant, limited, lowest
 LEASE_STEP = 1e-6
 """Seconds between the leases of jobs that are popped together."""
 
+MANY_QUEUES = 16
+"""From this many queues on, it is cheaper to list the queues that have jobs than to look into each one."""
+
 QUEUE = parameter("queue", sa.String)
 _NOW = parameter("now", sa.Double)
 _FOREVER = sa.literal_column("1e18", sa.Double)
@@ -69,6 +72,7 @@ class JobReserver:
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         self.retry_after = retry_after
         self._read_state = compile_(_select_state(compile_))
+        self._next_queue = compile_(_select_next_queue())
         select = partial(_select_jobs, compile_, self.columns)
         self._ready = compile_(compile_.dialect.skip_locked(select(READY)))
         self._due = compile_(compile_.dialect.skip_locked(select(DELAYED).where(jobs.c.at <= _NOW)))
@@ -101,8 +105,25 @@ class JobReserver:
         return self._read_states(transaction.rows_of_each, queues)
 
     def _read_states(self, read_each: ReadEach, queues: Sequence[str]) -> list[QueueState]:
+        queues = self._skip_empty(read_each, queues)
         answers = read_each([(self._read_state, {"queue": queue}) for queue in queues])
         return [queue_state(queue, *rows[0]) for queue, rows in zip(queues, answers, strict=True)]
+
+    def _skip_empty(self, read_each: ReadEach, queues: Sequence[str]) -> Sequence[str]:
+        """Drop queues without jobs or a pause, except the first, whose state supplies the time.
+
+        Each queue in use costs a round trip, so this gives up and returns all queues if many are in use.
+        """
+        if len(queues) < MANY_QUEUES:
+            return queues
+        used, after = {queues[0]}, ""
+        for _ in range(min(32, len(queues) // 8)):
+            [(names,)] = read_each([(self._next_queue, {"after": after})])
+            after = min((name for name in names if isinstance(name, str)), default="")
+            if not after:
+                return [queue for queue in queues if queue in used]
+            used.add(after)
+        return queues
 
     def _mark_reserved(self, transaction: OwnTransaction, taken: Sequence[JobRow], token: str, lease: float) -> None:
         alone = len(taken) == 1
@@ -204,6 +225,15 @@ def _select_state(compile_: Compiler) -> sa.Select[Any]:
         return lowest(jobs.c.at, jobs.c.state == constant(state), jobs.c.queue == QUEUE)
 
     return sa.select(compile_.now, earliest(READY), earliest(DELAYED), earliest(RESERVED), paused_until())
+
+
+def _select_next_queue() -> sa.Select[Any]:
+    after = parameter("after", sa.String)
+    with_jobs = sa.select(sa.func.min(jobs.c.queue)).where(jobs.c.queue > after)
+    return sa.select(
+        *(with_jobs.where(jobs.c.state == constant(state)).scalar_subquery() for state in (READY, DELAYED, RESERVED)),
+        sa.select(sa.func.min(paused.c.queue)).where(paused.c.queue > after).scalar_subquery(),
+    )
 
 
 def paused_until() -> sa.ColumnElement[float]:

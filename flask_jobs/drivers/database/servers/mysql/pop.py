@@ -49,6 +49,7 @@ class MysqlJobReserver(JobReserver):
 
     def queue_states(self, transaction: OwnTransaction, queues: Sequence[str], room: Room) -> Sequence[QueueState]:
         """Read the state of the queues, together with the next jobs of the first queue."""
+        queues = self._skip_empty(transaction.rows_of_each, queues)
         state_queries = [(self._due_by_now, {"queue": queue}) for queue in queues]
         limit = min(room.limit, self._read_ahead)
         job_queries = [(self._ready, {"queue": queue, "limit": limit}) for queue in queues[:1]]

@@ -9,7 +9,7 @@ from typing import cast
 from .....envelope import Ack, Popped, Room, Settled, Settlement
 from ...base import DatabaseBase
 from ...notifier import QueueNotifier
-from ...pop import JobReserver
+from ...pop import MANY_QUEUES, JobReserver
 from ...receipts import EndedJobs
 from ...rows import JobRow
 from ...settle import SettlementWriter, rows_by_token, settlement_parameters
@@ -74,7 +74,7 @@ class SingleRoundTrip:
             "means": json.dumps(dict(room.means)) if room.limit > 1 else "{}",
             "retry_after": self._reserver.retry_after,
         }
-        many = len(queues) >= sql.MANY_QUEUES
+        many = len(queues) >= MANY_QUEUES
         if self.can_settle(acks):
             statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
             rows = self._database.run_alone(statement, parameters, lasting=True)
@@ -112,7 +112,7 @@ class SingleRoundTrip:
 
     def _queue_parameters(self, queues: Sequence[str]) -> dict[str, object]:
         due_first = self._reserver.due_first
-        if len(queues) >= sql.MANY_QUEUES:
+        if len(queues) >= MANY_QUEUES:
             names = ",".join(filter(due_first.get, queues))
             return {"queue_names": ",".join(queues), "due_first": f",{names},"}
         return {"queues": json.dumps([{"queue": queue, "due_first": due_first.get(queue, False)} for queue in queues])}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...pop import JobReserver, QueueState, ReadEach, queue_state
+from ...pop import MANY_QUEUES, JobReserver, QueueState, ReadEach, queue_state
 from ...statements import Compiler
 from . import sql
 from .dialect import text_statement
@@ -18,7 +18,7 @@ class PostgresqlJobReserver(JobReserver):
         self._read_many = text_statement(sql.QUEUE_STATES, local_clock=compile_.local_clock)
 
     def _read_states(self, read_each: ReadEach, queues: Sequence[str]) -> list[QueueState]:
-        if len(queues) < sql.MANY_QUEUES:
+        if len(queues) < MANY_QUEUES:
             return super()._read_states(read_each, queues)
         (rows,) = read_each([(self._read_many, {"queue_names": ",".join(queues)})])
         return [queue_state(*row) for row in rows]

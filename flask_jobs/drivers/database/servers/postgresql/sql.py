@@ -160,9 +160,6 @@ expired AS MATERIALIZED (
     ) AS is_so
 )"""
 
-MANY_QUEUES = 16
-"""From this many queues on, it is cheaper to list the queues that have jobs than to look into each one."""
-
 # Steps through the index from one queue to the next, for each state. It finds all queues with reserved jobs, but gives
 # up on the other states after 32 queues; `_HAS_JOBS` then looks up each queue.
 _OCCUPIED = """
