@@ -16,11 +16,13 @@ from ..workers import Workers
 from ..workloads import staged
 
 NO_QUEUE = "no queue"
+THREADED = "… `--threads 8`"
 TIMEOUT = 60.0
 
 LIBRARIES = (
     Contender(NO_QUEUE, "bare", EVERYWHERE),
     Contender(OURS, "flask_jobs", EVERYWHERE),
+    Contender(THREADED, "flask_jobs", frozenset({"Redis", "PostgreSQL"}), option="--threads 8"),
     Contender("Huey", "huey", EVERYWHERE - {"MariaDB"}),
     Contender("Dramatiq", "dramatiq", frozenset({"Redis"})),
     Contender("Celery", "celery", frozenset({"Redis"})),
@@ -46,7 +48,7 @@ class Shop:
         self._folder = Path(environment["BENCH_FOLDER"])
         self._log = self._folder / "producer.log"
         arguments = _WORKERS.get(library.peer, "{}").format(f"benchmarks.shop.with_{library.peer}").split()
-        self.worker = Workers([library.python, "-m", *arguments], environment)
+        self.worker = Workers([library.python, "-m", *arguments, *library.option.split()], environment)
         with self._log.open("w") as log:
             self._producer = subprocess.Popen(
                 [library.python, "-m", "benchmarks.shop.producer", library.peer],

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ..contenders import EVERYWHERE, OURS
 from ..report import format_cell, rows_of
 from . import measurements
-from .deployment import LIBRARIES, NO_QUEUE
+from .deployment import LIBRARIES, NO_QUEUE, THREADED
 from .measurements import JOBS, OVERHEAD, REQUESTS, VARIANTS, Lineup, Sample, Size
 
 Results = dict[str, dict[str, dict[str, list[float | str]]]]
@@ -18,7 +18,7 @@ Results = dict[str, dict[str, dict[str, list[float | str]]]]
 Targets = Iterator[list[str]]
 """Table rows: the subject, the target, the measured value, and whether the target is met."""
 
-_PEERS = {library.name for library in LIBRARIES} - {OURS, NO_QUEUE}
+_PEERS = {library.name for library in LIBRARIES} - {OURS, THREADED, NO_QUEUE}
 
 _FEATURE_TARGETS = (
     ("limit", JOBS, 0.85),
@@ -105,7 +105,7 @@ and counts shared pages proportionally. Targets refer to the fastest peer on the
 
 | library | settings | job is stored |
 |---|---|---|
-| flask_jobs | defaults | in the transaction; on Redis after it |
+| flask_jobs | defaults (1 thread) | in the transaction; on Redis after it |
 | Celery | `task_acks_late`, `task_reject_on_worker_lost` | after the commit |
 | Dramatiq | defaults (8 threads) | after the commit |
 | Huey | retries; `fsync` on SQLite | after the commit |
@@ -134,7 +134,7 @@ SECTIONS = {
         _THROUGHPUT,
         measurements.measure_throughput,
         stores=EVERYWHERE,
-        libraries={OURS, NO_QUEUE, *_PEERS},
+        libraries={OURS, THREADED, NO_QUEUE, *_PEERS},
         targets=_throughput_targets,
     ),
     "features": Section(
