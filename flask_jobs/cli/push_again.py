@@ -85,7 +85,7 @@ class RecoveryRun:
                     for number, text in _records_in(log):
                         self._add(f"{path}, line {number}", text)
             except (OSError, EOFError, zlib.error) as error:
-                self._refuse(path, f"the file cannot be read to its end ({error}).")
+                self._refuse(path, f"the file cannot be read completely ({error}).")
 
     def push(self, interruption: Interruption) -> None:
         """Repeat the pushes and cancellations in the order of their records. An error does not stop the rest."""

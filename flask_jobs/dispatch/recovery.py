@@ -297,5 +297,5 @@ def _ties(row: Mapping[str, Any]) -> Ties:
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise TypeError("a text is missing")
+        raise TypeError("expected a string")
     return value

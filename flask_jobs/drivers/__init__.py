@@ -38,13 +38,16 @@ def _no_consumer(queue: str) -> Consumer | None:
 class Surroundings:
     """Parts of the application that a driver may use.
 
-    `app_engine` returns the app's own engine, if it has one. `run` runs one attempt of a reserved job in this thread,
-    and returns the job's error. `testing` is the app's TESTING. `context` opens a context of the app, which the driver
-    needs to call code of the app. `connection` returns the settings of another connection and what its driver may use.
-    `queues` returns the names of the queues that job classes name, and `used_queues` has those of the connection to
-    which this process has sent jobs. `consumer` returns what makes a job with a given id of a message that another
-    program has sent to this queue; None if the queue has no consumer. With `answer_within` the driver only reads, for a
-    page, and each reading ends after so many seconds, if possible in the store itself.
+    - `app_engine` returns the app's SQLAlchemy engine, or None.
+    - `run` runs one attempt of a reserved job in this thread, and returns the settlement result and the job's error.
+    - `testing` is the app's TESTING setting.
+    - `context` opens an app context, which the driver needs to call application code.
+    - `connection` returns the settings and surroundings of another connection.
+    - `queues` returns the queue names declared by job classes.
+    - `used_queues` contains the connection's queues to which this process has dispatched jobs.
+    - `consumer` returns a queue's consumer, which converts an external message into a job with a given id, or None.
+    - `answer_within` is a read timeout in seconds, enforced by the store if possible. When it is set, the driver is
+      used only to read data for a page.
     """
 
     app_engine: Callable[[], sa.Engine | None]

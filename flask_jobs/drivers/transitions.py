@@ -57,9 +57,9 @@ def taken_in(counters: Counters, *, alone: bool, now: float) -> tuple[Counters, 
     """
     attempt = counters.attempts
     if alone:
-        return counters, Entry(Event.LEASE_EXPIRED, now, attempt, "the lease ran out")
+        return counters, Entry(Event.LEASE_EXPIRED, now, attempt, "the lease expired")
     given_back = counters.plus(attempts=-1, interruptions=1)
-    return given_back, Entry(Event.INTERRUPTED, now, attempt, "the lease ran out; popped together with other jobs")
+    return given_back, Entry(Event.INTERRUPTED, now, attempt, "the lease expired; fetched together with other jobs")
 
 
 def retried(job_id: str, counters: Counters, now: float) -> Entry:

@@ -318,7 +318,7 @@ def outcome_of_rebuilding(error: BaseException) -> Outcome:
         case NewerVersion() | MalformedEnvelope(has_unknown_key=True):
             return NewerThanWorker(error)
         case ModelNotFound(quietly=True):
-            return Skipped(f"a row that it refers to is gone: {redact(str(error))}")
+            return Skipped(f"a referenced row no longer exists: {redact(str(error))}")
         case MalformedEnvelope() | UnrebuildableJob() | ModelNotFound():
             return Unretryable(error)
         case _:

@@ -92,7 +92,7 @@ def decide(
         case Yielded():
             return case.release(NOW, replace(reservation.counters, attempts=0), Event.RELEASED, YIELDED)
         case TimedOut(limit, error, was_killed):
-            reason = f"reached its limit of {limit:g} s" + (", and its worker process was ended" if was_killed else "")
+            reason = f"reached its limit of {limit:g} s" + (", and its worker process was killed" if was_killed else "")
             if options.fail_on_timeout:
                 return case.fail(error, reservation.counters.plus(errors=1), Event.TIMED_OUT, reason)
             return _after_error(case, error, Event.TIMED_OUT, reason)
@@ -136,9 +136,9 @@ def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused
     limit = _attempt_limit(reservation, options)
     if limit and attempt > limit:
         started = _times(attempt - 1)
-        return Refused(_exceeded(reservation, f"its body has started {started}, and max_attempts is {limit}"))
+        return Refused(_exceeded(reservation, f"it has been attempted {started}, and max_attempts is {limit}"))
     if reservation.retry_until is not None and now > reservation.retry_until:
-        return Refused(_exceeded(reservation, "the deadline of its retry_until passed before the next attempt"))
+        return Refused(_exceeded(reservation, "its retry_until deadline passed before the next attempt"))
     return None
 
 
@@ -256,13 +256,13 @@ def _why_not_released(case: _Case, outcome: Released, counters: Counters) -> str
     max_releases = case.options.max_releases
     if not outcome.started and max_releases is not None and counters.releases > max_releases:
         times = _times(counters.releases)
-        return f"it was released {times} without its body having run, and max_releases is {max_releases}"
+        return f"it was released {times} without running, and max_releases is {max_releases}"
     if (outcome.started or outcome.spends) and case.is_last_attempt():
         limit = _attempt_limit(case.reservation, case.options)
         what = "it released itself" if outcome.started else "it was released"
         return f"{what} in its last attempt, and max_attempts is {limit}"
     if case.is_past_deadline(outcome.delay):
-        return "it would have been released until after the deadline of its retry_until"
+        return "its release delay would end after its retry_until deadline"
     return None
 
 
@@ -296,7 +296,7 @@ def _releases_for(event: Event, reservation: Reservation) -> int:
 
 
 def _exceeded(reservation: Reservation, why: str) -> MaxAttemptsExceeded:
-    message = f"{reservation.envelope.name} was given up: {why}."
+    message = f"{reservation.envelope.name} will not be retried: {why}."
     if reservation.history:
         message = f"{message} History: {_line(reservation.history[-1])}."
     return MaxAttemptsExceeded(message)

@@ -86,10 +86,10 @@ class ConcurrencyLimit(ReleasingMiddleware):
         call_next()
 
     def _reason(self, taken: Taken) -> str:
-        held = f"held by job {taken.job_id} until that ends, or until {utc_text(taken.until)} if its worker is gone"
+        held = f"held by job {taken.job_id} until it ends, or until {utc_text(taken.until)} if its worker dies"
         if self._limit == 1:
             return f"the key {self._key!r} is {held}"
-        return f"all {self._limit} places of the key {self._key!r} are taken, one {held}"
+        return f"all {self._limit} slots of the key {self._key!r} are in use; one is {held}"
 
 
 class WithoutOverlapping(ConcurrencyLimit):
@@ -140,5 +140,5 @@ def _keep_extending(run: Run, backend: LockBackend, key: str, holder: Holder, se
 def _positive_seconds(seconds: Duration) -> float:
     checked = as_seconds(seconds, what="expire_after")
     if checked <= 0:
-        raise InvalidArgument("expire_after must be more than 0 seconds: it is how long a lock lives.")
+        raise InvalidArgument("expire_after must be more than 0 seconds: it is the lifetime of the lock.")
     return checked

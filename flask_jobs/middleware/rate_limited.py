@@ -61,7 +61,7 @@ class RateLimited(ReleasingMiddleware):
         return answer
 
     def _reason(self, turn: Turn, limits: Sequence[Limit]) -> str:
-        used_up = f"the limit {self.limiter!r} of {limits[turn.blocker]} is used up"
+        used_up = f"the limit {self.limiter!r} of {limits[turn.blocker]} is exhausted"
         if self._drops or self._release_after is not None:
             return f"{used_up} until {utc_text(turn.at)}"
-        return f"{used_up}; its own turn comes at {utc_text(turn.at)}"
+        return f"{used_up}; the job is rescheduled for {utc_text(turn.at)}"

@@ -34,7 +34,7 @@ class LockStatus:
 
 @dataclass(frozen=True, slots=True)
 class TurnStatus:
-    """A job that waits for its turn, because a rate limit is used up. `key` is readable, as for a lock."""
+    """A job that waits for its turn, because a rate limit is exhausted. `key` is readable, as for a lock."""
 
     key: str
     turn: BookedTurn

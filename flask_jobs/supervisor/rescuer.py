@@ -287,7 +287,7 @@ class DeadWorker:
             case JobStage.ENTERED | JobStage.STARTED if view.number in self.timed_out:
                 limit = 0.0 if view.running is None else view.running.limit
                 message = (
-                    f"The attempt did not react to its time limit of {limit:g} s, so its worker process was ended."
+                    f"The attempt did not stop at its time limit of {limit:g} s, so its worker process was killed."
                 )
                 return TimedOut(limit, JobTimeout(message), was_killed=True)
             case JobStage.STARTED if not self.was_killed:

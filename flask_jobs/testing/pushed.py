@@ -156,7 +156,7 @@ def pushed_text(pushed: Sequence[PushedJob], *, nothing: str = "Nothing was push
 def chains_text(chains: Sequence[PushedChain]) -> str:
     """The chains, one per line."""
     lines = [f"  {number}. {' → '.join(chain.names)}" for number, chain in enumerate(chains[:_MAX_LINES], start=1)]
-    return "\n".join(["Chains were:", *lines]) if lines else "No chain was dispatched."
+    return "\n".join(["Dispatched chains:", *lines]) if lines else "No chain was dispatched."
 
 
 def batches_text(batches: Sequence[PushedBatch]) -> str:
@@ -165,7 +165,7 @@ def batches_text(batches: Sequence[PushedBatch]) -> str:
         f"  {number}. {batch.name or 'without a name'}: {', '.join(batch.names) or 'no jobs'}"
         for number, batch in enumerate(batches[:_MAX_LINES], start=1)
     ]
-    return "\n".join(["Batches were:", *lines]) if lines else "No batch was dispatched."
+    return "\n".join(["Dispatched batches:", *lines]) if lines else "No batch was dispatched."
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +185,7 @@ def nearest_text(pushed: Sequence[PushedJob], expected: Expectation) -> str:
     """All pushed jobs, and the difference between the expected job and the most similar one."""
     if not pushed:
         return "Nothing was pushed."
-    return f"{_nearest(pushed, expected)}\nPushed were:\n{pushed_text(pushed)}"
+    return f"{_nearest(pushed, expected)}\nPushed jobs:\n{pushed_text(pushed)}"
 
 
 def _nearest(pushed: Sequence[PushedJob], expected: Expectation) -> str:

@@ -125,7 +125,7 @@ class Settler:
                 self._left_to_supervisor.append(finished)
                 continue
             self._scoreboard.job_settled(finished.held_job.position)
-            reason = "the store was away as long as the lease lived"
+            reason = "the store was unavailable until the lease expired"
             self._reporter.report_lost(finished.attempt, finished.settlement, reason, known=False)
         self._finished = kept
 

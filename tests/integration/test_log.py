@@ -60,7 +60,7 @@ def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
     retried = (
         "WARNING* charge (queue default, attempt 1) released, due in … s: ConnectionError: the bank does not answer"
     )
-    limit = "the limit 'news' of 1 in … s is used up; its own turn comes at … s"
+    limit = "the limit 'news' of 1 in … s is exhausted; the job is rescheduled for … s"
     assert story(caplog, "ERROR") == [error]
     assert story(caplog, "WARNING") == [retried, error]
     assert story(caplog, "INFO") == [

@@ -186,7 +186,7 @@ class Publisher:
         ends = clock.monotonic() + _CONFIRM_WITHIN
         while len(self._unconfirmed) >= fewer_than:
             if not self._connection.read(max(0.001, ends - clock.monotonic())) and clock.monotonic() >= ends:
-                raise TimeoutError(f"RabbitMQ has confirmed nothing for {_CONFIRM_WITHIN:g} s")
+                raise TimeoutError(f"RabbitMQ sent no publisher confirm within {_CONFIRM_WITHIN:g} s")
 
     def _confirmed(self, tag: int, multiple: bool) -> None:
         if multiple:

@@ -88,7 +88,7 @@ class Intake(StoreDriver):
         self._consumer_of = consumer
         self._remember_ids = remember_ids
         self._used_queues = set[str]() if used_queues is None else used_queues
-        self._sending = BrokerOutage(f"Jobs are stored without {transport.name}", longest=_LONGEST_PAUSE)
+        self._sending = BrokerOutage(f"Storing jobs directly, bypassing {transport.name}", longest=_LONGEST_PAUSE)
         self._supply = Supply()
         self._receiver = Receiver(transport, paused=self._ask_store, store=self._store_parcels)
         self._must_probe = True
@@ -159,7 +159,7 @@ class Intake(StoreDriver):
             return super().push(pushes)
         except StoreError as error:
             raise ConnectionLost(
-                f"{self._transport.name} has not confirmed the jobs, and the store failed, too: {error}",
+                f"{self._transport.name} did not confirm the jobs, and the store also failed: {error}",
                 stored=Stored.UNKNOWN,
             ) from error
         return answers

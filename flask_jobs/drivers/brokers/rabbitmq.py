@@ -76,10 +76,10 @@ class RabbitMq(Transport):
         try:
             self._publisher.open(())
         except Blocked as error:
-            return [f"{error}. Free memory or disk space on the broker. Until then, jobs are stored without it."]
+            return [f"{error}. Free memory or disk space on the broker. Until then, new jobs bypass it."]
         except ERRORS as error:
             cause = reason(error)
-            return [f"RabbitMQ cannot be used: {cause}. Check the url of the connection. Jobs are stored without it."]
+            return [f"RabbitMQ cannot be used: {cause}. Check the connection's URL. New jobs bypass the broker."]
         return []
 
     def warnings(self, queues: Collection[str]) -> list[str]:

@@ -69,7 +69,7 @@ class SqsClient:
             session = boto3.session.Session(region_name=region)
             self.api: Any = session.client("sqs", endpoint_url=endpoint, config=config)
         except BotoCoreError as error:
-            raise ConfigurationError(f"SQS cannot be used: {error} Give the connection a region.") from None
+            raise ConfigurationError(f"SQS cannot be used: {error} Set the connection's region.") from None
         self._queues: dict[str, _Queue] = {}
         self._missing: dict[str, float] = {}
 
@@ -122,7 +122,7 @@ class SqsClient:
                 self.api.list_queues(MaxResults=1)
         except BrokerAway as error:
             if "AccessDenied" not in str(error):
-                return [f"SQS cannot be used: {error}. Check region and credentials. Jobs are stored without it."]
+                return [f"SQS cannot be used: {error}. Check the region and credentials. New jobs bypass the broker."]
         return self.check_queues({*self._names.names, *self._missing})
 
     def check_queues(self, queues: Collection[str]) -> list[str]:
@@ -133,7 +133,7 @@ class SqsClient:
             try:
                 if self.find(queue) is None:
                     problems.append(
-                        f"SQS has no queue {name!r}, so jobs of {queue!r} are stored without it. Create the queue."
+                        f"SQS has no queue {name!r}, so jobs of {queue!r} are stored directly. Create the queue."
                     )
             except ERRORS as error:
                 problems.append(f"Cannot use SQS queue {name!r}: {error}. Check the region and the permissions.")
@@ -168,7 +168,7 @@ class SqsClient:
                 continue
             size = len(parcel.text.encode())
             if size > found.largest:
-                raise NotAccepted(f"the queue takes messages of up to {found.largest} bytes")
+                raise NotAccepted(f"the queue's maximum message size is {found.largest} bytes")
             if len(entries) == BATCH_SIZE or size > left:
                 yield found.url, entries
                 entries, left = [], found.largest

@@ -68,7 +68,7 @@ def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
 
 
 def _of_pools(processes: Mapping[str, int]) -> Iterator[Metric]:
-    wanted = GaugeMetricFamily("flask_jobs_wanted_processes", "Worker processes that are to run", labels=("pool",))
+    wanted = GaugeMetricFamily("flask_jobs_wanted_processes", "Target number of worker processes", labels=("pool",))
     for pool, count in processes.items():
         wanted.add_metric((pool,), count)
     yield wanted
@@ -79,7 +79,7 @@ def _of_store(status: StoreStatus | None) -> Iterator[Metric]:
         return
     jobs = GaugeMetricFamily("flask_jobs_queue_jobs", "Jobs in a queue, by state", labels=("queue", "state"))
     oldest = GaugeMetricFamily(
-        "flask_jobs_queue_oldest_seconds", "For how long the oldest due job of a queue has been due", labels=("queue",)
+        "flask_jobs_queue_oldest_seconds", "Queue latency: how long the oldest due job has waited", labels=("queue",)
     )
     for queue in status.queues:
         for state, count in (

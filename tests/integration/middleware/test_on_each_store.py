@@ -69,13 +69,15 @@ def test_each_blocked_job_comes_back_in_its_own_turn_and_says_why_it_waits(shop)
     entries = [job.history[-1] for job in waiting]
     assert shop.noted == ["0", "1"] or len(shop.noted) == 2
     assert [entry.event for entry in entries] == [Event.RELEASED] * 3
-    assert all("the limit 'emails' of 2 in 200000 s is used up; its own turn comes at" in e.reason for e in entries)
+    assert all(
+        "the limit 'emails' of 2 in 200000 s is exhausted; the job is rescheduled for" in e.reason for e in entries
+    )
     windows = [round(job.due // DAYS) for job in waiting]
     assert [window - windows[0] for window in windows] == [0, 0, 1]
     assert [job.counters.attempts for job in waiting] == [0, 0, 0]
     assert [job.counters.releases for job in waiting] == [1, 1, 1]
     said = shop.app.test_cli_runner().invoke(jobs_cli, ["explain", waiting[0].envelope.id]).output
-    assert "the limit 'emails' of 2 in 200000 s is used up" in " ".join(said.split())
+    assert "the limit 'emails' of 2 in 200000 s is exhausted" in " ".join(said.split())
 
 
 def test_a_limited_job_runs_when_its_turn_has_come(shop):
@@ -164,7 +166,7 @@ def test_a_job_that_is_skipped_further_out_gives_its_turn_back(shop):
     skipped.append("b")
     wait_until(lambda: shop.work() and shop.driver().find(second.id) is None, what="its turn", within=30)
 
-    assert "its own turn comes at" in waiting.history[0].reason
+    assert "the job is rescheduled for" in waiting.history[0].reason
     assert shop.noted == ["a"]
     assert not shop.driver().store.give_back(second.id)
 
@@ -190,7 +192,7 @@ def test_one_job_with_a_key_runs_at_a_time_and_the_other_says_which_holds_it(sho
         thread.join(30)
     wait_until(lambda: shop.work() and len(shop.noted) == 2, what="the second job", within=30)
 
-    assert f"the key 'k' is held by job {first.id} until that ends, or until" in waiting.history[0].reason
+    assert f"the key 'k' is held by job {first.id} until it ends, or until" in waiting.history[0].reason
     assert waiting.counters.attempts == 0
     assert shop.noted == ["first", "second"]
 
@@ -375,7 +377,7 @@ def test_a_job_whose_batch_is_cancelled_while_it_waits_gives_its_turn_back(shop)
     batch.cancel()
     wait_until(lambda: shop.work() and batch.is_finished, what="the end of the batch", within=30)
 
-    assert "its own turn comes at" in waiting.history[0].reason
+    assert "the job is rescheduled for" in waiting.history[0].reason
     assert len(shop.noted) == 1
     assert not shop.driver().store.give_back(waiting.envelope.id)
 
@@ -408,7 +410,7 @@ def test_a_job_that_ends_with_its_row_gives_its_turn_back(shop):
     shop.session.commit()
     wait_until(lambda: shop.work() and shop.driver().find(publish.id) is None, what="its end", within=30)
 
-    assert "its own turn comes at" in waiting.history[0].reason
+    assert "the job is rescheduled for" in waiting.history[0].reason
     assert shop.noted == ["a"]
     assert shop.driver().count_failed() == 0
     assert not shop.driver().store.give_back(publish.id)

@@ -76,7 +76,7 @@ def test_a_job_whose_worker_died_is_tried_again_at_once_and_after_another_death_
 
 
 def test_a_job_whose_host_died_before_its_worker_waits_for_its_backoff():
-    history = (Entry(Event.LEASE_EXPIRED, NOW, 1, "the lease ran out"),)
+    history = (Entry(Event.LEASE_EXPIRED, NOW, 1, "the lease expired"),)
 
     again = released(decide(reservation(attempts=2, history=history), DIED, options(backoff=(30.0,))))
 
@@ -358,7 +358,7 @@ def test_a_job_whose_attempts_are_spent_is_refused_with_the_causes():
     refused = policy.refuse(held, options(max_attempts=3), NOW)
 
     assert refused is not None
-    assert "started 3 times, and max_attempts is 3" in str(refused.error)
+    assert "attempted 3 times, and max_attempts is 3" in str(refused.error)
     got = failed(decide(held, refused, options(max_attempts=3)))
     assert got.error.type.endswith("MaxAttemptsExceeded")
     assert got.error.causes == ("attempt 1 error: as before", "attempt 3 lease-expired: the worker fell silent")

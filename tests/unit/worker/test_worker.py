@@ -216,7 +216,7 @@ def test_a_job_that_kept_killing_its_workers_is_refused_with_the_causes(bench: B
     assert failed is not None
     assert failed.error.type.endswith("MaxAttemptsExceeded")
     assert len(failed.error.causes) == 2
-    assert "the lease ran out" in failed.error.causes[-1]
+    assert "the lease expired" in failed.error.causes[-1]
 
 
 def test_a_job_taken_in_again_is_told_of(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:

@@ -75,8 +75,8 @@ class Mysql(Dialect):
             if isinstance(own, ConnectionLost | TransactionConflict):
                 raise
             raise ConfigurationError(
-                f"{mask_password(connection.engine.url)} cannot keep jobs: it does not know FOR UPDATE SKIP "
-                "LOCKED on InnoDB tables. That takes MySQL 8.0.1, MariaDB 10.6, or later."
+                f"{mask_password(connection.engine.url)} cannot store jobs: it does not support FOR UPDATE SKIP "
+                "LOCKED on InnoDB tables. Upgrade to at least MySQL 8.0.1 or MariaDB 10.6."
             ) from error
 
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:

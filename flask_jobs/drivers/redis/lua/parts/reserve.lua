@@ -23,10 +23,10 @@ local function reclaim_job(queue, member, reclaimed)
   local attempt = fields[ATTEMPTS] + 1
   if charged == '1' then
     fields[ATTEMPTS] = attempt
-    add_history_entry(fields, 'lease-expired', attempt, 'the lease ran out')
+    add_history_entry(fields, 'lease-expired', attempt, 'the lease expired')
   else
     fields[INTERRUPTIONS] = fields[INTERRUPTIONS] + 1
-    add_history_entry(fields, 'interrupted', attempt, 'the lease ran out; popped together with other jobs')
+    add_history_entry(fields, 'interrupted', attempt, 'the lease expired; fetched together with other jobs')
   end
   call('HSET', JOBS, id, value_of(fields))
   call('ZADD', key_prefix .. 'delayed:' .. queue, NOW, id)
