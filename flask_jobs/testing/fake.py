@@ -267,18 +267,21 @@ class FakeQueue:
         """Run all due jobs and their retries as a worker does, and return the results.
 
         The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
-        no job is due. The test fails after `limit` attempts, because a job that always releases itself never ends.
+        no job is due. The test fails if jobs are still due after `limit` attempts, which catches endless releases.
         """
         results: list[Result] = []
         connections, replacement = self._state.connections, self._replacement
         # Also after the block of the fake, what the jobs dispatch must not reach a store.
         with nullcontext() if replacement is None else connections.diverted(replacement):
-            while (result := self._run_next(travel)) is not None:
-                results.append(result)
+            while (reserved := self._reserve_next(token := new_id(), travel)) is not None:
+                connection, job = reserved
+                driver = self._drivers[connection]
                 if len(results) >= limit:
+                    driver.recover(token)
                     raise AssertionError(
                         f"drain() has run {limit} attempts, and there are still jobs due:\n{self._waiting()}"
                     )
+                results.append(run_attempt(self._state, driver, job, connection))
         return results
 
     def travel(self, to: float | timedelta | datetime) -> None:
@@ -306,18 +309,19 @@ class FakeQueue:
     def _drivers(self) -> Mapping[str, FakeDriver]:
         return self._recording.drivers
 
-    def _run_next(self, travel: bool) -> Result | None:
+    def _reserve_next(self, token: str, travel: bool) -> tuple[str, HeldJob] | None:
+        """Reserve the next due job, and return it with the name of its connection."""
         instants = []
         for connection, driver in list(self._drivers.items()):
-            popped = driver.pop(driver.queues(), new_id(), Room())
+            popped = driver.pop(driver.queues(), token, Room())
             if popped.reservations:
-                return run_attempt(self._state, driver, HeldJob(popped.reservations[0]), connection)
+                return connection, HeldJob(popped.reservations[0])
             if popped.next_due is not None:
                 instants.append(popped.next_due)
         if not travel or not instants:
             return None
         self._recording.seconds_ahead += max(0.0, min(instants) - self._recording.now())
-        return self._run_next(travel)
+        return self._reserve_next(token, travel)
 
     def _schedule_keepers(self) -> Iterator[ScheduleKeeper]:
         """Yield what fires the schedules whose jobs this fake records."""

@@ -412,6 +412,24 @@ def test_drain_ends_when_a_job_releases_itself_for_ever(jobs_shop: Shop, queue: 
     assert message.startswith("drain() has run 20 attempts, and there are still jobs due:\n  1. restless()")
 
 
+def test_drain_may_use_its_whole_limit(jobs_shop: Shop, queue: FakeQueue) -> None:
+    jobs_shop.jobs.dispatch(Note("now"))
+    jobs_shop.jobs.dispatch(Note("later"), delay=60)
+
+    assert len(queue.drain(limit=1)) == 1
+    assert len(queue.drain(limit=1, travel=True)) == 1
+
+
+def test_drain_leaves_the_job_beyond_its_limit_queued(jobs_shop: Shop, queue: FakeQueue) -> None:
+    jobs_shop.jobs.dispatch(Note("now"))
+    jobs_shop.jobs.dispatch(Note("later"), delay=60)
+
+    refused(queue.drain, limit=1, travel=True)
+
+    assert jobs_shop.noted == ["now"]
+    assert [result.settlement.reservation.counters.attempts for result in queue.drain(travel=True)] == [1]
+
+
 def test_drain_runs_jobs_of_every_queue_and_connection(jobs_shop: Shop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("z"), queue="z")
     jobs_shop.jobs.dispatch(Note("a"), queue="a")
