@@ -58,8 +58,10 @@ class ThrottlesExceptions(ReleasingMiddleware):
         return changed
 
     def backoff(self, seconds: Duration) -> Self:
-        """Release each job for this many seconds while the circuit is open."""
-        return self.release_after(seconds)
+        """Release each job for this many seconds while the circuit is open, or with 0 until it closes."""
+        changed = self.release_after(seconds)
+        changed._release_after = changed._release_after or None
+        return changed
 
     def when(self, condition: When) -> Self:
         """Count only errors for which the condition returns true."""

@@ -423,6 +423,16 @@ def test_only_the_errors_that_a_condition_names_are_counted(shop):
     assert shop.noted == ["mine", "mine", "bank"]
 
 
+@pytest.mark.parametrize(("backoff", "delay"), [(0, 100), (dt.timedelta(0), 100), (30, 30)])
+def test_an_open_circuit_releases_for_the_backoff_or_until_it_closes(shop, backoff, delay):
+    layer = ThrottlesExceptions(max_exceptions=1, decay=100, retry_after=5).backoff(backoff)
+    mail = register(shop, layers=[layer], body=lambda job: 1 / 0, backoff=0)
+    shop.jobs.dispatch(mail())
+    shop.jobs.work_one()
+
+    shop.jobs.work_one().assert_released(delay, delta=10)
+
+
 def test_a_timeout_is_counted_as_an_error_is(shop):
 
     def body(job):
