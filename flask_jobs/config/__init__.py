@@ -237,8 +237,8 @@ def _connections(given: object, driver_keys: DriverKeys) -> dict[str, Connection
 def _connection(name: object, given: object, driver_keys: DriverKeys, *, is_behind_broker: bool) -> ConnectionSettings:
     if not isinstance(name, str) or "\0" in name:
         raise ConfigurationError(
-            f"JOBS_CONNECTIONS has the name {name!r}, which cannot be passed to --connection. Use 1 to 80 letters, "
-            "digits, dots, dashes or underscores (A-Z a-z 0-9 . - _)."
+            f"JOBS_CONNECTIONS has the name {name!r}, which cannot be passed to --connection. "
+            "Use a string without NUL characters."
         )
     where = f"JOBS_CONNECTIONS[{name!r}]"
     if not isinstance(given, Mapping):

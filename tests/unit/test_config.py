@@ -67,7 +67,7 @@ def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
         ({"JOBS_DEFAULT": "redsi"}, "JOBS_DEFAULT names the connection 'redsi'"),
         ({"JOBS_CONNECTIONS": []}, "JOBS_CONNECTIONS must be a dict"),
         ({"JOBS_CONNECTIONS": {1: {"driver": "sync"}}}, "the name 1, which cannot be passed to --connection"),
-        ({"JOBS_CONNECTIONS": {"a\0b": {"driver": "sync"}}}, "which cannot be passed to --connection"),
+        ({"JOBS_CONNECTIONS": {"a\0b": {"driver": "sync"}}}, "Use a string without NUL characters"),
         ({"JOBS_CONNECTIONS": {"database": "sqlite://"}}, r"JOBS_CONNECTIONS\['database'\] must be a dict"),
         ({"JOBS_CONNECTIONS": {"database": {"ulr": "x"}}}, "no setting 'ulr'. Did you mean 'url'"),
         ({"JOBS_CONNECTIONS": {"mail": {}}}, r"JOBS_CONNECTIONS\['mail'\] needs a \"driver\""),
