@@ -101,6 +101,7 @@ def reason_to_stop(state: WorkerState, settings: WorkerSettings) -> StopReason |
     """Return why the worker must stop after its current job, or None if it may go on."""
     # A process that exceeds its memory limit from the start would otherwise never run a job.
     is_too_early = state.request is StopReason.MEMORY and not state.jobs
+    is_finished = settings.once and state.has_fetched
     reasons = (
         (StopReason.MAX_JOBS, _is_reached(settings.max_jobs, state.jobs)),
         (StopReason.MAX_TIME, _is_reached(settings.max_time, state.age)),
@@ -108,10 +109,12 @@ def reason_to_stop(state: WorkerState, settings: WorkerSettings) -> StopReason |
         (StopReason.TIMED_OUT, state.needs_new_process),
         (state.request, not is_too_early),
         (StopReason.STORE_AWAY, _is_reached(settings.give_up_after, state.outage)),
-        (StopReason.ONCE, settings.once and state.has_fetched),
+        (StopReason.ONCE, is_finished),
         (StopReason.EMPTY, settings.stop_when_empty and state.is_idle),
     )
-    return state.signal or next((reason for reason, applies in reasons if applies and reason is not None), None)
+    found = (reason for reason, applies in reasons if applies and reason is not None)
+    # A replacement process would fetch a second time.
+    return state.signal or next((reason for reason in found if not (is_finished and reason.needs_new_process)), None)
 
 
 def _is_reached(limit: float | None, value: float) -> bool:
