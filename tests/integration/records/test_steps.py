@@ -7,6 +7,7 @@ import datetime as dt
 import logging
 import time
 import uuid
+from collections import Counter
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -26,8 +27,9 @@ from flask_jobs.envelope import Counters
 from flask_jobs.execution import pipeline
 from flask_jobs.ids import new_id
 from flask_jobs.operations.records.remote_control import StopOutcome, outcome_of_stop, request_stops
+from flask_jobs.operations.records.stats import read_stats
 from flask_jobs.records import claim
-from tests.integration.records.conftest import EVERYWHERE, QUEUED, STORES, add, committed, drain, on
+from tests.integration.records.conftest import EVERYWHERE, QUEUED, STORES, add, command, committed, drain, on
 from tests.support.apps import Note
 
 
@@ -39,8 +41,10 @@ def use_half_the_timeout(monkeypatch):
     return lambda: calls.append(None)
 
 
-@on(*EVERYWHERE)
-def test_a_job_with_one_attempt_yields_100_times_and_succeeds(jobs, store, use_half_the_timeout, caplog):
+@pytest.fixture
+def long(jobs, use_half_the_timeout):
+    """A task with one attempt that yields after each of its 100 pages."""
+
     @jobs.task("long", max_attempts=1, max_releases=0, max_interruptions=0, timeout=60, keep_result=600)
     def long():
         cursor = current_job.cursor("pages", start=0)
@@ -50,6 +54,11 @@ def test_a_job_with_one_attempt_yields_100_times_and_succeeds(jobs, store, use_h
             cursor.commit(cursor.value + 1)
         return cursor.value
 
+    return long
+
+
+@on(*EVERYWHERE)
+def test_a_job_with_one_attempt_yields_100_times_and_succeeds(jobs, store, long, caplog):
     sent = jobs.dispatch(long())
     for page in range(0 if store == "sync" else 100):
         assert jobs.work_one().settlement.counters == Counters()
@@ -59,6 +68,17 @@ def test_a_job_with_one_attempt_yields_100_times_and_succeeds(jobs, store, use_h
 
     assert jobs.find_job(sent).value == 100
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+def test_yields_are_not_failures_in_the_statistics(shop, jobs, long):
+    started = clock.now()
+    jobs.dispatch(long())
+
+    command(shop, "work", "--in-process", "--stop-when-empty")
+
+    minutes = read_stats(shop.driver(), since=started).values()
+    outcomes = sum((stats.outcomes for minute in minutes for _, _, stats in minute), Counter())
+    assert outcomes == {"released": 100, "done": 1}
 
 
 def test_progress_reported_after_the_last_checkpoint_survives_a_yield(jobs, use_half_the_timeout):
