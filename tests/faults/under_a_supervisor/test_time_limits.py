@@ -14,7 +14,7 @@ from tests.faults.hard_jobs import Hard, HardToPutOff, Lifting
 from tests.faults.workers import Site, wait_for
 from tests.support.databases import POSTGRESQL, an_apps_engine, own_database, required_server
 
-NO_REACTION = "The attempt did not react to its time limit of 1 s, so its worker process was ended."
+NO_REACTION = "The attempt did not stop at its time limit of 1 s, so its worker process was killed."
 HARD = ["hold", "lock", "swallow errors", "swallow all"]
 
 
@@ -61,6 +61,17 @@ def test_a_limit_ends_native_code_waits_for_locks_and_bodies_that_catch_the_time
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("options", ["--once", "--once --recycle 1", "--max-jobs 1"])
+def test_no_other_job_runs_after_the_last_one_times_out(site: Site, options: str) -> None:
+    site.dispatch(Brief(seconds=30), Brief(), max_attempts=1)
+
+    worker = site.supervise("--timeout", "0.5", *options.split())
+
+    assert worker.ended() == 0
+    assert site.sizes() == (1, 0, 0, 1)
+
+
+@pytest.mark.slow
 def test_what_takes_long_to_load_is_not_ended_before_the_limit_of_its_job(site: Site) -> None:
     (job_id,) = site.dispatch(Lifting(7))
 
@@ -91,7 +102,7 @@ def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site) -> None
         assert failed.failed_at - begun[-1]["at"] < 5
         assert [line["error"] for line in site.ledger("hook", way=way, tries=tries)] == ["JobTimeout"]
         (told,) = {entry.reason for entry in failed.history}
-        assert told == "reached its limit of 1 s" + ", and its worker process was ended" * (way == "swallow all")
+        assert told == "reached its limit of 1 s" + ", and its worker process was killed" * (way == "swallow all")
     assert site.ledger("end") == []
 
 
