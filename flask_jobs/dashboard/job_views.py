@@ -230,6 +230,8 @@ def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) ->
     if done is None and ended_at is None and not record.document():
         raise Refusal(unknown, 404)
     sentence = None if done is None else f"{done.who} {_REMOVED[done.what]} it"
+    if done is None and ended_at is not None and driver.was_cancelled(id_):
+        sentence = "It was cancelled"
     at = ended_at if done is None else done.at
     return visit.show(
         "ended_job.html",

@@ -151,7 +151,7 @@ def _outlives_lease(source: str, timeout: float | None, retry_after: float) -> s
 def _outlives_grace(job: str, timeout: float, grace: float) -> TimeoutFinding:
     problem = (
         f"{job} may run for {timeout:g} s, but a shutdown interrupts running jobs after {grace:g} s, and they restart "
-        "from the beginning."
+        "from their last checkpoint or from the beginning."
     )
     advice = f"Set --grace {math.ceil(timeout)} to let them finish, or --grace {grace:g} if that is intended."
     return TimeoutFinding("--grace", job, problem, advice, is_error=False)

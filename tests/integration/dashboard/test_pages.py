@@ -163,6 +163,13 @@ def test_a_job_that_has_just_ended_is_not_called_unknown(ops: Shop, browser: Bro
     assert browser.open(f"jobs/{job_id}?json").html.startswith("{")
 
 
+def test_a_job_that_the_app_cancelled_says_so(ops: Shop, browser: Browser) -> None:
+    job_id = ops.jobs.dispatch(Note("unwanted")).id
+    ops.jobs.cancel(job_id)
+
+    assert "It was cancelled" in browser.open(f"jobs/{job_id}").text
+
+
 def test_the_first_page_says_what_needs_attention_and_what_to_do(
     ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
