@@ -126,7 +126,10 @@ class Workers:
 
     def memory(self) -> float:
         """The memory of all processes in megabytes. Shared memory counts once, if the system supports this."""
-        infos = [process.memory_full_info() for process in self._processes()]
+        infos = []
+        for process in self._processes():
+            with contextlib.suppress(psutil.NoSuchProcess):  # some libraries fork for each job
+                infos.append(process.memory_full_info())
         return float(sum(getattr(info, "pss", info.rss) for info in infos)) / 1_000_000
 
     def _wait(self, condition: Callable[[], bool], limit: float) -> bool:
