@@ -226,6 +226,7 @@ class AppState:
         return Executor(
             decode=lambda envelope: self.serializer.decode(envelope, restores=True),
             find_redactor=lambda envelope: self.serializer.redactor(envelope),
+            retry_options=lambda envelope: self.serializer.retry_options(envelope),
             record_options=self.records.options_of,
             new_checkpoints=partial(Checkpoints, self, connection, simulation),
             context=self.job_context if self.config.base_url is None else self._attempt_context,

@@ -6,7 +6,7 @@ Workers, the sync driver and the test tools all run jobs through `Executor`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
@@ -29,7 +29,7 @@ from ..errors import (
 from ..events import JobEvents, log_fields
 from ..job import Job, Middleware
 from ..redaction import Redactor, current_redactor, redact
-from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override
+from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override, resolve_retries
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
 from . import policy, sentry
@@ -59,7 +59,7 @@ class Executor:
     redactor for a job's sensitive values.
     `expire_rows` and `holds_sqlite_lock` are those of the app's `Sessions`. `record_options` looks up
     `keep_result` and `atomic` by a job's name, and `new_checkpoints` opens the record of an attempt.
-    `middleware` wraps every job.
+    `middleware` wraps every job. `retry_options` reads the options of a job that could not be rebuilt.
     """
 
     def __init__(
@@ -78,7 +78,9 @@ class Executor:
         record_options: Callable[[str], RecordOptions | None] = lambda name: None,
         new_checkpoints: Callable[[JobRun], Checkpoints] | None = None,
         middleware: Sequence[Middleware] = (),
+        retry_options: Callable[[Envelope], Mapping[str, object]] = lambda envelope: {},
     ) -> None:
+        self._retry_options = retry_options
         self._middleware = middleware
         self._record_options = record_options
         self._new_checkpoints = new_checkpoints
@@ -140,7 +142,7 @@ class Executor:
             if run.outcome is not None:  # the attempt had ended: this is a KeyboardInterrupt during the teardown
                 raise
             run.end(Raised(error))
-        options = run.options or self._resolve(None, defaults)
+        options = run.options or resolve_retries(self._retry_options(reservation.envelope), defaults)
         assert run.outcome is not None
         return Attempt(
             run.outcome,

@@ -10,6 +10,7 @@ import logging
 import operator
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Any, cast
@@ -148,6 +149,21 @@ def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
         timeout=(defaults.timeout or 0.0) if timeout is None else timeout,
         backoff=backoff if is_set(job, "backoff") and backoff is not None else _delays(defaults.backoff),
     )
+
+
+def resolve_retries(declared: Mapping[str, object], defaults: WorkerDefaults) -> JobOptions:
+    """Return the defaults with the `max_attempts` and `backoff` of a job that could not be rebuilt.
+
+    Methods and properties are ignored, because they need the instance. So is a limit below the default: the next
+    attempt enforces it, and can then call `failed()`.
+    """
+    options, limit, backoff = resolve(None, defaults), declared.get("max_attempts"), declared.get("backoff")
+    if isinstance(limit, int) and (limit == 0 or 0 < options.max_attempts < limit):
+        options = replace(options, max_attempts=limit)
+    if backoff is not None and not callable(backoff):
+        with suppress(InvalidArgument):
+            options = replace(options, backoff=_delays(backoff))
+    return options
 
 
 def check(job: Job | type[Job]) -> None:

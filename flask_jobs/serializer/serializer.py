@@ -12,7 +12,7 @@ from typing import NoReturn, TypedDict
 
 from ..envelope import Envelope
 from ..errors import MalformedEnvelope, ModelNotFound, NewerVersion, UnknownJob, UnrebuildableJob, UnserializableJob
-from ..job import Job, TaskJob, fields_of, rebuild
+from ..job import Job, TaskJob, fields_of, is_set, rebuild
 from ..redaction import HIDDEN, Redactor, sensitive_names
 from ..registry.registry import Registry
 from .annotations import Annotations
@@ -20,7 +20,7 @@ from .codec import JSON, InvalidValue, LoadRows, References
 from .decoding import Decoder, are_plain, references_in
 from .describing import readable
 from .encoding import Encoder
-from .metadata import JobTick, Metadata, metadata_of
+from .metadata import JobTick, Metadata, metadata_of, options_of
 from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
 
@@ -193,6 +193,17 @@ class Serializer:
         except (MalformedEnvelope, UnknownJob):
             return {}
         return {field: raw for field, raw in stored.items() if field not in hidden}
+
+    def retry_options(self, envelope: Envelope) -> Mapping[str, object]:
+        """Return `max_attempts` and `backoff` as set by the dispatch, instance or class, without decoding the job."""
+        try:
+            payload = self._payload(envelope)
+            cls = self._registry.job_class(payload["job"])
+        except (MalformedEnvelope, UnknownJob):
+            return {}
+        stored = {**({} if issubclass(cls, TaskJob) else payload["fields"]), **options_of(envelope)}
+        names = [name for name in ("max_attempts", "backoff") if name in stored or is_set(cls, name)]
+        return {name: stored.get(name, getattr(cls, name)) for name in names}
 
     def redactor(self, envelope: Envelope) -> Redactor | None:
         """Return the redactor for the job's sensitive values; None if it has none or cannot be read."""

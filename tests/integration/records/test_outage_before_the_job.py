@@ -1,0 +1,65 @@
+"""A job keeps its retry options if the app's database fails before the job is deserialized."""
+
+from contextlib import contextmanager
+
+import pytest
+import sqlalchemy as sa
+
+from flask_jobs import Job
+from tests.integration.records.conftest import add
+
+
+@contextmanager
+def outage(engine):
+    def refuse(connection):
+        connection.close()
+        raise sa.exc.OperationalError(None, None, OSError("connection refused"))
+
+    sa.event.listen(engine, "engine_connect", refuse)
+    try:
+        yield
+    finally:
+        sa.event.remove(engine, "engine_connect", refuse)
+
+
+class Ship(Job):
+    def __init__(self, order, **options):
+        vars(self).update(order=order, **options)
+
+    def handle(self):
+        pass
+
+
+@pytest.fixture
+def order(shop):
+    order = add(shop, "new")
+    shop.session.commit()
+    return order
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("place", ["class", "instance", "dispatch"])
+@pytest.mark.parametrize(("limit", "last_delay"), [(5, None), (0, 700)])
+def test_max_attempts_and_backoff_apply(shop, jobs, order, travel, atomic, place, limit, last_delay):
+    options = {"class": {}, "instance": {}, "dispatch": {}, place: {"max_attempts": limit, "backoff": [1, 700]}}
+    job_class = jobs.register("custom")(type("Custom", (Ship,), {"atomic": atomic, **options["class"]}))
+    jobs.dispatch(job_class(order, **options["instance"]), **options["dispatch"])
+
+    delays = []
+    with outage(shop.engine):
+        for _ in range(5):
+            delays.append(jobs.work_one().delay)
+            travel(701)
+
+    assert delays == pytest.approx([1, 700, 700, 700, last_delay])
+
+
+@pytest.mark.parametrize("limit", [1, property(lambda job: job.order.id)])
+def test_the_defaults_replace_a_lower_limit_and_options_that_need_the_instance(shop, jobs, order, limit):
+    options = {"max_attempts": limit, "backoff": lambda job, attempt: 700}
+    jobs.dispatch(jobs.register("custom")(type("Custom", (Ship,), options))(order))
+
+    with outage(shop.engine):
+        result = jobs.work_one()
+
+    assert 0 < result.delay <= 10
