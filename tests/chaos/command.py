@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from tests.chaos.stores import Connection
-from tests.faults.workers import Worker
+from tests.faults.workers import Worker, wait_for
 
 ROOT = Path(__file__).parents[2]
 
@@ -54,6 +54,12 @@ class Command:
         with contextlib.suppress(psutil.NoSuchProcess):
             return [child for child in self.process.children() if child.pid in known]
         return []
+
+    def stop(self) -> None:
+        """Ask for a graceful shutdown. Before the command has set its signal handlers, SIGTERM would kill it."""
+        wait_for(lambda: "worker started" in self.log or not self.is_alive, limit=120)
+        with contextlib.suppress(psutil.NoSuchProcess):
+            self.process.terminate()
 
     def complaint(self, *, may_be_cut_off: bool) -> str | None:
         """What was wrong with its end, if it has ended and not been killed.

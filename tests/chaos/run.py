@@ -206,7 +206,7 @@ class Run:
                 break
             time.sleep(0.1)
         for command in self._commands:
-            command.process.terminate()
+            command.stop()
         self._bury(self._commands)
         self._commands = []
         self._follow()
