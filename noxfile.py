@@ -44,7 +44,7 @@ LIBRARY_TESTS = [
     "tests/testing",
 ]
 PRIVATE_API_TESTS = "tests/integration/test_private_apis.py"
-PLAN_TESTS = "tests/faults/on_databases/test_plans.py"
+PLAN_TESTS = ["tests/faults/on_databases/test_plans.py", "tests/faults/on_databases/test_open_transactions.py"]
 FENCING_TESTS = ["tests/integration/records/test_atomic.py", "tests/faults/with_records/test_kills.py"]
 
 # For each server: its conda package, the expression that selects its tests, and their files.
@@ -53,9 +53,9 @@ SERVERS = {
         "mysql-server",
         # Only the kills that test fencing, and not the test that also needs RabbitMQ.
         "(mariadb or mysql) and (not test_kills or atomic or frozen) and not worker_of_a_broker_connection",
-        ["tests/contract/test_mariadb.py", PLAN_TESTS, *FENCING_TESTS],
+        ["tests/contract/test_mariadb.py", *PLAN_TESTS, *FENCING_TESTS],
     ),
-    "postgresql": ("postgresql", "postgresql", ["tests/contract/test_postgresql.py", PLAN_TESTS]),
+    "postgresql": ("postgresql", "postgresql", ["tests/contract/test_postgresql.py", *PLAN_TESTS]),
     "redis": ("redis-server", "redis", ["tests/contract/test_redis.py", "tests/faults/on_redis/test_cluster.py"]),
     "rabbitmq": (
         "rabbitmq-server",

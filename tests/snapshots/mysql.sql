@@ -534,8 +534,8 @@ WHERE flask_jobs.seq IN (:seq0, :seq1);
 -- [RowLocks._lock_all]
 --   :seq0  number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1  number of a row; as many as there are, the last one repeated up to a power of two
-SELECT flask_jobs.seq
-FROM flask_jobs
+SELECT flask_jobs.seq, flask_jobs.state
+FROM flask_jobs FORCE INDEX (PRIMARY)
 WHERE flask_jobs.seq IN (:seq0, :seq1)
 ORDER BY flask_jobs.seq
 FOR UPDATE;
@@ -545,8 +545,8 @@ FOR UPDATE;
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
-SELECT flask_jobs.seq
-FROM flask_jobs
+SELECT flask_jobs.seq, flask_jobs.state
+FROM flask_jobs FORCE INDEX (PRIMARY)
 WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.token = :holder
     AND flask_jobs.state + 0 = 2
@@ -561,7 +561,7 @@ FOR UPDATE;
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
 SELECT flask_jobs.id, concat('ack ', flask_jobs.seq, ':', flask_jobs.token) AS concat_1,
     (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.pushed_at + 3600.0 AS anon_1
-FROM flask_jobs
+FROM flask_jobs FORCE INDEX (PRIMARY)
 WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.token = :holder
     AND flask_jobs.state + 0 = 2
@@ -572,7 +572,8 @@ FOR UPDATE;
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
-DELETE FROM flask_jobs
+DELETE flask_jobs
+FROM flask_jobs FORCE INDEX (PRIMARY)
 WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.token = :holder
     AND flask_jobs.state + 0 = 2;
@@ -676,24 +677,28 @@ INSERT INTO flask_jobs_ended (id, settlement, at, until)
 VALUES (:id, NULL, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6),
     ((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) + 3600.0));
 
--- push, settle, clear, now and then: finds the last of the oldest notes.
--- [EndedJobs._end]
+-- push, settle, clear, now and then: finds the oldest notes that have expired.
+-- [EndedJobs._expired]
 --   :limit  how many rows at most
-SELECT max(anon_1.seq) AS max_1
+--   :keep   seconds for which notes are kept
+SELECT anon_1.seq
 FROM (
-    SELECT flask_jobs_ended.seq AS seq
+    SELECT flask_jobs_ended.seq AS seq, flask_jobs_ended.at AS at
     FROM flask_jobs_ended
     WHERE flask_jobs_ended.seq > 0
     ORDER BY flask_jobs_ended.seq
     LIMIT 0, :limit
-) AS anon_1;
+) AS anon_1
+WHERE anon_1.at < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :keep;
 
 -- push, settle, clear, now and then: deletes notes that are too old.
 -- [EndedJobs._forget]
---   :end   number of the last of the oldest notes
+--   :seq0  number of a row; as many as there are, the last one repeated up to a power of two
+--   :seq1  number of a row; as many as there are, the last one repeated up to a power of two
 --   :keep  seconds for which notes are kept
-DELETE FROM flask_jobs_ended
-WHERE flask_jobs_ended.seq <= :end
+DELETE flask_jobs_ended
+FROM flask_jobs_ended FORCE INDEX (PRIMARY)
+WHERE flask_jobs_ended.seq IN (:seq0, :seq1)
     AND flask_jobs_ended.at < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :keep;
 
 -- note_progress: stores the progress of a running job.

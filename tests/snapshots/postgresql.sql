@@ -1409,7 +1409,7 @@ FROM noted;
 -- [RowLocks._lock_all]
 --   :seq0  number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1  number of a row; as many as there are, the last one repeated up to a power of two
-SELECT flask_jobs.seq
+SELECT flask_jobs.seq, flask_jobs.state
 FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0::BIGINT, :seq1::BIGINT)
 ORDER BY flask_jobs.seq
@@ -1420,7 +1420,7 @@ FOR UPDATE;
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
-SELECT flask_jobs.seq
+SELECT flask_jobs.seq, flask_jobs.state
 FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0::BIGINT, :seq1::BIGINT)
     AND flask_jobs.token = :holder::VARCHAR

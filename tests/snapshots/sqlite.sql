@@ -444,7 +444,7 @@ WHERE flask_jobs.seq = :row_seq;
 -- [RowLocks._lock_all]
 --   :seq0  number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1  number of a row; as many as there are, the last one repeated up to a power of two
-SELECT flask_jobs.seq
+SELECT flask_jobs.seq, flask_jobs.state
 FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0, :seq1)
 ORDER BY flask_jobs.seq;
@@ -454,7 +454,7 @@ ORDER BY flask_jobs.seq;
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
-SELECT flask_jobs.seq
+SELECT flask_jobs.seq, flask_jobs.state
 FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.token = :holder

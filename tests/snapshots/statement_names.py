@@ -76,7 +76,7 @@ STATEMENTS: Mapping[str, str] = {
     "SettlementWriter._remove": "settle: removes a failed job from the reserved jobs.",
     "EndedJobs._find": "settle: asks whether the settlement was applied before.",
     "EndedJobs.insert_used_id": "push_batch, add_to_batch: remembers the id of a member that was not stored.",
-    "EndedJobs._end": "push, settle, clear, now and then: finds the last of the oldest notes.",
+    "EndedJobs._expired": "push, settle, clear, now and then: finds the oldest notes that have expired.",
     "EndedJobs._forget": "push, settle, clear, now and then: deletes notes that are too old.",
     "EndedJobs._forget_at_once": "push, settle, clear, now and then: deletes the oldest notes if they are too old.",
     "SettlementWriter._note_progress": "note_progress: stores the progress of a running job.",
@@ -235,10 +235,10 @@ STATEMENTS: Mapping[str, str] = {
 _NEVER_ALONE = {"JobInserter._insert", "JobInserter._insert_with_ties", "JobInserter._stored_by"}
 
 NOT_SENT: Mapping[str, set[str]] = {
-    "sqlite": {"QueueNotifier._notify", "EndedJobs._end", "EndedJobs._forget", "JobInserter._find_used_ids"}
+    "sqlite": {"QueueNotifier._notify", "EndedJobs._expired", "EndedJobs._forget", "JobInserter._find_used_ids"}
     | {"JobInserter._remove_again"},
     "mysql": {"QueueNotifier._notify", "EndedJobs._forget_at_once", "JobReserver._reserve"} | _NEVER_ALONE,
-    "postgresql": {"EndedJobs._end", "EndedJobs._forget", "JobReserver._next_queue"}
+    "postgresql": {"EndedJobs._expired", "EndedJobs._forget", "JobReserver._next_queue"}
     | _NEVER_ALONE
     | {"Partitions._lock", "Partitions._set_first", "Partitions._run", "Partitions._remove"},
 }
@@ -272,7 +272,6 @@ ARGUMENTS: Mapping[str, str] = {
     "due_pattern": "a regular expression that extracts the due time from ties",
     "due_relative": "1 if `due_amount` counts from now",
     "end": "number of the first slice that does not belong to them",
-    "EndedJobs._forget:end": "number of the last of the oldest notes",
     "error_causes": "JSON: the causes of the error",
     "error_message": "message of the error",
     "error_traceback": "traceback of the error",

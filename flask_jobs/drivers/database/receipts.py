@@ -40,15 +40,15 @@ class RowLocks:
     """Locks rows of jobs until the transaction ends."""
 
     def __init__(self, compile_: Compiler) -> None:
-        self._lock_live = cache(lambda amount: compile_(compile_.dialect.for_update(_in_order(*all_live(amount)))))
-        self._lock_all = cache(lambda amount: compile_(compile_.dialect.for_update(_in_order(_named(amount)))))
+        self._lock_live = cache(lambda amount: compile_(_lock_in_order(compile_, *all_live(amount))))
+        self._lock_all = cache(lambda amount: compile_(_lock_in_order(compile_, _named(amount))))
 
     def lock_live(self, transaction: OwnTransaction, holder: str, numbers: Sequence[int]) -> set[int]:
         """Lock those rows that the pop still holds, and return their numbers."""
         live: set[int] = set()
         for portion in in_portions(sorted(numbers)):
             rows = {"holder": holder, **padded("seq", portion)}
-            live |= {seq for (seq,) in transaction.rows(self._lock_live(len(rows) - 1), rows)}
+            live |= {seq for seq, _ in transaction.rows(self._lock_live(len(rows) - 1), rows)}
         return live
 
     def lock_in_order(self, transaction: OwnTransaction, numbers: Sequence[int]) -> None:
@@ -80,11 +80,14 @@ def _named(amount: int) -> sa.ColumnElement[bool]:
     return jobs.c.seq.in_(placeholders("seq", amount, sa.BigInteger))
 
 
-def _in_order(*conditions: sa.ColumnElement[bool]) -> sa.Select[Any]:
-    return sa.select(jobs.c.seq).where(*conditions).order_by(jobs.c.seq)
+def _lock_in_order(compile_: Compiler, *conditions: sa.ColumnElement[bool]) -> sa.Select[Any]:
+    rows = sa.select(jobs.c.seq, jobs.c.state).where(*conditions).order_by(jobs.c.seq)
+    return compile_.dialect.for_update(compile_.dialect.by_primary_key(rows, jobs))
 
 
 _PRUNE_EVERY = 100
+
+_SETTLEMENT = parameter("settlement", sa.String)
 
 
 class EndedJobs:
@@ -96,31 +99,33 @@ class EndedJobs:
 
     def __init__(self, compile_: Compiler, *, remember_ids: float, retry_after: float) -> None:
         self.remember_ids = remember_ids
+        self._id_used_until = jobs.c.pushed_at + sa.literal_column(repr(remember_ids), sa.Double)
         self._keep = max(remember_ids, retry_after)
         self._compile = compile_
-        self._end = compile_(_end())
-        self._forget = compile_(_forget(compile_, parameter("end", sa.BigInteger)))
-        self._forget_at_once = compile_(_forget(compile_, _end().scalar_subquery()))
+        self._expired = compile_(_expired(compile_))
+        self._forget = cache(lambda amount: compile_(_forget(compile_, amount)))
+        self._forget_at_once = compile_(_forget_at_once(compile_))
         self._find = compile_(
             sa.select(ended.c.settlement).where(
-                ended.c.id == parameter("id", sa.String), ended.c.settlement == parameter("settlement", sa.String)
+                ended.c.id == parameter("id", sa.String), ended.c.settlement == _SETTLEMENT
             )
         )
         self.insert_used_id = compile_(_insert_used_id(compile_, remember_ids))
         # Starts full, so that short-lived processes delete old notes, too.
         self._noted = _PRUNE_EVERY
 
-    def insert_end(self, *of: sa.ColumnElement[bool], settlement: sa.ColumnElement[str] | None = None) -> Statement:
-        """Compile a statement that notes the end of each job that meets the conditions.
+    def insert_end(self, *of: sa.ColumnElement[bool]) -> Statement:
+        """Compile a statement that notes the end of a job. The parameter `settlement` says how it ended."""
+        return self._insert_notes(self._select_notes(_SETTLEMENT, self._id_used_until).where(*of))
 
-        The parameter `settlement` says how the job ended, unless the caller gives an expression.
-        """
-        until = jobs.c.pushed_at + sa.literal_column(repr(self.remember_ids), sa.Double)
-        return self._insert_note(until, of, parameter("settlement", sa.String) if settlement is None else settlement)
+    def insert_ends(self, amount: int, settlement: sa.ColumnElement[str]) -> Statement:
+        """Compile a statement that notes the end of several live reservations of one pop."""
+        notes = self._select_notes(settlement, self._id_used_until).where(*all_live(amount))
+        return self._insert_notes(self._compile.dialect.by_primary_key(notes, jobs))
 
     def insert_release(self, *of: sa.ColumnElement[bool]) -> Statement:
         """Compile a statement that notes the end of a reservation. The id of the job stays in use."""
-        return self._insert_note(sa.literal_column("0.0", sa.Double), of, parameter("settlement", sa.String))
+        return self._insert_notes(self._select_notes(_SETTLEMENT, sa.literal_column("0.0", sa.Double)).where(*of))
 
     def has_settlement(self, transaction: Transaction, job_id: str, settlement: str) -> bool:
         """Whether this settlement was applied before."""
@@ -149,9 +154,11 @@ class EndedJobs:
         self._forget_oldest(transaction, portion)
 
     def _forget_oldest(self, transaction: Transaction, portion: int) -> None:
-        end = transaction.rows(self._end, {"limit": portion})[0][0]
-        if end is not None:
-            transaction.run(self._forget, {"keep": self._keep, "end": end})
+        # By key: InnoDB would make a range wait for a cancellation that the app has not committed yet.
+        expired = [seq for (seq,) in transaction.rows(self._expired, {"keep": self._keep, "limit": portion})]
+        for numbers in in_portions(sorted(expired)):
+            rows = padded("seq", numbers)
+            transaction.run(self._forget(len(rows)), {"keep": self._keep, **rows})
 
     def _portion(self, noted: int, *, always: bool) -> int | None:
         self._noted += noted
@@ -160,17 +167,11 @@ class EndedJobs:
         portion, self._noted = 2 * self._noted, 0
         return portion
 
-    def _insert_note(
-        self,
-        until: sa.ColumnElement[float],
-        of: Sequence[sa.ColumnElement[bool]],
-        settlement: sa.ColumnElement[str],
-    ) -> Statement:
-        noted = sa.select(jobs.c.id, settlement, self._compile.now, until).where(*of)
-        insert = sa.insert(ended).from_select(
-            ["id", "settlement", "at", "until"], self._compile.dialect.for_update(noted)
-        )
-        return self._compile(insert)
+    def _select_notes(self, settlement: sa.ColumnElement[str], until: sa.ColumnElement[float]) -> sa.Select[Any]:
+        return self._compile.dialect.for_update(sa.select(jobs.c.id, settlement, self._compile.now, until))
+
+    def _insert_notes(self, notes: sa.Select[Any]) -> Statement:
+        return self._compile(sa.insert(ended).from_select(["id", "settlement", "at", "until"], notes))
 
 
 def _insert_used_id(compile_: Compiler, seconds: float) -> sa.Insert:
@@ -179,13 +180,26 @@ def _insert_used_id(compile_: Compiler, seconds: float) -> sa.Insert:
     return sa.insert(ended).values(id=parameter("id", sa.String), settlement=sa.null(), at=compile_.now, until=until)
 
 
-def _end() -> sa.Select[tuple[int]]:
-    """Select the last of the oldest rows. They are counted, because servers may skip numbers."""
+def _oldest(*columns: sa.Column[Any]) -> sa.Subquery:
+    """Select the oldest rows. They are counted, because servers may skip numbers."""
     # The lower bound keeps the server from scanning the whole index.
-    oldest = limited(sa.select(ended.c.seq).where(ended.c.seq > constant(0)).order_by(ended.c.seq)).subquery()
-    return sa.select(sa.func.max(oldest.c.seq))
+    return limited(sa.select(*columns).where(ended.c.seq > constant(0)).order_by(ended.c.seq)).subquery()
 
 
-def _forget(compile_: Compiler, end: sa.ColumnElement[int]) -> sa.Delete:
-    is_old = ended.c.at < compile_.now - parameter("keep", sa.Double)
-    return sa.delete(ended).where(ended.c.seq <= end, is_old)
+def _is_expired(compile_: Compiler, rows: sa.FromClause) -> sa.ColumnElement[bool]:
+    return rows.c.at < compile_.now - parameter("keep", sa.Double)
+
+
+def _expired(compile_: Compiler) -> sa.Select[Any]:
+    oldest = _oldest(ended.c.seq, ended.c.at)
+    return sa.select(oldest.c.seq).where(_is_expired(compile_, oldest))
+
+
+def _forget(compile_: Compiler, amount: int) -> sa.Delete:
+    is_named = ended.c.seq.in_(placeholders("seq", amount, sa.BigInteger))
+    return compile_.dialect.delete_by_primary_key(ended).where(is_named, _is_expired(compile_, ended))
+
+
+def _forget_at_once(compile_: Compiler) -> sa.Delete:
+    end = sa.select(sa.func.max(_oldest(ended.c.seq).c.seq)).scalar_subquery()
+    return sa.delete(ended).where(ended.c.seq <= end, _is_expired(compile_, ended))

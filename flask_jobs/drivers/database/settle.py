@@ -39,10 +39,10 @@ class SettlementWriter:
         self._row_locks = RowLocks(compile_)
         self._charsets = Charsets(compile_)
         self._note_end = ended_jobs.insert_end(*IS_LIVE)
-        self._note_ends = cache(
-            lambda amount: ended_jobs.insert_end(*all_live(amount), settlement=_ack_settlement(compile_))
+        self._note_ends = cache(lambda amount: ended_jobs.insert_ends(amount, _ack_settlement(compile_)))
+        self._remove_all = cache(
+            lambda amount: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(amount)))
         )
-        self._remove_all = cache(lambda amount: compile_(sa.delete(jobs).where(*all_live(amount))))
         self._note_release = ended_jobs.insert_release(*IS_LIVE)
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
         self._put_back = compile_(_put_back(compile_))

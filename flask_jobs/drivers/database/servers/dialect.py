@@ -152,6 +152,17 @@ class Dialect(ABC):
         """Return the selection with a hint to search the table by this index, if the server may choose a worse one."""
         return found
 
+    def by_primary_key(self, select: Select, table: sa.Table) -> Select:
+        """Make a locking read of several keys examine only their rows, if the server locks every row it examines.
+
+        The statement must use a column outside the key. Otherwise InnoDB may still scan it as a covering index.
+        """
+        return select
+
+    def delete_by_primary_key(self, table: sa.Table) -> sa.Delete:
+        """Start a DELETE of several keys that examines only their rows; see `by_primary_key`."""
+        return sa.delete(table)
+
     def follows(
         self,
         columns: Sequence[sa.ColumnElement[Any]],

@@ -122,6 +122,14 @@ class Mysql(Dialect):
         # With old statistics the parts of `follows` are looked up by several indexes, and all that is found is sorted.
         return found.with_hint(table, f"FORCE INDEX ({index})")
 
+    def by_primary_key(self, select: Select, table: sa.Table) -> Select:
+        # The optimizer would scan a small table, and wait for the uncommitted rows of other transactions.
+        return self.by_index(select, table, "PRIMARY")
+
+    def delete_by_primary_key(self, table: sa.Table) -> sa.Delete:
+        # Only the multiple-table syntax, DELETE t FROM t, accepts an index hint.
+        return sa.delete(table).prefix_with(table.name).with_hint("FORCE INDEX (PRIMARY)")
+
     def follows(
         self,
         columns: Sequence[sa.ColumnElement[Any]],
