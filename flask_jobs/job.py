@@ -5,20 +5,16 @@ from __future__ import annotations
 import dataclasses
 import datetime as dt
 import inspect
-import sys
 import uuid
-import warnings
-import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dis import opmap
 from functools import lru_cache, partial
-from types import CodeType
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypeVar
 
 from .errors import InvalidArgument, UnrebuildableJob
 from .introspection import signature_of
 from .redaction import sensitive_names
+from .task_calls import VARIADIC, Parameters, warn_if_discarded
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -204,7 +200,7 @@ class Task(Generic[P, R]):
             raise TypeError(f"{self.__name__}(): {error}") from None
         if self._unchecked_calls:
             self._unchecked_calls -= 1
-            _warn_if_thrown_away(job, self.__name__)
+            warn_if_discarded(job, self.__name__)
         return job
 
     if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
@@ -311,7 +307,7 @@ def _hook(name: str, given: object, signature: inspect.Signature) -> object:
 def _checked_hook(name: str, given: Any, signature: inspect.Signature) -> Any:
     """Check the signature now, because the first call may come only when a job fails in production."""
     leading = ["error"] if name == "failed" else []
-    named = {each.name: None for each in signature.parameters.values() if each.kind not in _VARIABLE}
+    named = {each.name: None for each in signature.parameters.values() if each.kind not in VARIADIC}
     sample = inspect.BoundArguments(signature, named)
     try:
         with suppress(ValueError):  # some built-in functions have no signature
@@ -442,81 +438,3 @@ def slots_of(cls: type) -> tuple[str, ...]:
 def _declared_slots(cls: type) -> tuple[str, ...]:
     declared = vars(cls).get("__slots__", ())
     return (declared,) if isinstance(declared, str) else tuple(declared)
-
-
-_VARIABLE = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-
-
-class Parameters:
-    """Binds arguments as `inspect.Signature` does, but faster for functions with ordinary parameters only."""
-
-    def __init__(self, signature: inspect.Signature) -> None:
-        parameters = signature.parameters.values()
-        self._signature = signature
-        self._names = tuple(signature.parameters)
-        self._known = frozenset(self._names)
-        self._required = frozenset(
-            each.name for each in parameters if each.default is each.empty and each.kind not in _VARIABLE
-        )
-        self._is_simple = all(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
-
-    def bind(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
-        """Return the arguments of a call by name, in the order of the parameters, or raise `TypeError`."""
-        if self._is_simple and len(args) <= len(self._names):
-            bound = dict(zip(self._names, args, strict=False)) | kwargs
-            if len(bound) == len(args) + len(kwargs) and self.match(bound):
-                return {name: bound[name] for name in self._names if name in bound} if kwargs else bound
-        return self._signature.bind(*args, **kwargs).arguments
-
-    def match(self, arguments: Mapping[str, object]) -> bool:
-        """Whether all required arguments are there, and no unknown ones."""
-        return self._required <= arguments.keys() <= self._known
-
-    def missing(self, arguments: Mapping[str, object]) -> list[str]:
-        """Return the required parameters without an argument."""
-        return [name for name in self._names if name in self._required and name not in arguments]
-
-    def call(self, function: Callable[..., Any], arguments: Mapping[str, object]) -> Any:
-        """Call a function with the arguments by position, because its parameters may have other names."""
-        if self._is_simple and tuple(arguments) == self._names[: len(arguments)]:
-            return function(*arguments.values())
-        bound = inspect.BoundArguments(self._signature, dict(arguments))
-        return function(*bound.args, **bound.kwargs)
-
-
-_POP = opmap["POP_TOP"]
-
-# Bytes of one instruction. Cache entries of the instruction before are zeros.
-_INSTRUCTION_BYTES = 2
-
-_watched: set[weakref.ref[object]] = set()
-
-
-def _warn_if_thrown_away(job: object, name: str) -> None:
-    """Warn if the code that called the task does not use the job.
-
-    That is so if its next instruction drops the result of the call, and the job is deleted by that instruction. If the
-    job is not deleted, other code has kept it, as in ``found.extend(map(remind, names))``.
-    """
-    frame = sys._getframe(2)
-    code, offset = frame.f_code, frame.f_lasti + _INSTRUCTION_BYTES
-    instructions = code.co_code
-    while instructions[offset] == 0:
-        offset += _INSTRUCTION_BYTES
-    if instructions[offset] == _POP:
-        _watch(job, name, code, offset)
-
-
-def _watch(job: object, name: str, code: CodeType, offset: int) -> None:
-    def end(reference: weakref.ref[object]) -> None:
-        _watched.discard(reference)
-        frame = sys._getframe(1)
-        if frame.f_code is code and frame.f_lasti == offset:
-            warnings.warn(
-                f"{name}(...) created a job that was never dispatched. Write jobs.dispatch({name}(...)), or "
-                f"{name}.call(...) to run the function now.",
-                RuntimeWarning,
-                stacklevel=2,
-            )
-
-    _watched.add(weakref.ref(job, end))

@@ -21,10 +21,11 @@ from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
 from ..operations.jobs.browsing import failed_jobs, read_causes, resolve_cause
-from ..operations.jobs.bulk import Selection, forget_selected, once, retry_selected, select_failed
+from ..operations.jobs.bulk import forget_selected, once, retry_selected
 from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
 from ..operations.jobs.fields import load_model
+from ..operations.jobs.selection import Selection, select_failed
 from ..operator_capabilities import FindsStoppedPartitions
 from ..serializer.metadata import named
 from ..stored import FailedJob, FailureCause

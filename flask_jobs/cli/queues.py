@@ -8,8 +8,9 @@ import click
 
 from ..driver import Clearable, Inspectable
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
-from ..operations.jobs.bulk import Selection, cancel_selected, select_waiting
+from ..operations.jobs.bulk import cancel_selected
 from ..operations.jobs.search import no_jobs_in
+from ..operations.jobs.selection import Selection, select_waiting
 from ..stored import State, StoredJob
 from ..validation import normalized_id
 from . import lookup, output, parameters

@@ -12,9 +12,10 @@ from .. import clock
 from ..driver import Inspectable
 from ..operations.documents import shortened
 from ..operations.formatting import relative
-from ..operations.jobs.bulk import Selection, promote_selected
+from ..operations.jobs.bulk import promote_selected
 from ..operations.jobs.retries import Retry, RetryCause, error_text, group_retries, scan_retries
 from ..operations.jobs.search import Search
+from ..operations.jobs.selection import Selection
 from ..operations.records.notes import store_time
 from . import output, parameters
 from .group import jobs_cli

@@ -12,9 +12,9 @@ from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import cancel_batch
 from ..operations.jobs.browsing import AnyJob
-from ..operations.jobs.bulk import select_failed, select_failed_of_batch
 from ..operations.jobs.explain import batch_state, explain_batch_state
 from ..operations.jobs.lookup import report_on
+from ..operations.jobs.selection import select_failed, select_failed_of_batch
 from ..operations.records.audit_log import Action, record_action
 from ..stored import FailedJob, StoredBatch, StoredChain
 from . import output, parameters

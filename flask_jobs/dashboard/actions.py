@@ -25,9 +25,10 @@ from ..operations.jobs.actions import (
     retry_jobs,
     stop_jobs,
 )
-from ..operations.jobs.bulk import Selection, cancel_selected, forget_selected, promote_selected, retry_selected
+from ..operations.jobs.bulk import cancel_selected, forget_selected, promote_selected, retry_selected
 from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
+from ..operations.jobs.selection import Selection
 from ..operations.locks import find_locks, free_locks
 from ..operations.records.audit_log import Action, record_action
 from ..operations.records.heartbeats import read_heartbeats

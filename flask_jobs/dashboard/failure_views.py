@@ -13,9 +13,9 @@ from ..driver import StoresFailedJobs
 from ..execution.attempt_log import FAILED
 from ..operations import documents
 from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_wanted, read_causes, resolve_cause, with_cause
-from ..operations.jobs.bulk import Selection
 from ..operations.jobs.retries import error_text
 from ..operations.jobs.search import Search
+from ..operations.jobs.selection import Selection
 from ..operations.records.deploys import read_deploys, version_since
 from ..operations.records.notes import store_time
 from ..operations.records.queue_sizes import count_failed

@@ -18,13 +18,13 @@ from ..errors import InvalidArgument
 from ..operations import documents
 from ..operations.formatting import iso
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_wanted, listed_jobs
-from ..operations.jobs.bulk import Selection, select_failed_of_batch
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.edit import place_lost_by_editing
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
 from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
 from ..operations.jobs.retries import latest_error
 from ..operations.jobs.search import Search
+from ..operations.jobs.selection import Selection, select_failed_of_batch
 from ..operations.records.audit_log import Action, actions_on
 from ..operations.records.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
 from ..operations.records.notes import store_time

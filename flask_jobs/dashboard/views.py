@@ -21,7 +21,7 @@ from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.partitions import check_queue_partitions
 from ..operations.health.status import STATUS_NOTES, read_status
 from ..operations.jobs.browsing import listed_jobs
-from ..operations.jobs.bulk import Selection
+from ..operations.jobs.selection import Selection
 from ..operations.locks import read_locks, read_turns
 from ..operations.queues import QueueStatus, active_queues, check_queues, read_queue, read_queues
 from ..operations.records.audit_log import read_actions

@@ -16,15 +16,8 @@ from flask_jobs.driver import Inspectable, StoresFailedJobs
 from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import InvalidArgument
 from flask_jobs.ids import new_id
-from flask_jobs.operations.jobs.bulk import (
-    Selection,
-    cancel_selected,
-    forget_selected,
-    once,
-    retry_selected,
-    select_failed,
-    select_waiting,
-)
+from flask_jobs.operations.jobs.bulk import cancel_selected, forget_selected, once, retry_selected
+from flask_jobs.operations.jobs.selection import Selection, select_failed, select_waiting
 from flask_jobs.operations.records.audit_log import read_actions
 from flask_jobs.operations.records.notes import store_time
 from tests.support.servers import own_prefix, required_redis

@@ -12,8 +12,9 @@ from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.errors import CapabilityMissing, InvalidArgument
-from flask_jobs.operations.jobs.bulk import forget_selected, select_failed
+from flask_jobs.operations.jobs.bulk import forget_selected
 from flask_jobs.operations.jobs.explain import explain
+from flask_jobs.operations.jobs.selection import select_failed
 from tests.support.apps import Note, Shop, note
 
 

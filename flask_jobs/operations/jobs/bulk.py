@@ -6,29 +6,26 @@ neither loses nor duplicates a job.
 
 from __future__ import annotations
 
-import datetime as dt
-import json
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import replace
 from itertools import compress
 from typing import Any
-from zoneinfo import ZoneInfo
 
-from ... import clock, validation
+from ... import clock
 from ...app_state import BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
-from ...errors import CapabilityMissing, InvalidArgument
+from ...errors import InvalidArgument
 from ...ids import new_id
 from ...operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, SpreadsRetries
 from ...stored import State, StoredJob
-from ..formatting import duration
 from ..records.audit_log import Action, record_action
 from ..records.notes import store_time
 from .actions import forget_jobs, retry_jobs
-from .browsing import PAGE, failed_jobs, resolve_cause, stored_jobs, with_cause
+from .browsing import PAGE, failed_jobs, stored_jobs, with_cause
 from .lookup import record_retries
 from .retries import error_text, latest_error, scan_retries
-from .search import ReadFields, Search
+from .search import ReadFields
+from .selection import Selection, selected_queues
 
 # The minimum number of jobs scanned per chunk, and the maximum bytes per page.
 _READ, _READ_BYTES = 100, 20_000_000
@@ -40,114 +37,8 @@ _LARGE = 100_000
 _IN_ORDER = (State.WAITING, State.DELAYED, State.READY)
 _STEPS = tuple(map(str, range(len(_IN_ORDER))))
 
-_UTC = "UTC"
-
 ShouldContinue = Callable[[int], bool]
 """Called after each chunk with the number of jobs processed so far. Returns whether to continue."""
-
-
-@dataclass(frozen=True, slots=True)
-class Selection:
-    """All failed or all waiting jobs that match, as they were at the instant `asked_at`.
-
-    - `text`: a search query, with times in the time zone `zone`.
-    - `queue` and `name`: an exact queue and name; `cause`: that of failures.
-    - `total`: how many matched at that instant; None if only reading them all could tell. A confirmation shows this
-      number, so no more jobs are deleted, even if it comes from an outdated count.
-    - `done`: the number of jobs processed so far.
-    - `upto`: the position of the newest failed job that is meant.
-    - `older_than`: the age in seconds that a failed job must have had at that instant; None for any.
-    - `after`: the cursor, for actions that scan jobs.
-    - `page`: how many waiting jobs are read at a time, as the size of those before allows.
-    - `spread`: over how many seconds retried jobs are due, at equal distances; 0: at once.
-    - `due`: when the next retried job is due.
-    - `key`: the key of the audit log entry.
-    """
-
-    asked_at: float
-    text: str = ""
-    queue: str | None = None
-    name: str | None = None
-    cause: str | None = None
-    total: int | None = None
-    done: int = 0
-    upto: int = 0
-    older_than: float | None = None
-    after: str = ""
-    page: int = PAGE
-    spread: float = 0.0
-    due: float = 0.0
-    is_over: bool = False
-    zone: str = _UTC
-    key: str = field(default_factory=new_id)
-
-    def __str__(self) -> str:
-        """Serialize the selection for a form or URL."""
-        return json.dumps(asdict(self), separators=(",", ":"))
-
-    @classmethod
-    def parse(cls, text: str) -> Selection:
-        """Parse a serialized selection, or raise `InvalidArgument`."""
-        try:
-            values: dict[str, Any] = json.loads(text)
-            queue, name, cause, total = values["queue"], values["name"], values.get("cause"), values["total"]
-            age = values["older_than"]
-            return cls(
-                asked_at=float(values["asked_at"]),
-                text=str(values["text"]),
-                queue=None if queue is None else validation.queue_name(queue),
-                name=None if name is None else str(name),
-                cause=None if cause is None else str(cause),
-                total=None if total is None else int(total),
-                done=int(values["done"]),
-                upto=int(values["upto"]),
-                older_than=None if age is None else validation.seconds(age, what="older_than"),
-                after=str(values["after"]),
-                page=min(max(int(values["page"]), PAGE), PORTION),
-                spread=validation.seconds(values["spread"], what="spread"),
-                due=float(values["due"]),
-                is_over=values["is_over"] is True,
-                zone=str(_zone(values.get("zone", _UTC))),
-                key=validation.job_id(values["key"]),
-            )
-        except (ValueError, KeyError, TypeError, OSError, RecursionError):
-            raise InvalidArgument("Invalid job selection. Select the jobs again.") from None
-
-    @property
-    def search(self) -> Search:
-        """The parsed query."""
-        return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone))
-
-    @property
-    def is_by_age(self) -> bool:
-        """Whether jobs are selected for being old. Deleting them then skips those that stop a partition."""
-        return self.older_than is not None or self.search.until is not None
-
-    @property
-    def chunk_size(self) -> int:
-        """How many jobs the next step may delete without exceeding `total`."""
-        return PORTION if self.total is None else min(max(self.total - self.done, 0), PORTION)
-
-    def after_deleting(self, count: int) -> Selection:
-        """Return the selection with `count` more jobs done. It is over once `total` is reached."""
-        rest = replace(self, done=self.done + count)
-        return rest if rest.chunk_size else replace(rest, is_over=True)
-
-    def in_words(self, kind: str) -> str:
-        """Return the selection as a phrase, such as ``failed jobs of queue mail``."""
-        parts = [f"{kind} jobs"]
-        parts += [] if self.queue is None else [f"of queue {self.queue}"]
-        parts += [] if self.name is None else [f"with the name {self.name}"]
-        parts += [] if self.cause is None else [f"with the cause {self.cause}"]
-        parts += [f"older than {duration(self.older_than)}"] if self.older_than else []
-        parts += [f"over {duration(self.spread)}"] if self.spread else []
-        parts += [f"that match {self.search.shown!r}"] if self.search.shown else []
-        return " ".join(parts)
-
-
-def _zone(name: str) -> dt.tzinfo:
-    """Return the named time zone. UTC works even without a time zone database."""
-    return dt.UTC if name == _UTC else ZoneInfo(name)
 
 
 def for_a_second() -> ShouldContinue:
@@ -159,48 +50,6 @@ def for_a_second() -> ShouldContinue:
 def once(done: int) -> bool:
     """Stop after the first chunk."""
     return False
-
-
-def select_failed(
-    driver: StoresFailedJobs,
-    *,
-    text: str = "",
-    queue: str | None = None,
-    name: str | None = None,
-    cause: str | None = None,
-    age: float | None = None,
-    spread: float = 0.0,
-) -> Selection:
-    """Select matching jobs that failed at least `age` seconds ago. `spread` staggers retries over that many seconds."""
-    now = store_time(driver)
-    search = Search.parse(text, now=now)
-    if spread and search.reads_jobs:
-        raise InvalidArgument("Spread retries can be filtered by queue or name, but not by search terms.")
-    if spread and not isinstance(driver, SpreadsRetries):
-        raise CapabilityMissing("The driver of this connection cannot spread retried jobs over time.")
-    queue = queue or search.queue
-    cause = resolve_cause(driver, cause)
-    is_counted = not search.reads_jobs and not age
-    total = with_cause(driver.count_failed, cause)(queue=queue, name=name) if is_counted else None
-    upto = driver.newest_failed()
-    return Selection(now, text, queue, name, cause, total, upto=upto, older_than=age, spread=spread)
-
-
-def select_failed_of_batch(driver: StoresFailedJobs, batch_id: str) -> Selection:
-    """Select the failed members and callbacks of a batch."""
-    return select_failed(driver, text=f"batch:{validation.job_id(batch_id)}")
-
-
-def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: str | None = None) -> Selection:
-    """Select the waiting jobs that match. Only an `Inspectable` driver can look in all queues."""
-    now = store_time(driver)
-    search = Search.parse(text, now=now)
-    queue = queue or search.queue
-    total = None
-    if not search.reads_jobs:
-        sizes = [driver.size(name) for name in _queues(driver, queue)]
-        total = sum(size.ready + size.delayed + size.waiting for size in sizes)
-    return Selection(now, text, queue, total=total)
 
 
 def retry_selected(
@@ -416,7 +265,7 @@ def _next_waiting(
 
     if isinstance(driver, ListsInOrder) and not isinstance(driver, ListsAllJobs):
         return _next_in_order(driver, selection, row)
-    queues = _queues(driver, selection.queue)
+    queues = selected_queues(driver, selection.queue)
     page, after = selection.page if len(queues) == 1 else PAGE, selection.after or None
     limit = max(page, _READ)
     read = list(stored_jobs(driver, queues, state=None, after=after, limit=limit, convert=row, page=page))
@@ -450,9 +299,3 @@ def _next_page(read: Sequence[dict[str, Any]]) -> int:
     """Return the next page size, based on the size of these jobs."""
     fitting = _READ_BYTES // max(1, max((each["size"] for each in read), default=1))
     return min(max(fitting, PAGE), PORTION)
-
-
-def _queues(driver: Driver, queue: str | None) -> list[str]:
-    if queue is not None:
-        return [queue]
-    return driver.queues() if isinstance(driver, Inspectable) else []

@@ -10,7 +10,7 @@ import pytest
 
 from flask_jobs.cli import jobs_cli
 from flask_jobs.ids import new_id
-from flask_jobs.operations.jobs.bulk import Selection
+from flask_jobs.operations.jobs.selection import Selection
 from flask_jobs.operations.records import queue_sizes
 from flask_jobs.operations.records.notes import store_time
 from flask_jobs.store import Holder

@@ -9,7 +9,8 @@ import pytest
 
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
-from flask_jobs.operations.jobs.bulk import Selection, promote_selected
+from flask_jobs.operations.jobs.bulk import promote_selected
+from flask_jobs.operations.jobs.selection import Selection
 from flask_jobs.operations.records.notes import store_time
 from tests.support.apps import Shop
 
