@@ -67,6 +67,7 @@ def test_tables_are_not_made_while_another_session_holds_the_lock_for_it(app_eng
         finally:
             other.exec_driver_sql("SELECT RELEASE_LOCK('flask_jobs')").all()
 
+    sa.event.remove(driver.engine, "before_cursor_execute", soon)  # the lock is server-wide, and other tests take it
     driver.create_tables()
 
 
