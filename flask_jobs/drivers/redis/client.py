@@ -202,7 +202,7 @@ class Server:
             self._topology.rediscover()
             raise ConnectionLost(
                 f"Redis cannot be reached ({_line(error)}). Nothing was sent. Check that the server is running "
-                "and that the connection's url is right."
+                "and the connection's URL is correct."
             ) from error
 
     def _refuse(self, error: RedisError) -> NoReturn:
