@@ -239,9 +239,9 @@ class Resolver:
     def __init__(self) -> None:
         self._known: dict[type[Job], tuple[WorkerDefaults, tuple[object, ...], JobOptions]] = {}
 
-    def __call__(self, job: Job | None, defaults: WorkerDefaults) -> JobOptions:
+    def __call__(self, job: Job, defaults: WorkerDefaults) -> JobOptions:
         """Return the job's options with these defaults."""
-        if job is None or not _NAMES.isdisjoint(getattr(job, "__dict__", ())):
+        if not _NAMES.isdisjoint(getattr(job, "__dict__", ())):
             return resolve(job, defaults)
         values = _values(job)
         known = self._known.get(type(job))

@@ -202,6 +202,8 @@ class Serializer:
         except (MalformedEnvelope, UnknownJob):
             return {}
         stored = {**({} if issubclass(cls, TaskJob) else payload["fields"]), **options_of(envelope)}
+        if isinstance(backoff := stored.get("backoff"), dict):
+            stored["backoff"] = backoff.get("$tuple")
         names = [name for name in ("max_attempts", "backoff") if name in stored or is_set(cls, name)]
         return {name: stored.get(name, getattr(cls, name)) for name in names}
 
