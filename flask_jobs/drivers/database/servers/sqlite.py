@@ -27,6 +27,8 @@ from .dialect import NO_CHANGE, OnConflictDialect, Select, SingleStatement, Stat
 
 logger = logging.getLogger(__name__)
 
+_WAL_TIMEOUT = 3.0
+
 
 class Sqlite(OnConflictDialect):
     """What is special to SQLite: one writer at a time, tables on first use, and a file to watch."""
@@ -124,15 +126,20 @@ class Sqlite(OnConflictDialect):
     def configure_database(self, connection: sa.Connection, *, wal: bool) -> None:
         if not wal:
             return
-        try:
-            with self.lending(connection.connection):
-                connection.exec_driver_sql("PRAGMA journal_mode = WAL")
-        except sa.exc.OperationalError as error:
-            if not _is_locked(error.orig):
-                raise
-            # The change needs exclusive access to the file. Jobs work in every mode, only slower.
-            message = "Another process is using %s, so the file keeps its journal mode. Jobs still run normally."
-            log.write(logger, logging.WARNING, message, connection.engine.url.database)
+        # While another connection writes, this pragma fails at once instead of waiting for the busy timeout.
+        deadline = clock.monotonic() + _WAL_TIMEOUT
+        while clock.monotonic() < deadline:
+            try:
+                with self.lending(connection.connection):
+                    connection.exec_driver_sql("PRAGMA journal_mode = WAL")
+            except sa.exc.OperationalError as error:
+                if not _is_locked(error.orig):
+                    raise
+                time.sleep(_POLLING)
+            else:
+                return
+        message = "Could not enable WAL mode because %s is locked. Jobs run slower until you run `flask jobs init-db`."
+        log.write(logger, logging.WARNING, message, connection.engine.url.database)
 
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
         return FileWatch(engine)
