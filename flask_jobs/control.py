@@ -285,7 +285,7 @@ def _current() -> JobContext:
     try:
         return JobContext(running.get())
     except LookupError:
-        raise NoCurrentJob("No job is running here: current_job exists inside handle() and its middleware.") from None
+        raise NoCurrentJob("No job is running, so current_job is unavailable. In a test, use jobs.run(job).") from None
 
 
 current_job: JobContext = LocalProxy(_current)  # type: ignore[assignment]  # a proxy stands for what it returns
