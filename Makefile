@@ -52,7 +52,7 @@ types: $(READY)
 docs: $(READY)
 	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build/html
 
-bench: $(READY)  ## Compare with peers on the shop workload and on empty jobs, RUNS times; about 50 minutes on an idle machine
+bench: $(READY)  ## Compare with peers on the shop workload and on empty jobs, RUNS times; about an hour on an idle machine
 	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md
 	$(BIN)/python -m benchmarks.run --runs $(RUNS) --write benchmarks/RESULTS.md
 

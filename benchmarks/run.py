@@ -1,7 +1,7 @@
 """Measure empty jobs with flask_jobs, other libraries and a bare loop on each available store.
 
 `python -m benchmarks.run` measures the installed libraries; `make bench` installs the others first. The libraries are
-listed in `benchmarks.contenders`, the measurements in `benchmarks.workloads`. Three runs take about 40 minutes on two
+listed in `benchmarks.contenders`, the measurements in `benchmarks.workloads`. Three runs take about 50 minutes on two
 cores; the time of each contender is printed during the run.
 """
 
