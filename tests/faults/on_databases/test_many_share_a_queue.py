@@ -24,6 +24,8 @@ def pushed_by_four(engine, amount):
                     ids.extend(pushed.id for pushed in driver.push([push]))
         except Exception as error:  # any error fails the test
             errors.append(repr(error))
+        finally:
+            driver.close()
 
     producers = [threading.Thread(target=produce) for _ in range(4)]
     for producer in producers:

@@ -117,9 +117,9 @@ def test_a_paused_queue_and_another_queue_wake_no_worker(open_driver):
     assert waiting.ended() - resumed < WOKEN
 
 
-def test_jobs_within_a_transaction_of_the_apps_wake_with_its_commit(engine, app_engine, open_driver):
+def test_jobs_within_a_transaction_of_the_apps_wake_with_its_commit(app_engine, open_driver):
     worker = open_driver()
-    pusher = DatabaseDriver(engine, app_engine=app_engine, owns_engine=False)
+    pusher = open_driver(app_engine=app_engine)
     waiting = Waiting(worker)
 
     with app_engine.connect() as connection:

@@ -116,8 +116,8 @@ def test_an_apps_engine_may_have_any_isolation(server, engine, isolation):
     app_engine.dispose()
 
 
-def test_two_transactions_of_the_apps_push_side_by_side(engine, app_engine):
-    driver = DatabaseDriver(engine, app_engine=app_engine, owns_engine=False)
+def test_two_transactions_of_the_apps_push_side_by_side(open_driver, app_engine):
+    driver = open_driver(app_engine=app_engine)
     with app_engine.connect() as one, app_engine.connect() as other:
         for connection in (one, other, one, other):
             driver.push_within(connection, [job()])
