@@ -5,7 +5,17 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from .control import Cursor, DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, ReleaseJob, current_job
+    from .control import (
+        Cursor,
+        DiscardJob,
+        FailJob,
+        JobFailed,
+        JobInterrupted,
+        JobStopped,
+        JobTimeout,
+        ReleaseJob,
+        current_job,
+    )
     from .dashboard.access import Access
     from .dispatch.results import Batch, Cancellation, CancelStatus, Dispatched, Status
     from .errors import (
@@ -90,6 +100,7 @@ __all__ = [
     "FakeQueue",
     "InvalidArgument",
     "Job",
+    "JobFailed",
     "JobInfo",
     "JobInterrupted",
     "JobState",
