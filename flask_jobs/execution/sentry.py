@@ -70,6 +70,7 @@ class SentryScope:
             if self._is_reported:
                 return None
             self._is_reported = True
+            event["transaction"] = self._envelope.name  # sentry-sdk 3 would report the name of the latest SQL span
         redactor = self._find_redactor(self._envelope)
         errors = event.get("exception", {}).get("values", ())
         for owner in (*errors, *event.get("threads", {}).get("values", ())):

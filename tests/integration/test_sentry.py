@@ -63,6 +63,15 @@ def test_each_permanent_failure_is_one_event_with_the_scope_of_its_job(jobs_shop
     assert events[0]["exception"]["values"][0]["stacktrace"]["frames"][-1]["vars"] == {"user": "'ada'"}
 
 
+@pytest.mark.parametrize("leftover", [None, "SELECT 1"])
+def test_a_failure_is_reported_under_the_name_of_its_job(jobs_shop: Shop, events: Events, leftover: str | None) -> None:
+    jobs_shop.jobs.dispatch(jobs_shop.jobs.task("divide", max_attempts=1)(lambda: 1 / 0)())
+    sentry_sdk.get_current_scope().set_transaction_name(leftover)
+    jobs_shop.work()
+
+    assert [event.get("transaction") for event in events] == ["divide"]
+
+
 def test_sensitive_values_reach_no_event(jobs_shop: Shop, events: Events) -> None:
     def hook(error: BaseException, card: str) -> None:
         sentry_sdk.capture_message(f"gave up on {card}")
