@@ -66,8 +66,9 @@ class AppRecords:
         options = None if name is None else self.options_of(name)
         if options is not None and options.keep_result is not None:
             raise NoResult(f"{name} has no result: it did not run to completion, or its result has expired.")
+        cause = "it does not set keep_result" if name else "it did not run to completion, or does not set keep_result"
         raise NoResult(
-            f"{name or 'The job'} has no result. To store return values, add keep_result=3600 (seconds) to "
+            f"{name or 'The job'} has no result: {cause}. To store return values, add keep_result=3600 (seconds) to "
             "@jobs.task(), or set it on the job class."
         )
 

@@ -50,11 +50,12 @@ def test_none_is_a_result_and_an_unknown_id_is_not_a_job(jobs, echo):
 
 
 @on(*QUEUED)
-def test_a_wait_for_a_cancelled_job_ends_at_once(jobs, echo):
+@pytest.mark.parametrize("is_class_given", [True, False])
+def test_a_wait_for_a_cancelled_job_ends_at_once(jobs, echo, is_class_given):
     sent = jobs.dispatch(echo(1))
     jobs.cancel(sent)
 
-    info = jobs.find_job(sent, of=echo, wait=600)
+    info = jobs.find_job(sent, of=echo if is_class_given else None, wait=600)
 
     assert (info.state, info.has_ended) == ("ended", True)
     with pytest.raises(NoResult, match="did not run to completion"):
