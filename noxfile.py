@@ -36,6 +36,8 @@ SUITE_PACKAGES = [
 ]
 EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
 
+RELEASES = {"0.1.0": "5f4c6cf"}
+
 APP_TESTS = "tests/matrix/test_app.py"
 LIBRARY_TESTS = [
     "tests/unit/serializer",
@@ -119,6 +121,19 @@ def server(session: nox.Session, name: str) -> None:
     row = Row(session, lowest=name in ("mysql-8.0", "postgresql-12", "redis-6.2"))
     options = ["-n3", "-p", "tests.matrix.servers", f"--server={kind}", f"--server-prefix={prefix}"]
     row.run_suite(APP_TESTS, PRIVATE_API_TESTS, *files, "-k", f"with_the_fake or ({selection})", *options)
+
+
+@nox.session
+@variants("release", *RELEASES)
+def upgrade(session: nox.Session, release: str) -> None:
+    """A rolling deploy from an earlier release, which is installed from the git history."""
+    folder = CACHE / "rows" / f"upgrade-{release}"
+    python = folder / "bin/python"
+    package = f"flask_jobs[{','.join(EXTRAS)}] @ git+{Path.cwd().as_uri()}@{RELEASES[release]}"
+    options = ["--compile-bytecode", "--constraint=requirements-dev.lock"]
+    uv(session, "venv", "--clear", "--python", sys.executable, folder)
+    uv(session, "pip", "install", "--python", python, *options, package, *APP_PACKAGES)
+    session.run(*PYTEST, "-n2", "tests/matrix/check_upgrade.py", env={"OLD_PYTHON": str(python)})
 
 
 @nox.session

@@ -3,7 +3,6 @@
 import json
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -15,10 +14,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.matrix.servers import is_listening
-from tests.support.brokers import own_queues, required_rabbitmq
-from tests.support.databases import MARIADB, POSTGRESQL, an_apps_engine, own_database, required_server
+from tests.support.databases import MARIADB, an_apps_engine
 from tests.support.processes import free_port, wait_until
-from tests.support.servers import own_prefix, required_redis
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -26,37 +23,6 @@ PYTHON = shlex.split(os.environ.get("SHOP_PYTHON", "")) or [sys.executable]
 
 # Python under Wine starts only if its standard streams are pipes.
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "errors": "replace"}
-
-
-@pytest.fixture(autouse=True)
-def _project(tmp_path, monkeypatch):
-    monkeypatch.chdir(shutil.copytree(Path(__file__).with_name("shop"), tmp_path / "shop"))
-
-
-@pytest.fixture(params=["sqlite", "postgresql", "mysql", "redis", "rabbitmq"])
-def _store(request, monkeypatch):
-    def use_connection(**settings):
-        monkeypatch.setenv("FLASK_JOBS_DEFAULT", request.param)
-        monkeypatch.setenv("FLASK_JOBS_CONNECTIONS", json.dumps({request.param: {"driver": request.param, **settings}}))
-
-    match request.param:
-        case "sqlite":
-            yield
-        case "postgresql" | "mysql":
-            server = required_server(POSTGRESQL if request.param == "postgresql" else MARIADB)
-            with own_database(server, f"flask_jobs_shop_{os.getpid()}") as url:
-                monkeypatch.setenv("FLASK_SQLALCHEMY_DATABASE_URI", url.render_as_string(hide_password=False))
-                monkeypatch.setenv("FLASK_SQLALCHEMY_ENGINE_OPTIONS", '{"isolation_level": "READ COMMITTED"}')
-                yield
-        case "redis":
-            with own_prefix(required_redis()) as prefix:
-                use_connection(url=required_redis(), prefix=prefix)
-                yield
-        case "rabbitmq":
-            with own_queues() as queues:
-                queues.transport().depth("default")  # registers the queue for deletion
-                use_connection(url=required_rabbitmq(), prefix=queues.prefix, store="database")
-                yield
 
 
 def run(command, *, fails=False):

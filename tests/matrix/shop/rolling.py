@@ -1,0 +1,82 @@
+"""Jobs for two releases that share a store. The queues `old` and `new` are each served by one release only."""
+
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+from app import Order, create_app, db, jobs
+
+from flask_jobs import Job, WithoutOverlapping
+
+
+@jobs.register("log")
+@dataclass
+class Log(Job):
+    name: str
+    line: str
+    max_attempts = 1
+
+    def handle(self):
+        with Path(f"{self.name}.log").open("a") as file:
+            file.write(f"{self.line}\n")
+
+
+@jobs.register("on-old")
+class OnOld(Log):
+    queue = "old"
+
+
+@jobs.register("on-new")
+class OnNew(Log):
+    queue = "new"
+
+
+@jobs.register("unique")
+class Unique(Log):
+    unique = True
+
+
+@jobs.register("ordered")
+class Ordered(Log):
+    def partition_key(self):
+        return "account"
+
+
+@jobs.register("exclusive")
+class Exclusive(Log):
+    def middleware(self):
+        return [WithoutOverlapping("account", release_after=0.1)]
+
+    def handle(self):
+        Path("running").mkdir()  # fails if two jobs overlap
+        time.sleep(0.2)
+        Path("running").rmdir()
+        super().handle()
+
+
+@jobs.task("invoice", max_attempts=1)
+def invoice(order: Order):
+    if not Path("repaired").exists():
+        raise ConnectionError("mail server is down")
+    Log("invoice", order.email).handle()
+
+
+app = create_app()
+
+
+@app.cli.command()
+@click.argument("sender")
+def dispatch(sender):
+    order = Order(email=sender)
+    db.session.add(order)
+    db.session.flush()
+    alternating = list(enumerate([OnOld, OnNew] * 2))
+    jobs.chain([job(f"chain-{sender}", str(number)) for number, job in alternating])
+    jobs.batch([job(f"batch-{sender}", "member") for _, job in alternating], then=Log(f"batch-{sender}", "then"))
+    jobs.dispatch(Unique("unique", sender))
+    jobs.dispatch_many(Ordered("ordered", f"{sender}{number}") for number in range(20))
+    for queue in ("old", "new"):
+        jobs.dispatch(invoice(order), queue=queue, delay=1)
+        jobs.dispatch_many([Exclusive("exclusive", "alone") for _ in range(3)], queue=queue)
+    db.session.commit()
