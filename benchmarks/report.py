@@ -132,7 +132,8 @@ def _is_confirmed(row: Row) -> bool:
 def _beside(rows: Sequence[Row], name: str, is_other: Callable[[Row], bool]) -> str:
     """The result of flask_jobs as a multiple of the best other result."""
     ours = next((row.median(name) for row in rows if row.contender.name == OURS), None)
-    theirs = [(value, row.contender.name) for row in rows if is_other(row) and (value := row.median(name))]
+    medians = [(row.median(name), row.contender.name) for row in rows if is_other(row)]
+    theirs = [(value, who) for value, who in medians if value is not None]
     if not ours or not theirs:
         return "–"
     is_rate = "/s" in name

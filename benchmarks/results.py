@@ -18,7 +18,8 @@ INTRODUCTION = """\
 # Benchmark results
 
 Each value is the median of the runs, followed by half their range. Each section ends with its command, its number of
-runs and its machine. Compare values only within a section."""
+runs and its machine. Compare values only within a section. A ratio beside a target is the median of the ratios within
+each run, so it can differ from the ratio of the medians."""
 
 EMPTY_JOBS = "Empty jobs"
 """Sections whose title starts with this come last."""

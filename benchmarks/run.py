@@ -31,23 +31,22 @@ METHOD = """\
 These jobs do nothing, so the tables show the cost of the queue alone. Peers use their default settings and load no
 Flask app. Only warnings are logged. In the last rows of a table, a value above 1 means that flask_jobs is better.
 
-- **32 jobs at once:** a process of RQ runs one job at a time, so RQ has 32 of them. Celery is given threads. Huey has
-  one process with 32 threads; flask_jobs and Dramatiq have two with 16 threads each; Procrastinate, PgQueuer, Taskiq
-  and SAQ have two with 16 coroutines each, which sleep without a thread.
-- **Threads:** Dramatiq always has its 8 threads, because with one it mostly waits.
-- **Several jobs at a time:** PgQueuer takes 10 jobs and starts them together; with one at a time it is slow. flask_jobs
-  takes short jobs together, too, but runs them one after the other.
+- **32 concurrent jobs:** RQ runs one job per process, so it has 32 processes. Celery uses its thread pool. Huey has one
+  process with 32 threads; flask_jobs and Dramatiq have two with 16 threads each; Procrastinate, PgQueuer, Taskiq and
+  SAQ have two with 16 coroutines each, which sleep asynchronously.
+- **Threads:** Dramatiq keeps its 8 threads, because with one it is mostly idle.
+- **Prefetching:** PgQueuer fetches 10 jobs and runs them concurrently, which is much faster than one at a time.
+  flask_jobs also prefetches short jobs, but runs them sequentially.
 - **Killed jobs:** one of two processes is killed with SIGKILL while it runs a job, and the other one takes over.
-- **Start:** from the start of the worker's command to the end of its first job.
+- **Start:** from launching the worker to the end of its first job.
 - **Flushes:** Huey flushes SQLite at each commit; flask_jobs and the bare loop do not.
-- **Dispatch:** the calls of PgQueuer, Taskiq and SAQ are awaited one after the other, on one event loop (uvloop). A
-  library without a figure for dispatch_many has no such call.
-- **Dispatch to RabbitMQ:** flask_jobs returns when RabbitMQ has confirmed that the job is on its disk. Celery and
-  Dramatiq by default return when they have written to the connection: what RabbitMQ has not got by then is lost with
-  the connection, and the program is not told. "Confirmed" lets them wait as well. flask_jobs creates quorum queues,
-  which RabbitMQ can copy to other hosts; Celery and Dramatiq create classic ones, as does the row "classic queues".
-- **The bare loop** ends and takes 50 bodies in one step, without any guarantee.
-- **Memory:** that of flask_jobs is the worker's and the supervisor's together. Shared pages count once."""
+- **Dispatch:** calls to PgQueuer, Taskiq and SAQ are awaited sequentially on one event loop (uvloop). A library without
+  a value for dispatch_many has no bulk call.
+- **RabbitMQ:** flask_jobs uses Redis as the store behind the broker, and waits for publisher confirms. By default
+  Celery and Dramatiq do not, so a dropped connection can lose jobs silently; the "confirmed" rows enable confirms.
+  flask_jobs creates quorum queues, which can be replicated. Celery, Dramatiq and the "classic queues" row do not.
+- **The bare loop** acknowledges and fetches 50 payloads at a time, with no guarantees.
+- **Memory** includes the supervisor, and counts shared pages once. Ten idle processes are measured in one run only."""
 
 
 def main() -> None:

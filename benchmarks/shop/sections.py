@@ -100,8 +100,8 @@ same Flask-SQLAlchemy app and has one worker process. The orders are in the same
 if the jobs are in Redis. Huey keeps its SQLite jobs in a separate file.
 
 In each run, the libraries take turns serving {size.slices} slices of {size.slice} requests through Flask's test client.
-Then each worker drains its queue. Start is the time until the first job has finished. Memory includes any supervisor
-and counts shared pages proportionally. Targets refer to the fastest peer on the same store.
+Then each worker drains its queue, for up to four seconds. Start is the time until the first job has finished. Memory
+includes any supervisor and counts shared pages proportionally. Targets refer to the fastest peer on the same store.
 
 | library | settings | job is stored |
 |---|---|---|

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.contenders import CONTENDERS
+from benchmarks.report import Row, Sheet, tables
 from benchmarks.shop.sections import SECTIONS
 
 ROOT = Path(__file__).parents[2]
@@ -101,6 +103,13 @@ def test_a_checkout_is_compared_with_itself_beside_open_dashboards() -> None:
 
     assert re.search(r"^SQLite +\d+ jobs/s +1\.000  \.$", printed, re.MULTILINE), printed
     assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", printed, re.MULTILINE), printed
+
+
+def test_a_peer_that_measures_zero_is_the_best_peer() -> None:
+    idle = {"flask_jobs": 1.0, "Huey": 0.5, "Celery": 0.0}
+    rows = [Row(each, {"idle, % of a core": [idle[each.name]]}) for each in CONTENDERS if each.name in idle]
+
+    assert "0.00 (Celery)" in tables(Sheet("Redis", rows))[0]
 
 
 def _printed(*arguments: str) -> str:
