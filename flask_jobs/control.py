@@ -138,7 +138,7 @@ class NoServices:
 class Run(Protocol):
     """The running attempt, as middleware sees it.
 
-    Functions in `cleanups` are called after each attempt, the last first, outside of the time limit, when the job's
+    Functions in `cleanups` are called after each attempt, in reverse order, outside of the time limit, when the job's
     sessions are removed. Functions in `undo` are called when the attempt has ended without a release. Errors of both
     are logged and change nothing.
     """

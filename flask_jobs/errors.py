@@ -21,13 +21,13 @@
     ├── BatchNotFound           the batch is not stored, or not any more
     ├── KeyHeld                 another job holds the unique key of a failed job, which cannot be retried now
     ├── StoreError              a store failed; has the jobs that are to be pushed again
-    │   ├── StoreRefused        the store answered, and refused (disk full, locked, read-only)
-    │   ├── ConnectionLost      the store did not answer; says whether a push was stored
+    │   ├── StoreRefused        the store rejected the operation (disk full, locked, read-only)
+    │   ├── ConnectionLost      the store did not respond; says whether a push was stored
     │   └── PushFailed          jobs could not be stored after a commit
     └── NoCurrentJob            `current_job` was used outside a job
 
 The classes for control flow (`ReleaseJob`, `DiscardJob`, `FailJob`, `JobTimeout`, `JobInterrupted`) are in `control`.
-They are no errors, so that ``except Exception`` in a job does not catch them.
+They do not derive from `Exception`, so ``except Exception`` in a job does not catch them.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ class PushFailed(StoreError):
     """Jobs that waited for a commit could not be stored after it. The commit itself succeeded.
 
     `causes` has the error of each connection. `not_cancelled` are the ids of jobs that should have been cancelled with
-    the commit and are still stored. `Jobs.push_again` pushes the first and cancels the second.
+    the commit and are still stored. `Jobs.push_again` pushes the unstored jobs and cancels these.
     """
 
     def __init__(

@@ -241,7 +241,7 @@ class Jobs:
         If the app's session has an open transaction that has written, the job is stored with the commit, and discarded
         with a rollback; `after_commit` overrides this. `delay` is seconds, a timedelta or an aware datetime. `front`
         puts the job at the head of its queue. With an `id` (a UUID) of your own, a repeated call stores the job once.
-        `session` names the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout` and
+        `session` supplies the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout` and
         `backoff` override the job's options. So does `expires`: the job is skipped unless it starts within that many
         seconds of its due time, or by that aware datetime.
 
@@ -359,7 +359,7 @@ class Jobs:
     ) -> Batch:
         """Dispatch jobs that run in any order and are tracked as a group.
 
-        `then` runs when all are done, `catch` at the first failure, `finally_` when none is left, each once. Without
+        `then` runs when all are done, `catch` at the first failure, `finally_` when none remain, each once. Without
         `allow_failures` the first failure cancels the batch: jobs that have not started are skipped. The other options
         and the errors are those of `dispatch`.
         """
@@ -531,7 +531,7 @@ class Jobs:
         return self.state.connections.driver(connection)
 
     def close(self) -> None:
-        """Close the connections that the current app's drivers have opened. Safe to repeat; the next use opens them."""
+        """Close the connections that the current app's drivers have opened. Idempotent; they reopen on next use."""
         self.state.connections.close()
 
     @property

@@ -106,7 +106,7 @@ class Job:
 
     # These three have no value here, which a dataclass field of the same name would inherit as its default.
     keep_result: ClassVar[float | dt.timedelta | None]
-    """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. By default it is not."""
+    """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. Default: not kept."""
 
     atomic: ClassVar[bool]
     """Whether the library commits the job's session exactly once, with the jobs it dispatches. Off by default."""

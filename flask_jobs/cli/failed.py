@@ -358,7 +358,7 @@ def _check_selection(ids: Sequence[str], queue: str | None, name: str | None, ca
     if not ids and not is_filtered:
         raise click.UsageError("Choose the jobs to retry: give ids, --all, --queue, --name or --cause.")
     if "all" in ids and len(ids) > 1:
-        raise click.UsageError("Give either ids, or --all.")
+        raise click.UsageError("Pass either ids or --all.")
     if ids and "all" not in ids and is_filtered:
         raise click.UsageError("Give either ids, or --queue, --name and --cause.")
 

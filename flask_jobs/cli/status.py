@@ -34,7 +34,7 @@ _WORKERS = {True: "yes", False: "none", None: "-"}
 @connection_option
 @json_option
 def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -> None:
-    """Show what needs attention, and the jobs of each queue."""
+    """Show what needs attention, and each queue's job counts."""
     if watch and (check or as_json):
         raise click.UsageError("--watch cannot be combined with --check or --json.")
     target = CommandTarget.of(connection)

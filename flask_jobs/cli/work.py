@@ -330,7 +330,7 @@ def _pool_rules(
             )
         return None
     if clear_in is not None and jobs_each is not None:
-        raise click.UsageError("Give either --clear-in or --jobs-each.")
+        raise click.UsageError("Pass either --clear-in or --jobs-each.")
     rules = PoolRules(max(least, 1) if must_begin else least, most, jobs_each=jobs_each, total=total)
     return rules if clear_in is None else replace(rules, clear_in=clear_in)
 
@@ -393,7 +393,7 @@ def _supervise(
         if not can_supervise():
             say("Development worker: this system has no supervision, hard time limits or reloading.", err=True)
         elif command is None and not options["in_process"]:
-            reason = "the command was not started by a command line"
+            reason = "the command was not invoked from the command line"
             say(f"Running jobs in this process, without a supervisor: {reason}.", err=True)
 
     gc.freeze()
@@ -418,7 +418,7 @@ def _refuse_supervisor_options(options: Mapping[str, Any]) -> None:
         raise click.UsageError("--reload needs a supervisor, which replaces workers: remove --in-process.")
     if options["processes"][1] > 1:
         raise click.UsageError(
-            "--processes above 1 needs a supervisor: remove --in-process, and start the command from a command line."
+            "--processes above 1 needs a supervisor: remove --in-process, and run this from the command line."
         )
 
 

@@ -149,7 +149,7 @@ class Dispatcher:
         job_id = checked_id(job)
         connection = self.builder.connection_for(None, options, job_id)
         if not isinstance(connection.driver, Promotable):
-            raise CapabilityMissing(f"The connection {connection.settings.name!r} cannot run delayed jobs at once.")
+            raise CapabilityMissing(f"The connection {connection.settings.name!r} cannot run delayed jobs immediately.")
         self.require_free_lock(connection, self.session_for(options))
         was_delayed = connection.driver.promote(job_id)
         if was_delayed:

@@ -53,7 +53,7 @@ def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -
     if kept:
         said.append(f"The transaction is committed, but {_counted(len(kept))} not cancelled: {_listed(kept)}.")
     return PushFailed(
-        f"{' '.join([*said, *map(str, causes)])} Push them again, each is stored once by its id: "
+        f"{' '.join([*said, *map(str, causes)])} Push them again (this is idempotent): "
         "jobs.push_again(error), or `flask jobs push-again` with the log flask_jobs.recovery.",
         packages=[item.package for item in lost],
         ids=[item.answer.id for item in lost],

@@ -1,4 +1,4 @@
-"""The options of a dispatch, and the answers that a caller gets."""
+"""The options of a dispatch, and the results returned to the caller."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ class Batch:
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether members that have not started will not run."""
+        """Whether the batch was cancelled, so members that have not started are skipped."""
         return self.state().cancelled_at is not None
 
     def cancel(self) -> bool:

@@ -144,7 +144,7 @@ class LiteSessions(Sessions):
         session = self._extension.session
         if self.existing() is not session:
             raise ConfigurationError(
-                "This release of Flask-SQLAlchemy-Lite keeps its sessions where the library does not find them. "
+                "This release of Flask-SQLAlchemy-Lite stores its sessions where flask_jobs cannot find them. "
                 f"Use another release, or give a session: {HOW_TO_GIVE_ONE}"
             )
         return session

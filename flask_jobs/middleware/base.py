@@ -18,7 +18,7 @@ Duration = float | dt.timedelta
 class ReleasingMiddleware:
     """Releases a job that may not run now, or drops the job. Each public method returns a changed copy.
 
-    `store` is the name of a connection, or "memory". For None JOBS_STORE decides.
+    `store` is the name of a connection, or "memory". None means JOBS_STORE.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class ReleasingMiddleware:
         self._store = _store_name(store)
 
     def release_after(self, seconds: Duration) -> Self:
-        """Release the job for so many seconds, instead of the time that the limit or lock would give."""
+        """Release the job for this many seconds, instead of the time that the limit or lock would give."""
         changed = copy.copy(self)
         changed._release_after, changed._drops = as_seconds(seconds, what="release_after"), False
         return changed
@@ -47,7 +47,7 @@ class ReleasingMiddleware:
         return changed
 
     def spend_attempt(self, spends: bool = True) -> Self:
-        """Say whether a release costs the job an attempt, in place of JOBS_RELEASES_SPEND_ATTEMPTS."""
+        """Set whether a release uses an attempt, overriding JOBS_RELEASES_SPEND_ATTEMPTS."""
         changed = copy.copy(self)
         changed._spend_attempt = spends
         return changed

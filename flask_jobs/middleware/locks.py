@@ -50,7 +50,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         self._limit = count(limit, what="limit")
         self._expire_after: float | None = None
         if not 0 < self._limit <= MAX_AMOUNT:
-            raise InvalidArgument(f"limit must be from 1 to {MAX_AMOUNT}; a job that may never run is not dispatched.")
+            raise InvalidArgument(f"limit must be from 1 to {MAX_AMOUNT}.")
         if expire_after is not None:
             self._expire_after = _positive_seconds(expire_after)
 

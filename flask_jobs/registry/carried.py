@@ -29,7 +29,7 @@ class CarriedValues:
         job_name(name)
         if not callable(read) or not callable(restore):
             raise InvalidArgument(
-                f"jobs.carry({name!r}, …) takes two functions: one that reads, and one that restores."
+                f"jobs.carry({name!r}, …) takes two functions: one to read the value, and one to restore it."
             )
         known = self.by_name.get(name)
         if known is not None and not is_reload(known.restore, restore):

@@ -41,7 +41,7 @@ class Consumers:
         known = self.by_queue.get((connection, queue), task)
         if not is_reload(known.call, task.call):
             raise ConfigurationError(
-                f"Two consumers take the queue {queue!r}: {known.call.__qualname__} and "
+                f"Two consumers are registered for the queue {queue!r}: {known.call.__qualname__} and "
                 f"{task.call.__qualname__}. Each message can become one job only."
             )
         self.by_queue[connection, queue] = task

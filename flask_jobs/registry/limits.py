@@ -39,7 +39,7 @@ class Limit:
 
     def __post_init__(self) -> None:
         if count(self.amount, what="A limit's amount") == 0:
-            raise InvalidArgument("A limit's amount must be 1 or more; a job that may never start is not dispatched.")
+            raise InvalidArgument("A limit's amount must be 1 or more.")
         if self.amount > MAX_AMOUNT:
             raise InvalidArgument(f"A limit's amount must be {MAX_AMOUNT} or less, not {self.amount}.")
         if as_seconds(self.seconds, what="A limit's window") < MIN_SECONDS:

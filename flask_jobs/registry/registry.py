@@ -194,7 +194,7 @@ class JobNames:
         owner = alias if alias in self._jobs.classes else self._aliases.get(alias, name)
         if owner != name or alias == name:
             raise ConfigurationError(
-                f"{alias!r} cannot be an alias of {name!r}: {alias!r} already names the job {owner!r}."
+                f"{alias!r} cannot be an alias of {name!r}: {alias!r} is already the name of the job {owner!r}."
             )
 
     def _check_version(self, cls: type[Job]) -> None:

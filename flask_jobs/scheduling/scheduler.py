@@ -359,7 +359,7 @@ def change_schedule(
         (answer,) = driver.advance([_schedule_step(name, None if note is None else note.text, stored, push)])
         if answer is not False:
             return answer
-    raise StoreRefused(f"The schedule {name!r} was changed by other processes each time; nothing was written.")
+    raise StoreRefused(f"The schedule {name!r} was modified concurrently on every attempt; nothing was written.")
 
 
 def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: Push | None = None) -> ScheduleStep:

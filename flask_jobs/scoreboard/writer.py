@@ -118,7 +118,7 @@ class ScoreboardWriter(NullWriter):
         """The worker is about to send a pop with this token."""
         text = token.encode()
         if len(text) > MAX_TOKEN_LENGTH:
-            raise ValueError(f"The token of a pop has {len(text)} bytes, not at most {MAX_TOKEN_LENGTH}.")
+            raise ValueError(f"The token of a pop has {len(text)} bytes; the maximum is {MAX_TOKEN_LENGTH}.")
         at, now = self._start + PENDING, clock.monotonic()
         body = with_checksum(TOKEN.pack(now, len(text)) + text)
         self._memory[at : at + len(body)] = body

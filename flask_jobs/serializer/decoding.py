@@ -141,7 +141,7 @@ class Decoder:
         try:
             return codec.decode(plain)
         except Exception as error:  # a function of the application, which may raise anything
-            raise InvalidValue(f"cannot be decoded: decode of the codec {codec.name!r} raised.") from error
+            raise InvalidValue(f"cannot be decoded: the codec {codec.name!r} raised an error in decode().") from error
 
 
 _COMPOSITE_READERS: dict[str, Callable[[Decoder, JSON, int, Scope], Any]] = {
@@ -195,7 +195,7 @@ def _named(name: JSON, candidates: Iterable[type]) -> Any:
     found = list(candidates)
     fitting = [cls for cls in found if cls.__name__ == name] or found
     if len(fitting) != 1:
-        raise InvalidValue("has a class that the annotation of its field does not name.")
+        raise InvalidValue("has a class that is not in its field's type annotation.")
     return fitting[0]
 
 

@@ -205,7 +205,7 @@ class Encoder:
         namesakes = [candidate for candidate in candidates if candidate.__name__ == cls.__name__]
         if cls not in namesakes:
             unclear = self._annotations.for_encoding(*scope).unclear
-            why = "uses names that do not exist at run time" if unclear else "does not name it"
+            why = "uses names that do not exist at run time" if unclear else "does not include it"
             if scope[1] == RETURN:
                 raise InvalidValue(
                     f"is of type {cls.__qualname__}, but the return annotation (for a cursor, the type of `start`) "
@@ -224,7 +224,7 @@ class Encoder:
             plain = codec.encode(value)
         except Exception as error:  # a function of the application, which may raise anything
             raise InvalidValue(
-                f"is of type {codec.cls.__qualname__}, and encode of its codec {codec.name!r} raised."
+                f"is of type {codec.cls.__qualname__}, and its codec {codec.name!r} raised an error in encode()."
             ) from error
         try:
             return {"$codec": [codec.name, self._value(plain, deeper, scope)]}

@@ -142,7 +142,7 @@ class Serializer:
         cls = self._registry.job_class(name)
         if version > cls.version:
             raise NewerVersion(
-                f"{name} was stored with version {version}, this code knows {cls.version}: only a worker with newer "
+                f"{name} was stored with version {version}, but this code has {cls.version}: only a worker with newer "
                 "code can run the job."
             )
         try:
@@ -252,7 +252,7 @@ class Serializer:
             step = self._registry.upcaster(name, version)
             if step is None:
                 raise UnrebuildableJob(
-                    f"it was stored with version {stored}, and no upcaster leads from version {version} to "
+                    f"it was stored with version {stored}, and there is no upcaster from version {version} to "
                     f"{version + 1}. Register one with @jobs.upcast({name!r}, {version})."
                 )
             try:
@@ -260,7 +260,7 @@ class Serializer:
             except Exception as error:  # a function of the application, which may raise anything
                 raise UnrebuildableJob(f"its upcaster from version {version} raised {type(error).__name__}.") from error
             if not isinstance(fields, dict) or not all(isinstance(name, str) for name in fields):
-                raise UnrebuildableJob(f"its upcaster from version {version} returned no dict of fields.")
+                raise UnrebuildableJob(f"its upcaster from version {version} did not return a dict of fields.")
         return fields
 
 

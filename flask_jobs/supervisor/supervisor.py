@@ -415,7 +415,7 @@ class Supervisor:
         self._reports.wait(REPORT_SECONDS)
         self._cancellations.wait(REPORT_SECONDS)
         if self._hook_queue:
-            _warn("Failed jobs whose failed() was not called, as no worker was left: %d.", len(self._hook_queue))
+            _warn("failed() was not called for %d failed job(s): no workers remained.", len(self._hook_queue))
 
     def _lease_holders(self) -> list[LeaseHolder]:
         """Return the workers, living and dead, whose leases are renewed. A suspended process must not keep its jobs."""

@@ -320,7 +320,7 @@ class ProcessExit:
 
     def __str__(self) -> str:
         if self.code is None:
-            return "ended in an unknown way (an os.wait() in the supervisor's process has taken its exit code)"
+            return "exited with an unknown status (an os.wait() call in the supervisor process consumed it)"
         if self.code >= 0:
             return f"exited with code {self.code}"
         number = -self.code

@@ -32,7 +32,7 @@ WORKER_NAME, SUPERVISOR_NAME = "worker", "supervisor"
 # Seconds between two checks for maintenance.
 _CHECK_MAINTENANCE_EVERY = 1.0
 
-_MAINTENANCE_BEGINS = "The app is in maintenance (JOBS_MAINTENANCE): workers take no jobs until it is over."
+_MAINTENANCE_BEGINS = "The app is in maintenance mode (JOBS_MAINTENANCE): workers fetch no jobs until it ends."
 _MAINTENANCE_ENDS = "Maintenance has ended: workers are resuming."
 
 
@@ -127,7 +127,7 @@ def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callabl
                 log.write(
                     logger,
                     logging.ERROR,
-                    "The function in JOBS_MAINTENANCE failed; workers take no jobs until it returns.",
+                    "The JOBS_MAINTENANCE function failed; workers fetch no jobs until it succeeds.",
                     error=error,
                 )
             is_on, has_answered = True, False

@@ -102,7 +102,7 @@ class DatabaseBase(Driver):
         except (SchemaMissing, StoreRefused) as error:
             if not self.has_tables():
                 raise
-            log.write(logger, logging.WARNING, "Could not update the tables; jobs run on them as they are. %s", error)
+            log.write(logger, logging.WARNING, "Could not update the tables; using the existing schema. %s", error)
 
     def create_tables(self) -> None:
         """Do the same as `prepare`, but raise an error if the tables cannot get all that this release adds."""

@@ -359,7 +359,7 @@ def holds_key(compile_: Compiler) -> sa.ColumnElement[bool]:
 def conflict_error(what: str) -> TransactionConflict:
     """Return the error for an insert that keeps conflicting although its id and unique key appear to be free."""
     return TransactionConflict(
-        f"{what} conflicted with another row each time; nothing was written. Either other jobs keep taking its unique "
+        f"{what} conflicted with another row repeatedly; nothing was written. Either other jobs keep taking its unique "
         "key, or the table's sequence is behind its rows, which `flask jobs init-db` repairs."
     )
 

@@ -184,7 +184,7 @@ class Counts:
                     return Tally(count, ends, ends - now)
                 transaction.run(self._add, {"tally_key": key})
         raise StoreRefused(
-            f"The count {key!r} was not changed, because other processes removed it each time. Nothing was written."
+            f"The counter {key!r} was not updated: it was deleted concurrently on every attempt. Nothing was written."
         )
 
     @retry_on_conflict

@@ -37,7 +37,7 @@ def create_as(
         if error.name is None or error.name.partition(".")[0] != "redis":
             raise
         raise ConfigurationError(
-            f'The connection {settings.name!r} needs the client for Redis: pip install "redis>=5"'
+            f'The connection {settings.name!r} needs the Redis client: pip install "redis>=5"'
         ) from None
     driver_class = extend(module.RedisDriver)
     driver: RedisDriver = module.open_driver(

@@ -333,5 +333,5 @@ def _server_info(server: Server) -> dict[str, str]:
 def _evicted_data(policy: str) -> str:
     """Return what a server with this policy deletes. Jobs never expire, but ids of ended jobs do."""
     if policy.startswith("volatile-"):
-        return "no jobs, but limits, locks and the ids of ended jobs, so that a repeated dispatch may run twice,"
+        return "limits, locks and the ids of finished jobs (jobs are kept, but a repeated dispatch may run twice)"
     return "jobs"

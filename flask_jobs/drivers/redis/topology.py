@@ -220,7 +220,7 @@ class _Sentinel(Sentinel):
                 return state["ip"], state["port"]
         kind = next((type(error) for error in errors if isinstance(error, AuthenticationError)), MasterNotFoundError)
         reasons = "; ".join(map(str, errors)) or "the Sentinels do not know this name, or consider the primary down"
-        raise kind(f"no Sentinel names a primary {service_name!r}: {reasons}")
+        raise kind(f"no Sentinel reports a primary named {service_name!r}: {reasons}")
 
 
 def _sentinel_pool(url: str) -> redis.ConnectionPool:
@@ -229,7 +229,7 @@ def _sentinel_pool(url: str) -> redis.ConnectionPool:
     username, _, password = credentials.partition(":")
     service, _, database = parts.path.strip("/").partition("/")
     if not hosts or not service:
-        raise ValueError("the URL has no Sentinel or no name of a primary")
+        raise ValueError("the URL has no Sentinel host or no service name")
     addresses = [urlsplit(f"//{entry}") for entry in hosts.split(",")]
     given, for_sentinels = _options(parts.query)
     common = {**_limits(), "ssl": parts.scheme.startswith("rediss"), **given}

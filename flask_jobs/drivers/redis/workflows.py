@@ -133,7 +133,7 @@ def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
             answers = send(arguments, number == len(portions))
         except (ConnectionLost, StoreRefused) as error:
             if pushed:
-                error.add_note(f"{len(pushed)} of {len(pushes)} jobs were stored before.")
+                error.add_note(f"{len(pushed)} of {len(pushes)} jobs were stored before the error.")
             raise
         if answers is None:
             return None

@@ -107,7 +107,7 @@ def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
             chosen += [ChosenWorkers(report, worker) for worker in report.workers if pid == str(worker.pid)]
     if not chosen:
         raise InvalidArgument(
-            f"No worker is called {text!r}. Pass a host, a worker name, or a pid, as `flask jobs workers` shows them."
+            f"No worker is named {text!r}. Pass a host, a worker name, or a pid, as `flask jobs workers` shows them."
         )
     if host == "" and pid.isdecimal() and len({each.supervisor.host for each in chosen}) > 1:
         hosts = ", ".join(f"{each.supervisor.host}:{pid}" for each in chosen)

@@ -111,7 +111,7 @@ def _describe_if_shared(descriptor: int) -> Iterator[str]:
     elif _is_sqlite(descriptor):
         yield f"the SQLite file {path}"
     elif not (_can_reopen(descriptor) or stat.S_ISCHR(os.fstat(descriptor).st_mode) or _is_log(descriptor)):
-        yield "a pipe, as to a subprocess" if path.startswith("pipe:") else f"the file {path}"
+        yield "a pipe (to a subprocess, for example)" if path.startswith("pipe:") else f"the file {path}"
 
 
 def _is_sqlite(descriptor: int) -> bool:
@@ -126,7 +126,7 @@ def _describe(connection: socket.socket) -> str:
             return f"the connection to {name}"
     if name := _text(connection.getsockname()):
         return f"the port {name}"
-    return "a pair of sockets, as event loops have"
+    return "a socket pair (of an event loop, for example)"
 
 
 def _text(address: object) -> str:

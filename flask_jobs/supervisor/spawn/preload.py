@@ -43,7 +43,7 @@ def renew_fork_server(handle: SupervisorHandle) -> SupervisorHandle:
     close_idle_connections()
     if obstacles := list(find_obstacles(own=handle.descriptors)):
         connection.close()
-        message = "Workers cannot be forked (--preload) and load the app themselves. Loading it has left open: %s."
+        message = "--preload is disabled and each worker loads the app itself, because the app left these open: %s."
         log.write(logger, logging.WARNING, message, ", ".join(obstacles))
         return handle
     return spawn_fork_server(connection, release=handle.close) or handle

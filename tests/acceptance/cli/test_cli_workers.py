@@ -170,4 +170,4 @@ def test_a_worker_that_is_not_there_is_refused_with_a_sentence(shop: Any, text: 
     result = shop.invoke("workers", "pause", text)
 
     assert (result.exit_code, result.stdout) == (1, "")
-    assert "No worker is called" in result.stderr
+    assert "No worker is named" in result.stderr

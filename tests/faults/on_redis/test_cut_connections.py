@@ -55,7 +55,7 @@ def test_a_push_that_is_cut_in_its_third_portion_says_how_many_were_stored(drive
         cut_driver.push(pushes)
     cut_driver.push(pushes)
 
-    assert lost.value.__notes__ == ["2000 of 2500 jobs were stored before."]
+    assert lost.value.__notes__ == ["2000 of 2500 jobs were stored before the error."]
     assert driver.size("default") == Sizes(ready=2_500)
 
 

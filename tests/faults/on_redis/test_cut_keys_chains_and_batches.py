@@ -234,7 +234,7 @@ def test_a_batch_whose_push_was_cut_pushes_no_callback_before_its_repetition(dri
     worker.drain("callbacks")
     stored = driver.batch(plan.id)
     assert getattr(lost.value, "__notes__", []) == (
-        [f"{number * 1_000} of 2050 jobs were stored before."] if number else []
+        [f"{number * 1_000} of 2050 jobs were stored before the error."] if number else []
     )
     assert (between is None) == (reached == 0)
     assert between is None or (between.is_whole, between.total) == (reached == 3, min(2_050, reached * 1_000))

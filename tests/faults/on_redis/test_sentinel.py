@@ -101,7 +101,7 @@ def test_sentinels_with_a_password_of_their_own_are_given_it(primary, tmp_path, 
 def test_a_sentinel_that_is_away_is_named_without_its_password(open_driver):
     driver = open_driver(f"redis+sentinel://127.0.0.1:{free_port()}/jobs/0?sentinel_password=secret")
 
-    with pytest.raises(ConnectionLost, match=r"no Sentinel names a primary 'jobs': .*refused") as lost:
+    with pytest.raises(ConnectionLost, match=r"no Sentinel reports a primary named 'jobs': .*refused") as lost:
         push(driver)
 
     said = [str(error) for error in (lost.value, lost.value.__cause__, lost.value.__cause__.__context__)]

@@ -203,7 +203,7 @@ def test_an_expired_lease_is_taken_in_on_a_full_server(full_server, open_driver)
     ("policy", "told"),
     [
         ("allkeys-lru", "deletes jobs when"),
-        ("volatile-lru", "deletes no jobs, but limits, locks and the ids of ended jobs"),
+        ("volatile-lru", "deletes limits, locks and the ids of finished jobs"),
         ("noeviction", None),
     ],
 )

@@ -98,7 +98,7 @@ def test_a_worker_tells_once_that_maintenance_begins_and_that_it_is_over(site: S
     flag = site.folder / "maintenance"
     flag.touch()
     worker = site.supervise(FAULTS_MAINTENANCE=str(flag)).started()
-    begins, ends = "The app is in maintenance (JOBS_MAINTENANCE)", "Maintenance has ended"
+    begins, ends = "The app is in maintenance mode (JOBS_MAINTENANCE)", "Maintenance has ended"
 
     wait_for(lambda: begins in worker.log)
     time.sleep(2)  # it asks each second

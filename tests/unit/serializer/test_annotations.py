@@ -171,7 +171,9 @@ def test_a_class_that_the_annotation_does_not_name_is_refused_and_says_what_to_w
     with pytest.raises(UnserializableJob) as refusal:
         serializer.encode(job)
 
-    assert f"value[0] is of type {name}, but the annotation of 'value' in Holder does not name it" in str(refusal.value)
+    assert f"value[0] is of type {name}, but the annotation of 'value' in Holder does not include it" in str(
+        refusal.value
+    )
     assert f'Annotate the field, such as `value: {name}`, or register a codec: jobs.codec({name}, "' in str(
         refusal.value
     )
@@ -243,9 +245,9 @@ def test_a_class_that_was_renamed_is_found_when_it_is_the_only_one(registry: Reg
 @pytest.mark.parametrize(
     ("annotation", "value", "message"),
     [
-        ("Status | Size", '{"$enum":["State","paid"]}', "has a class that the annotation of its field does not name"),
-        ("int", '{"$enum":["Status","paid"]}', "has a class that the annotation of its field does not name"),
-        ("Status", '{"$data":["Item",{}]}', "has a class that the annotation of its field does not name"),
+        ("Status | Size", '{"$enum":["State","paid"]}', "has a class that is not in its field's type annotation"),
+        ("int", '{"$enum":["Status","paid"]}', "has a class that is not in its field's type annotation"),
+        ("Status", '{"$data":["Item",{}]}', "has a class that is not in its field's type annotation"),
         ("Status", '[{"$enum":["Status","lost"]}]', r"value\[0\] is no longer a member of Status"),
         ("Misled", '{"$enum":["Misled",7]}', "value is no longer a member of Misled"),
         ("Item", '{"$data":["Item",{"name":"a"}]}', "Item needs the field 'status', which was not stored"),

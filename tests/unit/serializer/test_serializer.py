@@ -224,7 +224,7 @@ def test_a_codec_is_for_exactly_its_class(registry: Registry, serializer: Serial
 @pytest.mark.parametrize(
     ("encode", "message"),
     [
-        (lambda m: m.nothing, "value is of type Money, and encode of its codec 'money' raised"),
+        (lambda m: m.nothing, "value is of type Money, and its codec 'money' raised"),
         (lambda m: [1j], r"value→money\[0\] is of type complex"),
         (lambda m: m, "is nested deeper than 32 levels, or contains itself"),
     ],
@@ -242,7 +242,7 @@ def test_a_codec_that_gives_nothing_storable_is_told(
 @pytest.mark.parametrize(
     ("name", "message"),
     [
-        ("money", r"value\[0\] cannot be decoded: decode of the codec 'money' raised"),
+        ("money", r"value\[0\] cannot be decoded: the codec 'money' raised an error in decode"),
         ("lost", "needs the codec 'lost'"),
     ],
 )
@@ -291,7 +291,7 @@ def test_a_missing_step_is_named(
 ) -> None:
     registry.upcast("echo", 1)(lambda fields: fields)
 
-    with pytest.raises(UnrebuildableJob, match="no upcaster leads from version 2 to 3") as refusal:
+    with pytest.raises(UnrebuildableJob, match="no upcaster from version 2 to 3") as refusal:
         serializer.decode(signed(signer))
 
     assert "@jobs.upcast('echo', 2)" in str(refusal.value)
@@ -308,7 +308,7 @@ def test_an_upcaster_that_fails_is_told(
 
 
 def test_a_job_of_a_newer_version_is_told_apart(serializer: Serializer, signer: Signer, invoice: type[Job]) -> None:
-    with pytest.raises(NewerVersion, match="version 4, this code knows 3"):
+    with pytest.raises(NewerVersion, match="version 4, but this code has 3"):
         serializer.decode(signed(signer, jv=4))
 
 

@@ -76,7 +76,7 @@ def test_a_worker_whose_exit_code_other_code_has_taken_is_replaced_and_a_stop_is
             supervisor.kill()
 
     assert supervisor.returncode == 0, said
-    assert "an os.wait() in the supervisor's process has taken its exit code" in said
+    assert "an os.wait() call in the supervisor process consumed it" in said
 
 
 HAS_CHILDREN = f"""{SUPERVISOR}

@@ -141,7 +141,7 @@ def test_workers_that_leave_failed_hooks_uncalled_follow_each_other_more_and_mor
     assert driver.count_failed() == 1
     # The first of them may be gone before a hook is requested.
     assert all(pause >= least for pause, least in zip(pauses, (0.0, 0.5, 1.0), strict=False)), pauses
-    assert "failed() was not called, as no worker was left: 1." in caplog.text
+    assert "failed() was not called for 1 failed job(s)" in caplog.text
 
 
 MANY = """

@@ -210,7 +210,7 @@ def _other(error: sqlite3.Error, file: str) -> JobsError | None:
         return SchemaMissing(NO_TABLES.format(file=file))
     if "no such column" in str(error) or "has no column" in str(error):
         return SchemaMissing(
-            f"The tables of flask_jobs in {file} are of another version ({error}). Create them again with "
+            f"The tables of flask_jobs in {file} have a different schema version ({error}). Create them again with "
             "`flask jobs init-db`."
         )
     if isinstance(error, sqlite3.OperationalError | sqlite3.IntegrityError):
