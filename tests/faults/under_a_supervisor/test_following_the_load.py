@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 
 import psutil
 import pytest
 
-from tests.faults.app import Brief, Gated, GatedInOrder, Nap
+from tests.faults.app import Brief, Gated, GatedInOrder
 from tests.faults.stores import common_store
 from tests.faults.workers import Site, wait_for
 
@@ -63,21 +62,22 @@ def test_two_commands_share_the_total(site: Site) -> None:
     assert len({line["pid"] for line in site.ledger("begin")}) == 2
 
 
-@pytest.mark.alone
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql", "mariadb", "redis"])
-def test_a_pool_at_rest_has_twenty_workers_two_seconds_after_a_burst(site: Site, tmp_path: Path, kind: str) -> None:
+def test_a_pool_at_rest_starts_twenty_workers_before_any_job_of_a_burst_ends(
+    site: Site, tmp_path: Path, kind: str
+) -> None:
     with common_store(kind, tmp_path) as store:
         store.serve(site)
         worker = site.supervise("--processes", "1-20", "--preload").started()
         site.dispatch(Brief("first"))  # the worker has waited since
         wait_for(lambda: site.ledger("end"))
 
-        burst = time.time()
-        site.dispatch(*(Nap(1) for _ in range(1_000)))
+        site.dispatch(*(Gated("burst") for _ in range(1_000)))
         wait_for(lambda: len({line["pid"] for line in site.ledger("begin")}) == 20)
 
-        first_jobs = {line["pid"]: line["at"] for line in reversed(site.ledger("begin")) if line["at"] > burst}
+        assert len(site.ledger("end")) == 1
         worker.process.terminate()
+        site.open_gate("burst", 1)
         assert worker.ended() == 0
         site.close()
-    assert max(first_jobs.values()) - burst < 2
