@@ -360,8 +360,13 @@ class StoresFailedJobs(Driver):
     def flush(self, *, older_than: float | None = None, queue: str | None = None, limit: int = PORTION) -> int:
         """Delete up to `limit` failed jobs, those that failed at least `older_than` seconds ago; returns how many.
 
-        With `older_than`, even 0, jobs that stop a partition are kept and do not count towards `limit`.
+        With `older_than`, even 0, jobs that stop a partition are kept and do not count towards `limit`. Unlike
+        `forget`, deleting a member of a batch also discards the batch's `then` callback, in the same step.
         """
+
+    def flush_job(self, job_id: str) -> bool:
+        """Delete one failed job as `flush` does, and return whether it existed. Override this with `RunsBatches`."""
+        return self.forget(job_id)
 
     @abstractmethod
     def note_hook(self, job_id: str, hook: Hook) -> None:

@@ -272,14 +272,14 @@ class FeaturesMachine(RuleBasedStateMachine):
         job = choose(self.model.failed, pick)
         self.command("flush --force" if everything else f"forget {self.ids[job]} --force")
         for forgotten in list(self.model.failed) if everything else [job]:
-            self.model.end(forgotten, "removed")
+            self.model.end(forgotten, "flushed" if everything else "removed")
 
     @rule()
     def prune(self):
         self.command("prune --hours 0 --force")
         for job in list(self.model.failed):
             if not self.model.stops_partition(job):
-                self.model.end(job, "removed")
+                self.model.end(job, "flushed")
 
     @rule(paused=st.booleans())
     def pause_or_resume(self, paused):

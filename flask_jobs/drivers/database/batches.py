@@ -64,6 +64,8 @@ class Batches:
         if found is None:
             return []
         batch, now = found
+        if any(ended.is_flushed and not ended.ties.is_callback for ended in all_ended):
+            self._planned.discard(transaction, batch_id, Role.THEN)
         after = batch
         for ended in all_ended:
             if not ended.ties.is_callback:

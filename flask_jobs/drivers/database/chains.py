@@ -171,6 +171,10 @@ class PlannedJobs:
         join_partitions(transaction, [push])
         return Followed(push.envelope, answer.holder)
 
+    def discard(self, transaction: Transaction, owner: str, role: Role) -> None:
+        """Delete the planned push of one callback, so that it never runs."""
+        transaction.run(self._take, {"owner": owner, "role": role.value, "place": 0})
+
     def drop(self, transaction: Transaction, owners: Sequence[str]) -> None:
         """Delete all planned pushes of these chains or batches."""
         transaction.run_many(self._drop, [{"owner": owner} for owner in owners])
@@ -183,6 +187,7 @@ class JobEnd:
     ties: Ties
     end: End
     again: bool = False
+    is_flushed: bool = False
 
     @classmethod
     def of_settlement(cls, settlement: Ack | Fail) -> JobEnd | None:
@@ -202,7 +207,7 @@ def ends_of_removed(rows: Sequence[tuple[Any, ...]]) -> list[JobEnd]:
     ]
 
 
-def ends_of_forgotten(rows: Sequence[tuple[Any, ...]]) -> list[JobEnd]:
+def ends_of_forgotten(rows: Sequence[tuple[Any, ...]], *, is_flushed: bool) -> list[JobEnd]:
     """Return the ends of failed jobs that were forgotten, from their rows of id and ties."""
     found = [load_ties(text, job_id=job_id) for job_id, text in rows]
-    return [JobEnd(ties, End.REMOVED, again=True) for ties in found if ties is not None]
+    return [JobEnd(ties, End.REMOVED, again=True, is_flushed=is_flushed) for ties in found if ties is not None]

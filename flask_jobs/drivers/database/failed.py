@@ -163,14 +163,21 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
                     return retried_ids
             return []
 
-    @retry_on_conflict
     def forget(self, job_id: str) -> bool:
         """Delete the failed job. Return whether it existed."""
+        return self._delete_failed(job_id, is_flushed=False)
+
+    def flush_job(self, job_id: str) -> bool:
+        """Delete the failed job and the `then` callback of its batch. Return whether the job existed."""
+        return self._delete_failed(job_id, is_flushed=True)
+
+    @retry_on_conflict
+    def _delete_failed(self, job_id: str, *, is_flushed: bool) -> bool:
         with self.writing() as transaction:
             found = transaction.rows(self._failed_statements.forgettable, {"job_id": job_id})
             if not found or not transaction.run(self._failed_statements.forget, {"job_id": job_id}):
                 return False
-            self.workflows.handle_ends(transaction, ends_of_forgotten(found))
+            self.workflows.handle_ends(transaction, ends_of_forgotten(found, is_flushed=is_flushed))
             return True
 
     @retry_on_conflict
@@ -191,7 +198,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
             if not found:
                 return 0
             flushed = transaction.run_many(self._failed_statements.remove, [{"row_seq": seq} for seq, *_ in found])
-            self.workflows.handle_ends(transaction, ends_of_forgotten([row[1:] for row in found]))
+            self.workflows.handle_ends(transaction, ends_of_forgotten([row[1:] for row in found], is_flushed=True))
             return flushed
 
     @retry_on_conflict

@@ -114,11 +114,11 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
 
     def forget(self, job_id: str) -> bool:
         """Delete the failed job. Returns whether there was one."""
-        with self.lock:
-            failure = self.failures.get(job_id)
-            if failure is not None:
-                self._forget(failure)
-            return failure is not None
+        return self._delete_failed(job_id, is_flushed=False)
+
+    def flush_job(self, job_id: str) -> bool:
+        """Delete the failed job and the `then` callback of its batch. Return whether the job existed."""
+        return self._delete_failed(job_id, is_flushed=True)
 
     def flush(
         self,
@@ -137,7 +137,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
                 old = (failure for failure in old if not failure.job.envelope.stops_partition)
             selected = list(islice(old, min(limit, PORTION)))
             for failure in selected:
-                self._forget(failure)
+                self.flush_job(failure.job.envelope.id)
             return len(selected)
 
     def note_hook(self, job_id: str, hook: Hook) -> None:
@@ -206,9 +206,12 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         self.replace_link(job)
         return None
 
-    def _forget(self, failure: FailedRecord) -> None:
-        del self.failures[failure.job.envelope.id]
-        self.forget_failed(failure.job.envelope)
+    def _delete_failed(self, job_id: str, *, is_flushed: bool) -> bool:
+        with self.lock:
+            failure = self.failures.pop(job_id, None)
+            if failure is not None:
+                self.forget_failed(failure.job.envelope, is_flushed=is_flushed)
+            return failure is not None
 
 
 def _failure_cause(key: str, failures: Sequence[FailedRecord]) -> FailureCause:

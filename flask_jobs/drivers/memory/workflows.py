@@ -189,7 +189,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
         batch.stored = counted(batch.stored, end, again=has_failed_before(envelope), now=self.now())
         return self._push_callbacks(batch_id)
 
-    def forget_failed(self, envelope: Envelope) -> None:
+    def forget_failed(self, envelope: Envelope, *, is_flushed: bool) -> None:
         """Update partition, chain and batch of a failed job that will not be retried."""
         ties = envelope.ties
         if ties is None:
@@ -198,6 +198,8 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             self.advance_partition(ties.partition)
         if ties.batch in self._batches and not ties.is_callback:
             batch = self._batches[ties.batch]
+            if is_flushed:
+                batch.callbacks.pop(Role.THEN, None)
             batch.stored = counted(batch.stored, End.REMOVED, again=True, now=self.now())
             self._push_callbacks(ties.batch)
         else:

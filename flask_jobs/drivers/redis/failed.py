@@ -109,7 +109,11 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
 
     def forget(self, job_id: str) -> bool:
         """Delete the failed job. Returns whether there was one."""
-        return bool(self._scripts.run("forget", 1, job_id))
+        return bool(self._scripts.run("forget", "", 1, job_id))
+
+    def flush_job(self, job_id: str) -> bool:
+        """Delete the failed job and the `then` callback of its batch. Return whether the job existed."""
+        return bool(self._scripts.run("forget", "1", 1, job_id))
 
     def flush(
         self,
@@ -122,7 +126,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         """Delete up to `limit` failed jobs. An index finds the jobs, one script deletes them."""
         until = None if older_than is None else self._scripts.now() - older_than
         for old in self._oldest(queue, None, cause, until=until, limit=limit):
-            forgotten = int(self._scripts.run("forget", len(old), *old))
+            forgotten = int(self._scripts.run("forget", "1", len(old), *old))
             if forgotten:
                 return forgotten
         return 0

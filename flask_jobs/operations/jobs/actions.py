@@ -80,13 +80,15 @@ def forget_jobs(
     by: str | None = None,
     why: str = "",
     result: ActionResult | None = None,
+    in_bulk: bool = False,
 ) -> ActionResult:
-    """Delete failed jobs."""
+    """Delete failed jobs. With `in_bulk`, the `then` callbacks of their batches never run."""
     driver, events = bound.require(StoresFailedJobs), bound.events
+    delete = driver.flush_job if in_bulk else driver.forget
     with _audited(driver, "forget", by, why, result) as report:
         for job_id in _valid(ids, report):
             job = driver.find_failed(job_id)
-            if job is not None and driver.forget(job_id):
+            if job is not None and delete(job_id):
                 events.removed(job, reason="forgotten")
                 report.done.append(job_id)
             else:

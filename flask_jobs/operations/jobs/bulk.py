@@ -106,11 +106,11 @@ def forget_selected(
             return replace(now, is_over=not count).after_deleting(count)
         # The driver was given an age, so it has kept the jobs that stop a partition.
         now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
-        return now.after_deleting(sum(map(driver.forget, ids[:limit])))
+        return now.after_deleting(sum(map(driver.flush_job, ids[:limit])))
 
     def forget(now: Selection) -> Selection:
         now, ids = _next_failed(driver, now, bound.state.serializer.open_fields, skip_stopping=now.is_by_age)
-        return now.after_deleting(len(forget_jobs(bound, ids[: now.chunk_size]).done))
+        return now.after_deleting(len(forget_jobs(bound, ids[: now.chunk_size], in_bulk=True).done))
 
     def report(count: int) -> None:
         bound.events.of_connection.discarded(count, reason="flushed", queue=selection.queue)

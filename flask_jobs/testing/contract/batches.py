@@ -140,6 +140,46 @@ class PruningContract(BatchFixtures):
         assert kept == 0
         assert batches.prune_batches(older_than=0) == 1
 
+    @pytest.mark.parametrize("how", ["all", "by age", "by id"])
+    def test_flushing_the_last_failed_member_does_not_run_then(
+        self, driver: Driver, batches: RunsBatches, how: str
+    ) -> None:
+        assert isinstance(driver, StoresFailedJobs)
+        batches.push_batch(plan := batch(1, allow_failures=True))
+        driver.settle([fail(pop_one(driver))])
+
+        if how == "by id":
+            assert driver.flush_job(plan.members[0].envelope.id)
+        else:
+            assert driver.flush(older_than=0 if how == "by age" else None) == 1
+
+        assert self.called_back(driver) == ["shop.catch", "shop.finally"]
+        assert self.counts(batches, plan) == (0, 0, 0, 1)
+        assert batches.prune_batches(older_than=0) == 1
+
+    def test_after_a_flush_the_other_members_run_and_then_does_not(self, driver: Driver, batches: RunsBatches) -> None:
+        assert isinstance(driver, StoresFailedJobs)
+        batches.push_batch(plan := batch(2, allow_failures=True))
+        driver.settle([fail(pop_one(driver))])
+
+        driver.flush()
+        driver.settle([Ack(pop_one(driver))])
+
+        assert self.stored(batches, plan).cancelled_at is None
+        assert self.called_back(driver) == ["shop.catch", "shop.finally"]
+
+    def test_flushing_a_failed_callback_keeps_then(self, driver: Driver, batches: RunsBatches) -> None:
+        assert isinstance(driver, StoresFailedJobs)
+        batches.push_batch(plan := batch(1, allow_failures=True))
+        driver.settle([fail(pop_one(driver))])
+        driver.settle([fail(pop(driver, "callbacks").reservations[0])])
+        driver.retry(plan.members[0].envelope.id, new_id())
+
+        driver.flush()
+        driver.settle([Ack(pop_one(driver))])
+
+        assert self.called_back(driver) == ["shop.finally", "shop.then"]
+
 
 class RunsBatchesContract(PruningContract):
     """The tests for the capability `RunsBatches`."""
@@ -268,7 +308,7 @@ class RunsBatchesContract(PruningContract):
         driver.settle([fail(pop_one(driver))])
         driver.settle([fail(pop_one(driver))])
         driver.forget(plan.members[0].envelope.id)
-        driver.flush()
+        driver.forget(plan.members[1].envelope.id)
         driver.cancel(plan.members[2].envelope.id)  # type: ignore[attr-defined]
         driver.clear("default")  # type: ignore[attr-defined]
 

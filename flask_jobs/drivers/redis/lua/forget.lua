@@ -1,10 +1,11 @@
 -- Deletes failed jobs. Stops after MAX_BYTES of job data, so that one call never takes long.
 --
--- Arguments: count, job ids.
+-- Arguments: whether to discard the `then` callback of each member's batch (empty for no), count, job ids.
 -- Returns the number of deleted jobs.
 -- uses: common job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records
 -- uses: workflows(unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
 local MAX_BYTES = 8000000
+local is_flushed = next_argument() ~= ''
 local forgotten, bytes = 0, 0
 for _ = 1, next_number() do
   local id = next_argument()
@@ -12,6 +13,10 @@ for _ = 1, next_number() do
   if fields then
     delete_failed(id, fields)
     if fields[TIES] ~= '' then
+      local _, _, _, _, batch, callback = string.match(fields[TIES], TIES_PATTERN)
+      if is_flushed and callback == '' and batch ~= '' and workflows().batch(batch) then
+        call('HDEL', workflows().batch(batch).key, 'then')
+      end
       workflows().job_ended(id, fields[QUEUE], fields[ORIGIN], fields[TIES], 'forgotten')
     end
     forgotten, bytes = forgotten + 1, bytes + #fields[#fields]
