@@ -296,10 +296,11 @@ class Jobs:
         return self.state.dispatcher.cancel(id, options)
 
     def stop(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
-        """Ask the supervisor to interrupt a running job, which then fails permanently with `JobStopped`.
+        """Stop a job that is running or between two attempts. It fails permanently with `JobStopped`.
 
-        Returns False if the job is not running; use `cancel` for a waiting one. The call waits neither for a commit nor
-        for the job, which may still finish before the request reaches it.
+        After True, no further attempt starts. The current one may still succeed, if it finishes before the supervisor
+        interrupts it or its worker has no supervisor. Returns False if the job has ended, or is waiting for its first
+        attempt; use `cancel` for that. The call waits neither for a commit nor for the job.
         """
         from .app_state import BoundConnection
         from .operations.jobs.actions import stop_jobs

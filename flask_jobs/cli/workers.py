@@ -154,9 +154,10 @@ def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool)
     for job_id in by_outcome["ended"]:
         complain(f"{job_id} ended on its own: nothing was stopped.")
     for job_id in by_outcome["running"]:
-        complain(f"{job_id} is still running: its worker has no supervisor, or the supervisor is not responding.")
+        complain(f"{job_id} is still running or waiting for a worker. It fails unless its current attempt succeeds.")
     for job_id in asked.kept:
         complain(f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`.")
     for given in asked.unknown:
         complain(f"No running job has the id {given!r} on connection {target.name!r}.")
-    end_with(output.OK if len(by_outcome["stopped"]) == len(set(whole_ids)) else output.ERROR)
+    is_complete = len(by_outcome["stopped"]) == len(outcomes) and not asked.kept and not asked.unknown
+    end_with(output.OK if is_complete else output.ERROR)

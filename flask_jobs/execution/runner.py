@@ -5,22 +5,25 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from .. import clock, log
 from ..control import JobInterrupted
 from ..driver import Driver, TracksProgress
 from ..envelope import Ack, Fail, Progress, Release, Reservation, Settlement
-from ..errors import JobsError, StoreRefused
+from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..events import log_fields
 from ..redaction import redacting
 from ..registry.options import WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from . import policy
 from .executor import Attempt, Executor
-from .outcome import Done
+from .outcome import Done, Unretryable
 from .pipeline import Timer, never, untimed
+from .stop_requests import StopRequest, read_stop_request, was_released
+from .timeouts import stopped
 
 logger = logging.getLogger(__name__)
 
@@ -33,6 +36,7 @@ class JobRunner:
 
     `defaults` replace options that a job does not set. `timer` enforces time limits. `is_stopping` says whether the
     worker is stopping. `scoreboard` shows the supervisor how far each attempt is. `jitter` gives numbers from 0 to 1.
+    `announced_stops` contains the ids of the jobs for which the supervisor has seen a stop request.
     """
 
     def __init__(
@@ -45,8 +49,10 @@ class JobRunner:
         timer: Timer = untimed,
         is_stopping: Callable[[], bool] = never,
         scoreboard: NullWriter | None = None,
+        announced_stops: Container[str] = (),
     ) -> None:
         self._driver = driver
+        self._announced_stops = announced_stops
         self._progress_driver = driver if isinstance(driver, TracksProgress) else None
         self._executor = executor
         self._jitter = jitter
@@ -60,7 +66,21 @@ class JobRunner:
         return self.decide(held_job, self.attempt(held_job))
 
     def attempt(self, held_job: HeldJob) -> Attempt:
-        """Run the job, unless its batch has been cancelled."""
+        """Run the job, unless it has been stopped or its batch has been cancelled."""
+        reservation = held_job.reservation
+        if not was_released(reservation.history) and reservation.envelope.id not in self._announced_stops:
+            return self._execute(held_job, self._timer)
+        try:
+            request = read_stop_request(self._driver, reservation)
+        except ConnectionLost as error:
+            return self._execute(held_job, _raising(JobInterrupted(f"it is unknown whether it was stopped: {error}")))
+        if request is None:
+            return self._execute(held_job, self._timer)
+        # The executor still rebuilds the job for `failed()`, and notices if an earlier attempt has stored its result.
+        attempt = self._execute(held_job, _raising(stopped(request.by)))
+        return attempt if isinstance(attempt.outcome, Done) else replace(attempt, outcome=_stopped_outcome(request))
+
+    def _execute(self, held_job: HeldJob, timer: Timer) -> Attempt:
         reservation = held_job.reservation
         driver = self._progress_driver
         progress = None if driver is None else ProgressWriter(driver, reservation, self._executor.holds_sqlite_lock)
@@ -68,7 +88,7 @@ class JobRunner:
             reservation,
             driver=self._driver,
             defaults=self._defaults,
-            timer=self._timer,
+            timer=timer,
             is_stopping=self._is_stopping,
             scoreboard=self._scoreboard,
             report=progress or _ignore,
@@ -79,16 +99,14 @@ class JobRunner:
         return attempt
 
     def decide(self, held_job: HeldJob, attempt: Attempt) -> FinishedJob:
-        """Decide how to settle the job after this attempt."""
-        decide = policy.decide if attempt.redactor is None else redacting(attempt.redactor)(policy.decide)
-        settlement = decide(
-            held_job.reservation,
-            attempt.outcome,
-            attempt.options,
-            now=held_job.store_time(),
-            jitter=self._jitter(),
-            seconds=attempt.seconds,
-        )
+        """Decide how to settle the job after this attempt. A stopped job fails instead of being released."""
+        settlement = self._apply_policy(held_job, attempt)
+        if isinstance(settlement, Release):
+            with suppress(ConnectionLost):  # the next attempt checks again before it starts
+                if request := read_stop_request(self._driver, held_job.reservation):
+                    outcome = _stopped_outcome(request, cause=getattr(attempt.outcome, "error", None))
+                    attempt = replace(attempt, outcome=outcome)
+                    settlement = self._apply_policy(held_job, attempt)
         if attempt.checkpoints is not None and isinstance(settlement, Fail):
             try:
                 with redacting(attempt.redactor):
@@ -100,6 +118,32 @@ class JobRunner:
         if not isinstance(settlement, Release):
             attempt.run_undo()
         return FinishedJob(held_job, attempt, settlement)
+
+    def _apply_policy(self, held_job: HeldJob, attempt: Attempt) -> Settlement:
+        decide = policy.decide if attempt.redactor is None else redacting(attempt.redactor)(policy.decide)
+        return decide(
+            held_job.reservation,
+            attempt.outcome,
+            attempt.options,
+            now=held_job.store_time(),
+            jitter=self._jitter(),
+            seconds=attempt.seconds,
+        )
+
+
+def _stopped_outcome(request: StopRequest, *, cause: BaseException | None = None) -> Unretryable:
+    error = stopped(request.by)
+    error.__cause__ = cause
+    return Unretryable(error)
+
+
+def _raising(error: BaseException) -> Timer:
+    """Return a timer that raises `error` instead of calling the middleware and the body."""
+
+    def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
+        raise error
+
+    return timer
 
 
 @dataclass(slots=True)

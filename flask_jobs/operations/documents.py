@@ -11,6 +11,7 @@ from ..execution.attempt_log import OUTCOMES
 from ..scheduling.state import Tick
 from ..serializer.metadata import display_name, tick_of, trace_id
 from ..serializer.serializer import Description
+from ..execution.stop_requests import StopRequest
 from ..stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
 from .findings import Finding
 from .formatting import duration, iso, relative
@@ -19,7 +20,6 @@ from .queues import QueueStatus
 from .records.audit_log import Action
 from .records.finished import EndedJob
 from .records.queue_sizes import QueueRates
-from .records.remote_control import StopRequest
 from .records.stats import JobStats
 from .schedules import ScheduleStatus
 

@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from .. import clock, log
 from ..driver import Driver, KeepsNotes
@@ -18,6 +19,8 @@ from ..operations.records.remote_control import (
     Commands,
     ControlCommand,
     ReceivedCommand,
+    find_stopped_jobs,
+    follow_up_stops,
     read_commands,
 )
 from ..scoreboard.layout import TIMER_STOPPED, ControlFlag, HeldEntry, ThreadView
@@ -57,7 +60,11 @@ class RemoteControl:
         with suppress(ConnectionLost, StoreRefused):  # fetching jobs meets the same error, and logs it
             # Measured first, so that a slow response cannot make a command from before startup look recent.
             lived = clock.monotonic() - self._started_at
-            self._answer = read_commands(self._driver), lived
+            commands = read_commands(self._driver)
+            jobs = find_stopped_jobs(self._driver, commands)
+            self._answer = replace(commands, stops={job_id: commands.stops[job_id] for job_id in jobs}), lived
+            # Last, because on SQLite these writes may wait for the very job that is to be stopped.
+            follow_up_stops(self._driver, jobs.values(), ended=commands.stops.keys() - jobs.keys())
             return True
         return False
 
@@ -85,10 +92,12 @@ class RemoteControl:
     def stop_jobs(self, process: WorkerProcess, *, grace: float) -> bool:
         """Have the worker interrupt the jobs that operators have stopped. Return whether one has outlived the grace."""
         stops, is_late = self._answer[0].stops, False
+        # A prefetched job returns to its queue without a history, so no worker would check it.
+        process.announce_stops(stops)
         for view in process.views() if stops else ():
             job = view.current_job
             stop = None if job is None else stops.get(job.id)
-            if job is None or stop is None or not stop.covers(job.attempt) or _has_returned(view, job):
+            if job is None or stop is None or _has_returned(view, job):
                 continue
             if job.receipt not in process.stopped:
                 log.write(logger, logging.WARNING, "%s: stopped by %s.", names_of([job]), plain(stop.by))

@@ -21,7 +21,7 @@ from .. import clock, log
 from ..background import CallThread
 from ..control import JobTimeout
 from ..driver import Driver, KeepsRecords, StoresFailedJobs
-from ..envelope import Ack, Fail, Hook, Reservation, Settled
+from ..envelope import Ack, Fail, Hook, Release, Reservation, Settled
 from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreRefused, WorkerDied
 from ..events import JobEvents
 from ..execution import policy
@@ -29,6 +29,7 @@ from ..execution.attempt_log import AttemptLog
 from ..execution.executor import Attempt, AttemptAndSettlement
 from ..execution.outcome import Died, Done, Interrupted, Outcome, Skipped, TimedOut, Unretryable
 from ..execution.reporter import LEASE_PASSED, OutcomeReporter
+from ..execution.stop_requests import read_stop_request
 from ..execution.timeouts import stopped
 from ..registry.options import JobOptions, WorkerDefaults, resolve
 from ..scoreboard.layout import TIMER_STOPPED, HeldEntry, JobStage, ThreadView
@@ -204,9 +205,11 @@ class Rescuer:
             began = running.began
             options = JobOptions.from_json(running.options) if running.options else options
         seconds = dead_worker.died_at - began
-        settlement = policy.decide(
-            reservation, outcome, options, now=reservation.now, jitter=random.random(), seconds=seconds or None
-        )
+        decide = partial(policy.decide, now=reservation.now, jitter=random.random(), seconds=seconds or None)
+        settlement = decide(reservation, outcome, options)
+        if isinstance(settlement, Release) and (request := read_stop_request(self._driver, reservation)):
+            outcome = Unretryable(stopped(request.by))
+            settlement = decide(reservation, outcome, options)
         if isinstance(settlement, Fail) and self._has_finished(reservation):
             outcome, settlement = Done(), Ack(reservation)
         started_at = (reservation.now or clock.now()) - (clock.monotonic() - began)

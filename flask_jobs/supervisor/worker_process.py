@@ -63,6 +63,7 @@ class WorkerProcess:
         self._done: int | None = None
         self._requested_hooks: deque[str] = deque()
         self._hook_calls = 0
+        self._announced_stops: set[str] = set()
         self.stopped: dict[str, str] = {}
         """By receipt, the jobs that the worker was asked to stop, and who has asked for that."""
 
@@ -227,6 +228,13 @@ class WorkerProcess:
         self.stopped[job.receipt] = by
         with contextlib.suppress(OSError):
             os.write(self._pipe, stop_request(job.receipt, by))
+
+    def announce_stops(self, job_ids: Iterable[str]) -> None:
+        """Have the worker check for a stop request before it starts these jobs. A full pipe delays the rest."""
+        with contextlib.suppress(OSError):
+            for job_id in set(job_ids) - self._announced_stops:
+                os.write(self._pipe, stop_request(job_id, ""))
+                self._announced_stops.add(job_id)
 
     @property
     def pending_hooks(self) -> deque[str]:

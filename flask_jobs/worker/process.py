@@ -96,7 +96,7 @@ class SupervisorPipe:
     """Reads what the supervisor requests, and notices when the supervisor is gone.
 
     `hook_requests` are ids of jobs whose `failed()` is to be called. `stop_requests` has by receipt the jobs to
-    stop, and who has asked for that.
+    stop, and who has asked for that. It also has the ids of jobs that must not start, each with an empty name.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -143,7 +143,8 @@ class SupervisorPipe:
         self.hook_requests.extend(line.decode() for line in lines if not line.startswith(_STOP_REQUEST))
         if stops := [json.loads(line) for line in lines if line.startswith(_STOP_REQUEST)]:
             self.stop_requests.update(stops)
-            self.on_stop_request()
+            if any(by for _, by in stops):  # an announcement must not send a signal to an unrelated job
+                self.on_stop_request()
         return bool(data)
 
 

@@ -365,6 +365,7 @@ def build_worker(
         timer=job_timer,
         is_stopping=lambda: worker.is_stopping,  # called only while the worker runs, when `worker` below is set
         scoreboard=scoreboard,
+        announced_stops=context.stop_requests,
     )
     hooks = FailedHooks(
         driver,

@@ -15,6 +15,7 @@ from flask_jobs.drivers.brokers.intake import SENT_AND_STORED
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.envelope import At
 from flask_jobs.events import ConnectionEvents
+from flask_jobs.execution.stop_requests import StopRequest
 from flask_jobs.operations.jobs.lookup import id_of_retry
 from flask_jobs.operations.records.audit_log import read_actions
 from flask_jobs.operations.records.deploys import Deploy, read_deploys
@@ -28,7 +29,7 @@ from flask_jobs.operations.records.heartbeats import (
 )
 from flask_jobs.operations.records.notes import NoteStore
 from flask_jobs.operations.records.queue_sizes import read_queue_sizes
-from flask_jobs.operations.records.remote_control import StopRequest, read_commands
+from flask_jobs.operations.records.remote_control import read_commands
 from flask_jobs.operations.records.stats import read_rows, read_stats, sum_rows, sum_stats
 from flask_jobs.pushes import Note
 from flask_jobs.scheduling.scheduler import read_notes
@@ -86,7 +87,7 @@ def test_a_heartbeat_is_read(driver: MemoryDriver) -> None:
 def test_control_commands_are_read(driver: MemoryDriver) -> None:
     commands = read_commands(driver)
 
-    assert commands.stops == {RUNNING: StopRequest(RUNNING, 1, "cy")}
+    assert commands.stops == {RUNNING: StopRequest(RUNNING, "cy")}
     assert {(each.command.value, each.supervisor, each.pid, each.by) for each in commands.workers} == {
         ("pause", read_heartbeats(driver)[0].key, 41, "ann"),
         ("restart", "*", None, "bob"),

@@ -13,6 +13,7 @@ from ... import validation
 from ...app_state import BoundConnection
 from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs
 from ...errors import InvalidArgument, KeyHeld
+from ...execution.stop_requests import was_released
 from ...ids import new_id
 from ...operator_capabilities import Promotable
 from ...stored import State, StoredJob
@@ -141,16 +142,17 @@ def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None =
 
 
 def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str = "") -> ActionResult:
-    """Ask the supervisors to stop running jobs. Each fails permanently, with an error that names `by`.
+    """Stop jobs that are running or between two attempts. Each fails permanently, with an error that names `by`.
 
-    Jobs in `done` may still finish before the request reaches them. Jobs in `kept` are not running.
+    The current attempt of a job in `done` may still succeed before the request reaches it. Jobs in `kept` are waiting
+    for their first attempt.
     """
     driver, notes = bound.require(Inspectable), bound.require(KeepsNotes, "stop running jobs")
     report, running = ActionResult(), list[StoredJob]()
     for job_id in _valid(ids, report):
         if (job := driver.find(job_id)) is None:
             report.unknown.append(job_id)
-        elif job.state is State.RESERVED:
+        elif job.state is State.RESERVED or was_released(job.history):
             running.append(job)
         else:
             report.keep(job_id, "The job is not running.")

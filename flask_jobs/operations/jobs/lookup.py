@@ -12,6 +12,7 @@ from ... import clock
 from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsChains, StoresFailedJobs
 from ...envelope import Event
 from ...errors import ConnectionLost, StoreRefused
+from ...execution.stop_requests import StopRequest
 from ...ids import new_id
 from ...stored import State, StoredChain, StoredJob, StoredRecord
 from ..queues import read_pauses, similar_served_queue
@@ -19,7 +20,7 @@ from ..records.audit_log import Action, actions_on
 from ..records.finished import EndedJob, find_finished
 from ..records.heartbeats import is_served
 from ..records.notes import RETRIED_IDS, NoteStore
-from ..records.remote_control import StopRequest, read_commands
+from ..records.remote_control import read_commands
 from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 

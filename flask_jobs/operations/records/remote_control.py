@@ -1,18 +1,20 @@
 """Remote control: commands to pause, resume, shut down or restart workers, and requests to stop a job.
 
-A command is a note that expires after a minute. Supervisors poll for them every two seconds.
+A command is a note that expires after a minute; a stop request lasts until its job has ended. Supervisors poll for
+both every two seconds.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
 from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
 from ...errors import InvalidArgument
-from ...execution.policy import YIELDED
+from ...execution.stop_requests import KEY_PREFIX, StopRequest
+from ...operator_capabilities import Promotable
 from ...stored import State, StoredJob, StoredNote
 from .audit_log import Action, record_action
 from .heartbeats import SupervisorReport, WorkerReport, read_heartbeats
@@ -20,9 +22,7 @@ from .notes import CONTROL_COMMANDS, NoteStore
 
 _MAX_COMMANDS = 1_000
 
-# Keys are ``stop/JOB_ID``, ``SUPERVISOR/all`` or ``SUPERVISOR/PID``.
-_STOP = "stop/"
-
+# Keys of commands are ``SUPERVISOR/all`` or ``SUPERVISOR/PID``.
 EVERY_SUPERVISOR = "*"
 """The broadcast address."""
 
@@ -56,19 +56,6 @@ class ReceivedCommand:
 
 
 @dataclass(frozen=True, slots=True)
-class StopRequest:
-    """A request to stop one attempt of a job."""
-
-    job_id: str
-    attempt: int
-    by: str
-
-    def covers(self, attempt: int) -> bool:
-        """Whether this is the requested attempt, or its continuation: yielding resets the attempt number."""
-        return attempt <= self.attempt
-
-
-@dataclass(frozen=True, slots=True)
 class Commands:
     """The pending worker commands, oldest first, and the stop requests by job id."""
 
@@ -76,10 +63,9 @@ class Commands:
     stops: Mapping[str, StopRequest] = field(default_factory=dict)
 
     def stop_of(self, job: StoredJob) -> StopRequest | None:
-        """Return the stop request for the job's running attempt, also while that has yielded."""
+        """Return the stop request for this job, or None."""
         stop = self.stops.get(job.envelope.id)
-        is_active = job.state is State.RESERVED or (bool(job.history) and job.history[-1].reason == YIELDED)
-        return stop if stop is not None and is_active and stop.covers(job.counters.attempts) else None
+        return stop if stop is not None and stop.applies_to(job) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,16 +120,34 @@ def broadcast_restart(driver: Driver, *, by: str) -> None:
 def read_commands(driver: Driver) -> Commands:
     """Read all pending commands."""
     notes = NoteStore(driver).newest(CONTROL_COMMANDS, limit=_MAX_COMMANDS)
-    stops = [stop for note in notes if note.key.startswith(_STOP) and (stop := _stop(note)) is not None]
+    stops = [stop for note in notes if (stop := StopRequest.parse(note)) is not None]
     workers = [command for note in notes if (command := _received(note)) is not None]
     return Commands(workers[::-1], {stop.job_id: stop for stop in stops})
 
 
-def request_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, by: str) -> None:
-    """Ask the supervisors to stop the current attempts of these jobs."""
-    texts = {job.envelope.id: json.dumps({"attempt": job.counters.attempts, "by": by}) for job in jobs}
-    if texts:
-        driver.write_notes([CONTROL_COMMANDS.note(_STOP + job_id, text) for job_id, text in texts.items()])
+def request_stops(driver: KeepsNotes, jobs: Sequence[StoredJob], *, by: str) -> None:
+    """Store requests to stop these jobs."""
+    if jobs:
+        driver.write_notes([StopRequest(job.envelope.id, by, job.pushed_at).to_note() for job in jobs])
+    if isinstance(driver, Promotable):
+        # After the write, and for running jobs too: a worker may just have released one with a long backoff.
+        for job in jobs:
+            driver.promote(job.envelope.id)
+
+
+def find_stopped_jobs(driver: Driver, commands: Commands) -> dict[str, StoredJob]:
+    """Return by id the jobs that have a stop request and have not ended."""
+    found = map(driver.find_in_store, commands.stops) if isinstance(driver, Inspectable) else ()
+    return {job.envelope.id: job for job in found if job is not None and commands.stop_of(job)}
+
+
+def follow_up_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, ended: Collection[str]) -> None:
+    """Make stopped jobs due, so that a worker fails them now, and delete the requests for the `ended` job ids."""
+    for job in jobs:
+        if job.state is State.DELAYED and isinstance(driver, Promotable):
+            driver.promote(job.envelope.id)
+    if ended:
+        driver.delete_notes(CONTROL_COMMANDS.name, [KEY_PREFIX + job_id for job_id in ended])
 
 
 class StopOutcome(Enum):
@@ -156,13 +160,10 @@ class StopOutcome(Enum):
 
 
 def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
-    """Return the result of a stop request, and withdraw the request if the attempt is over."""
-    job, commands = driver.find(job_id), read_commands(driver)
-    if job is not None and commands.stop_of(job) is not None:
+    """Return the result of a stop request."""
+    if driver.find_in_store(job_id) is not None:
         return StopOutcome.RUNNING
-    if job_id in commands.stops and isinstance(driver, KeepsNotes):
-        driver.delete_notes(CONTROL_COMMANDS.name, [_STOP + job_id])
-    failed = driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else None
+    failed = driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None
     was_stopped = failed is not None and failed.error.type.endswith(".JobStopped")
     return StopOutcome.STOPPED if was_stopped else StopOutcome.ENDED
 
@@ -178,13 +179,5 @@ def _received(note: StoredNote) -> ReceivedCommand | None:
         values, (supervisor, _, pid) = json.loads(note.text), note.key.rpartition("/")
         command, pid_ = ControlCommand(values["order"]), None if pid == "all" else int(pid)
         return ReceivedCommand((note.key, note.at), supervisor, command, pid_, str(values["by"]), note.age)
-    except (ValueError, KeyError, TypeError):
-        return None
-
-
-def _stop(note: StoredNote) -> StopRequest | None:
-    try:
-        values = json.loads(note.text)
-        return StopRequest(note.key.removeprefix(_STOP), int(values["attempt"]), str(values["by"]))
     except (ValueError, KeyError, TypeError):
         return None

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.cli import workers as module
-from flask_jobs.envelope import NOW, Counters, Entry, Event, Release
+from flask_jobs.envelope import NOW, Ack, Counters, Entry, Event, Release
 from tests.support.servers import own_prefix, required_redis
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
@@ -117,7 +117,7 @@ def test_a_job_that_does_not_run_is_not_stopped(shop: Any) -> None:
     }
 
 
-def test_a_job_that_ends_meanwhile_is_reported_and_its_next_attempt_is_left_alone(
+def test_a_job_that_is_released_meanwhile_fails_instead_of_starting_again(
     shop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job_id = shop.dispatch(shop.module.Note("second attempt"))
@@ -126,15 +126,29 @@ def test_a_job_that_ends_meanwhile_is_reported_and_its_next_attempt_is_left_alon
     def return_it(seconds: float) -> None:
         with shop.driver() as driver:
             driver.settle([Release(reserved, NOW, Counters(attempts=1), Entry(Event.RELEASED, reserved.now, 1))])
+        monkeypatch.undo()
+        with shop.running("work", "--stop-when-empty") as process:
+            assert process.wait(40) == 0
 
     monkeypatch.setattr(module.time, "sleep", return_it)
+    document = shop.json("stop", job_id)
+
+    assert document["stopped"] == [job_id]
+    assert shop.notes == []
+
+
+def test_a_job_that_succeeds_meanwhile_is_reported(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    job_id = shop.dispatch(shop.module.Note("x"))
+    (reserved,) = shop.reserve()
+
+    def acknowledge(seconds: float) -> None:
+        with shop.driver() as driver:
+            driver.settle([Ack(reserved)])
+
+    monkeypatch.setattr(module.time, "sleep", acknowledge)
     document = shop.json("stop", job_id, exit_code=1)
-    monkeypatch.undo()
-    with shop.running("work", "--stop-when-empty") as process:
-        assert process.wait(40) == 0
 
     assert (document["stopped"], document["ended"]) == ([], [job_id])
-    assert shop.notes == ["second attempt"]
 
 
 def test_workers_pause_resume_and_leave_as_they_are_told(shop: Any) -> None:

@@ -1,0 +1,71 @@
+"""Requests to stop a job. A request is a note that applies to every attempt, until the job has ended.
+
+Supervisors poll for requests and interrupt running jobs. A worker looks one up only before it releases a job and
+before it starts a job again, so a job that succeeds at once costs no query.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from ..driver import Driver, KeepsNotes
+from ..envelope import Entry, Event, Reservation
+from ..errors import SchemaMissing, StoreRefused
+from ..pushes import Note
+from ..stored import StoredJob, StoredNote
+
+# The kind of the remote control commands, so that one poll reads both.
+NOTE_KIND, KEY_PREFIX = "orders", "stop/"
+
+_RETENTION = 30 * 86_400.0
+
+# Supervisors of earlier releases interrupt the attempts up to this number.
+_EVERY_ATTEMPT = 2**31 - 1
+
+
+@dataclass(frozen=True, slots=True)
+class StopRequest:
+    """A request to stop a job. `pushed_at` is the job's, or None in a request from an earlier release."""
+
+    job_id: str
+    by: str
+    pushed_at: float | None = None
+
+    @classmethod
+    def parse(cls, note: StoredNote) -> StopRequest | None:
+        """Return the request in this note, or None if it is another command or is unreadable."""
+        if not note.key.startswith(KEY_PREFIX):
+            return None
+        try:
+            values = json.loads(note.text)
+            return cls(note.key.removeprefix(KEY_PREFIX), str(values["by"]), values.get("pushed_at"))
+        except (ValueError, KeyError, TypeError):
+            return None
+
+    def to_note(self) -> Note:
+        """Return the note that stores this request."""
+        text = json.dumps({"attempt": _EVERY_ATTEMPT, "by": self.by, "pushed_at": self.pushed_at})
+        return Note(NOTE_KIND, KEY_PREFIX + self.job_id, text, _RETENTION)
+
+    def applies_to(self, job: StoredJob | Reservation) -> bool:
+        """Whether the request is for this job, and not for an earlier one with the same id."""
+        return self.pushed_at in (None, job.pushed_at)
+
+
+def read_stop_request(driver: Driver, reservation: Reservation) -> StopRequest | None:
+    """Return the request to stop this job, or None. Raises `ConnectionLost` if the store is unavailable."""
+    note = None
+    # Retries must keep working without the notes table, or without the privilege to read it.
+    with suppress(SchemaMissing, StoreRefused):
+        if isinstance(driver, KeepsNotes):
+            note = driver.find_note(NOTE_KIND, KEY_PREFIX + reservation.envelope.id)
+    request = None if note is None else StopRequest.parse(note)
+    return request if request is not None and request.applies_to(reservation) else None
+
+
+def was_released(history: Sequence[Entry]) -> bool:
+    """Whether the job with this history has returned from a worker to its queue. A manual retry is a new job."""
+    return bool(history) and history[-1].event is not Event.RETRIED
