@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import click
 
+from ..dispatch.cancellation import find_latest
 from ..driver import Clearable, Inspectable
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
 from ..operations.jobs.bulk import cancel_selected
@@ -153,7 +154,7 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
 def _waiting_job(driver: Inspectable, given: str, report: RemovalReport) -> StoredJob | None:
     """Return the waiting job with this id. Unknown and running jobs are added to the report, and return None."""
     job_id = normalized_id(given)
-    job = None if job_id is None else driver.find(job_id)
+    job = None if job_id is None else find_latest(driver, job_id)
     if job is None:
         report.unknown.append(given)
     elif job.state is State.RESERVED:

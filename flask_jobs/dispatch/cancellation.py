@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from ..driver import CancelsWithin, Inspectable, RunsInline
+from ..driver import CancelsWithin, Driver, Inspectable, KeepsRecords, RunsInline
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents
 from ..pushes import BatchPush, Push, pushes_in
@@ -36,6 +36,11 @@ class PendingCancel:
     removed: Sequence[Push] = ()
     is_done: bool = False
 
+    @property
+    def job_id(self) -> str:
+        """The id under which the job is stored. After a manual retry it differs from the id that the caller gave."""
+        return self.answer.id if self.found is None else self.found.envelope.id
+
 
 Pending = PendingPush | PendingCancel
 """What can wait for the commit of a transaction."""
@@ -53,15 +58,29 @@ def separate(pending: Iterable[Pending]) -> tuple[list[PendingPush], list[Pendin
     return pushes, cancels
 
 
+def latest_id(driver: Driver, job_id: str) -> str:
+    """Return the id of the job's latest manual retry if its record names one, else `job_id`."""
+    record = driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
+    return job_id if record is None else record.job_id
+
+
+def find_latest(driver: Inspectable, job_id: str) -> StoredJob | None:
+    """Return the stored job with this id, or else its latest manual retry."""
+    if (job := driver.find(job_id)) is not None:
+        return job
+    retry_id = latest_id(driver, job_id)
+    return None if retry_id == job_id else driver.find(retry_id)
+
+
 def cancel_now(cancel: PendingCancel) -> CancelStatus:
     """Remove the job from its store, and return what happened."""
-    driver, job_id = _inspectable(cancel), cancel.answer.id
-    cancel.found = None if driver is None else driver.find(job_id)
+    driver = _inspectable(cancel)
+    cancel.found = None if driver is None else find_latest(driver, cancel.answer.id)
     if driver is None or cancel.found is None:
         return CancelStatus.UNKNOWN
-    if driver.cancel(job_id):
+    if driver.cancel(cancel.job_id):
         return CancelStatus.CANCELLED
-    return CancelStatus.UNKNOWN if driver.find(job_id) is None else CancelStatus.RUNNING
+    return CancelStatus.UNKNOWN if driver.find(cancel.job_id) is None else CancelStatus.RUNNING
 
 
 def cancel_within(connection: sa.Connection, cancels: Sequence[PendingCancel]) -> None:
@@ -71,7 +90,7 @@ def cancel_within(connection: sa.Connection, cancels: Sequence[PendingCancel]) -
         raise CapabilityMissing(
             f"The connection {named.settings.name!r} cannot cancel jobs in a transaction of the app."
         )
-    found = named.driver.cancel_within(connection, [cancel.answer.id for cancel in cancels])
+    found = named.driver.cancel_within(connection, [cancel.job_id for cancel in cancels])
     for cancel, is_done in zip(cancels, found, strict=True):
         cancel.is_done = is_done
 
@@ -93,7 +112,7 @@ def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
 def find_status(cancel: PendingCancel) -> CancelStatus:
     """Look whether the job waits in its store, so that the commit can cancel it. Changes nothing."""
     driver = _inspectable(cancel)
-    cancel.found = None if driver is None else driver.find(cancel.answer.id)
+    cancel.found = None if driver is None else find_latest(driver, cancel.answer.id)
     if cancel.found is None:
         return CancelStatus.UNKNOWN
     return CancelStatus.RUNNING if cancel.found.state is State.RESERVED else CancelStatus.DEFERRED

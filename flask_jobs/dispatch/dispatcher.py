@@ -152,6 +152,8 @@ class Dispatcher:
             raise CapabilityMissing(f"The connection {connection.settings.name!r} cannot run delayed jobs immediately.")
         self.require_free_lock(connection, self.session_for(options))
         was_delayed = connection.driver.promote(job_id)
+        if not was_delayed and (retry_id := cancellation.latest_id(connection.driver, job_id)) != job_id:
+            job_id, was_delayed = retry_id, connection.driver.promote(retry_id)
         if was_delayed:
             self._events(connection.settings.name).of_connection.promoted(job_id)
         return was_delayed
@@ -347,7 +349,7 @@ class Dispatcher:
             if other.connection.settings.name != push.connection.settings.name:
                 continue
             if isinstance(other, PendingCancel):
-                cancelled.add(other.answer.id)
+                cancelled.add(other.job_id)
                 holder = None if holder in cancelled else holder
             elif holder is None and (taken := unique_key_of(other.package)) and taken.digest == key.digest:
                 holder = answered_pushes(other.package)[0].envelope.id

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from ... import validation
 from ...app_state import BoundConnection
+from ...dispatch.cancellation import find_latest
 from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs
 from ...errors import InvalidArgument, KeyHeld
 from ...execution.stop_requests import was_released
@@ -108,12 +109,11 @@ def cancel_jobs(
     """Delete waiting jobs."""
     driver, events = bound.require(Inspectable), bound.events
     with _audited(driver, "cancel", by, why, result) as report:
-        for job_id in _valid(ids, report):
-            job = driver.find(job_id)
-            if job is not None and driver.cancel(job_id):
+        for job_id, job in _stored(driver, ids, report):
+            if driver.cancel(job_id):
                 events.removed(job, reason="cancelled")
                 report.done.append(job_id)
-            elif job is not None and driver.find(job_id) is not None:
+            elif driver.find(job_id) is not None:
                 report.keep(job_id, RUNS)
             else:
                 report.unknown.append(job_id)
@@ -126,11 +126,8 @@ def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None =
     promotable = bound.require(Promotable, "run delayed jobs at once")
     events = bound.events.of_connection
     with _audited(driver, "run-now", by, why) as report:
-        for job_id in _valid(ids, report):
-            job = driver.find(job_id)
-            if job is None:
-                report.unknown.append(job_id)
-            elif job.state is State.RESERVED:
+        for job_id, job in _stored(driver, ids, report):
+            if job.state is State.RESERVED:
                 report.keep(job_id, RUNS)
             elif job.state is State.WAITING:
                 report.keep(job_id, IN_PARTITION)
@@ -149,10 +146,8 @@ def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str =
     """
     driver, notes = bound.require(Inspectable), bound.require(KeepsNotes, "stop running jobs")
     report, running = ActionResult(), list[StoredJob]()
-    for job_id in _valid(ids, report):
-        if (job := driver.find(job_id)) is None:
-            report.unknown.append(job_id)
-        elif job.state is State.RESERVED or was_released(job.history):
+    for job_id, job in _stored(driver, ids, report):
+        if job.state is State.RESERVED or was_released(job.history):
             running.append(job)
         else:
             report.keep(job_id, "The job is not running.")
@@ -211,6 +206,15 @@ def _audited(
             refused = "" if report.done else report.reasons[ids[0]]
             action = Action(by, what, subject_of(ids), len(report.done), tuple(ids), why, refused)
             record_action(driver, replace(action, new_ids=tuple(report.new_ids)))
+
+
+def _stored(driver: Inspectable, ids: Iterable[str], result: ActionResult) -> Iterator[tuple[str, StoredJob]]:
+    """Yield each stored job with its current id, following manual retries. Other ids are reported as unknown."""
+    for job_id in _valid(ids, result):
+        if (job := find_latest(driver, job_id)) is None:
+            result.unknown.append(job_id)
+        else:
+            yield job.envelope.id, job
 
 
 def _valid(ids: Iterable[str], result: ActionResult) -> Iterator[str]:
