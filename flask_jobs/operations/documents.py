@@ -8,10 +8,10 @@ from typing import Any
 from ..causes import place_of
 from ..envelope import Counters, Entry, Envelope, Event, Progress, Ties
 from ..execution.attempt_log import OUTCOMES
+from ..execution.stop_requests import StopRequest
 from ..scheduling.state import Tick
 from ..serializer.metadata import display_name, tick_of, trace_id
 from ..serializer.serializer import Description
-from ..execution.stop_requests import StopRequest
 from ..stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
 from .findings import Finding
 from .formatting import duration, iso, relative
