@@ -124,6 +124,8 @@ class FailedHooks:
 
 def _may_have_hook(attempt: Attempt) -> bool:
     if attempt.job is None:
+        if isinstance(attempt.outcome, Unretryable) and isinstance(attempt.outcome.error, JobStopped):
+            return True
         # A job that failed because it cannot be rebuilt cannot be rebuilt for its hook either.
         return not isinstance(attempt.outcome, Unretryable | NewerThanWorker | UnknownJobName)
     return type(attempt.job).failed is not Job.failed

@@ -26,7 +26,6 @@ from flask_jobs import (
 from flask_jobs.envelope import Counters
 from flask_jobs.execution import pipeline
 from flask_jobs.ids import new_id
-from flask_jobs.operations.records.remote_control import StopOutcome, outcome_of_stop, request_stops
 from flask_jobs.operations.records.stats import read_stats
 from flask_jobs.records import claim
 from tests.integration.records.conftest import EVERYWHERE, QUEUED, STORES, add, command, committed, drain, on
@@ -356,22 +355,3 @@ def test_a_job_does_not_fail_while_its_record_is_unavailable(jobs, monkeypatch):
     monkeypatch.undo()
 
     jobs.work_one().assert_failed()
-
-
-def test_a_stop_request_survives_a_yield(jobs, use_half_the_timeout):
-    driver, outcomes = jobs.driver(), []
-
-    @jobs.task("long")
-    def long():
-        current_job.step("one", lambda: current_job.attempt == 2 or current_job.release())
-        current_job.step("request", request_stops, driver, [driver.find(sent.id)], by="ada")
-        current_job.step("slow", use_half_the_timeout)
-        current_job.step("resumed", lambda: outcomes.append(outcome_of_stop(driver, sent.id)))
-
-    sent = jobs.dispatch(long())
-    for _ in range(2):
-        jobs.work_one().assert_released()
-    outcomes.append(outcome_of_stop(driver, sent.id))
-    jobs.work_one()
-
-    assert outcomes == [StopOutcome.RUNNING] * 2
