@@ -83,6 +83,13 @@ class TestSubject:
 def test_timed(): pass
 """
 
+ALWAYS_SAMPLED = """
+import pytest
+
+@pytest.mark.parametrize("store", ["sqlite", pytest.param("redis", marks=[pytest.mark.slow, pytest.mark.sampled])])
+def test_everywhere(store): pass
+"""
+
 
 @pytest.fixture
 def start_pytest(tmp_path):
@@ -146,3 +153,10 @@ def test_rotations_cover_all_variants_and_slow_tests_except_timed_ones(start_pyt
 
     assert len(first) == len(second)
     assert sorted(first + second) == ["test_one", "test_quick[redis]", "test_quick[sqlite]", "test_two"]
+
+
+@pytest.mark.parametrize("number", ["1", "2"])
+def test_a_variant_that_marks_itself_sampled_does_not_rotate_with_the_others(start_pytest, number):
+    run = start_pytest(ALWAYS_SAMPLED, "--collect-only", "-m", "not repeated", NUMBER=number)
+
+    assert run.communicate(timeout=60)[0].count("::test_everywhere") == 2

@@ -51,10 +51,12 @@ class Rotation:
 def _group_variants(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]]:
     """Group tests that differ only in their store or, with real processes, in any parameter.
 
-    Contract tests are left out, because every store has to pass them.
+    Contract tests are left out, because every store has to pass them. So are tests that mark themselves `sampled`.
     """
     groups = defaultdict(list)
     for item in items:
+        if item.get_closest_marker("sampled"):
+            continue
         path, _, parameters = item.nodeid.partition("[")
         if path.startswith(("tests/chaos/", "tests/faults/")):
             groups[path].append(item)
