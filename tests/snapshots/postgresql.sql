@@ -152,6 +152,64 @@ VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
     :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
 ON CONFLICT DO NOTHING;
 
+-- push_within: stores up to 1,000 jobs with newly generated ids.
+-- [PostgresqlJobInserter._store_all_new]
+--   :rows  JSON: the jobs, each with the arguments that are not 0, '' or NULL
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM given g
+    ORDER BY g.place
+    ON CONFLICT (id) DO NOTHING
+    RETURNING id
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
+
+-- push_within: stores up to 1,000 jobs with newly generated ids.
+-- [PostgresqlJobInserter._store_all_new]
+--   :rows  JSON: the jobs, each with the arguments that are not 0, '' or NULL
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM given g
+    ORDER BY g.place
+    ON CONFLICT DO NOTHING
+    RETURNING id
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
+
 -- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
 -- [PostgresqlJobInserter._store]
 --   :rows    JSON: the jobs, each with the arguments that are not 0, '' or NULL

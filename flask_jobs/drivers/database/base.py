@@ -308,10 +308,10 @@ class DatabaseBase(Driver):
             # A rollback of the app removes tables that are created here, so `_ready` stays false.
             if place is None and not self._ready:
                 self._make_tables_within(connection)
-            transaction = AppTransaction(connection, place)
-            yield transaction
-            if transaction.partitions and self.dialect.has_one_writer:
-                self.partitions.advance(transaction)
+            with AppTransaction(connection, self.dialect, place) as transaction:
+                yield transaction
+                if transaction.partitions and self.dialect.has_one_writer:
+                    self.partitions.advance(transaction)
 
     def _find_schema(self) -> str | None:
         """Return the schema in which workers find the tables; None if every connection finds the same tables."""

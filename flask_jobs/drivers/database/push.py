@@ -234,6 +234,12 @@ def have_ties(pushes: Sequence[Push]) -> bool:
     return any(push.envelope.ties is not None for push in pushes)
 
 
+def have_unused_ids(transaction: Transaction, pushes: Sequence[Push]) -> bool:
+    """Whether the ids are known to be unused, so that they need no lookup."""
+    # In the driver's own transaction, a generated id may belong to a push that is repeated after a lost reply.
+    return not isinstance(transaction, OwnTransaction) and all(push.has_new_id for push in pushes)
+
+
 def _is_due_now(push: Push) -> bool:
     return isinstance(push.due, After) and push.due.seconds <= 0
 

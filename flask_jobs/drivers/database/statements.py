@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any, Protocol, TypeVar
@@ -242,15 +243,18 @@ PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
 """The parameter styles of the app's Python driver for which a statement can be adapted."""
 
 
-class AppTransaction:
+class AppTransaction(ExitStack):
     """Runs statements in the app's own transaction, so that the app's logs and counters see them.
 
     `schema` is the schema with the tables of jobs. The transaction itself may use another schema, such as that of a
-    tenant.
+    tenant. Indexes are forced from the first statement that searches a table until the end of the `with` block.
     """
 
-    def __init__(self, connection: sa.Connection, schema: str | None = None) -> None:
+    def __init__(self, connection: sa.Connection, dialect: Dialect, schema: str | None = None) -> None:
+        super().__init__()
         self._connection = connection
+        self._dialect = dialect
+        self._forces_indexes = False
         self._schema = schema
         self._by_position = connection.dialect.paramstyle == "format"
         self.partitions: dict[int, str] = {}
@@ -260,7 +264,7 @@ class AppTransaction:
         return self._execute(statement, parameters).rowcount
 
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
-        adapted = self._adapt(statement)
+        adapted = self._prepare(statement)
         bound = list(adapted.bind_all(rows, self._now))
         return self._connection.exec_driver_sql(adapted.text, bound).rowcount
 
@@ -268,15 +272,20 @@ class AppTransaction:
         return [tuple(row) for row in self._execute(statement, parameters)]
 
     def _execute(self, statement: Statement, parameters: Parameters) -> sa.CursorResult[Any]:
-        adapted = self._adapt(statement)
+        adapted = self._prepare(statement)
         return self._connection.exec_driver_sql(adapted.text, adapted.bind(parameters, self._now))
 
-    def _adapt(self, statement: Statement) -> Statement:
+    def _prepare(self, statement: Statement) -> Statement:
+        if not self._forces_indexes and _SEARCH.search(statement.text):
+            self.enter_context(self._dialect.forcing_indexes(self._connection))
+            self._forces_indexes = True
         return _adapt(statement.text, statement.names, self._schema, by_position=self._by_position)
 
 
 # Finds the names of our tables, but not the channel 'flask_jobs' and not longer names that contain a table's name.
 _TABLE = re.compile(rf"(?<![\w.'])({'|'.join(sorted(metadata.tables, key=len, reverse=True))})(?![\w'])")
+
+_SEARCH = re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs")
 
 
 @lru_cache(maxsize=64)

@@ -197,6 +197,10 @@ class Dialect(ABC):
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         """Make sure that the app's connection is in a transaction, which then includes the creation of tables."""
 
+    def forcing_indexes(self, connection: sa.Connection) -> AbstractContextManager[None]:
+        """Within the block, make the app's transaction use indexes even if statistics say that a table is small."""
+        return NO_CHANGE
+
     def skip_locked(self, select: Select) -> Select:
         """Lock the selected rows until the transaction ends, and skip rows that another transaction has locked."""
         return select.with_for_update(skip_locked=True)

@@ -16,7 +16,17 @@ from .....envelope import Envelope
 from .....errors import StoreRefused
 from .....pushes import Push, Pushed
 from ...base import DatabaseBase
-from ...push import JobInserter, have_ties, key_of, push_row, push_rows, row_values, tied_row_values, wanted_digests
+from ...push import (
+    JobInserter,
+    have_ties,
+    have_unused_ids,
+    key_of,
+    push_row,
+    push_rows,
+    row_values,
+    tied_row_values,
+    wanted_digests,
+)
 from ...receipts import EndedJobs
 from ...schema import bookings, ended, failed, jobs, schema
 from ...statements import Compiler, OwnTransaction, Transaction, multi_row_insert, padded, parameter, placeholders
@@ -79,6 +89,8 @@ class MysqlJobInserter(JobInserter):
         answers: list[Pushed] = []
         for part in _parts(push_rows(pushes, push_token, heads, tied=have_ties(pushes))):
             answers += self._insert_part(transaction, part)
+        if have_unused_ids(transaction, pushes):
+            return answers
         used_ids = self._remove_used(transaction, [push.envelope.id for push in pushes], push_token)
         return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in answers]
 

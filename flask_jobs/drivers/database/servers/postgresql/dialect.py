@@ -7,7 +7,7 @@ checked.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import sqlalchemy as sa
@@ -49,6 +49,15 @@ _ADVANCE_SEQUENCE = """
 SELECT setval(name, greatest(nextval(name), (SELECT max(seq) FROM {table})))
 FROM pg_get_serial_sequence('{table}', 'seq') AS name
 WHERE has_sequence_privilege(name, 'UPDATE')"""
+
+# `OFFSET 0` makes the server read the old values before it changes them.
+_FORCE_INDEXES = """
+SELECT old.*, set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)
+FROM (SELECT current_setting('enable_seqscan'), current_setting('enable_bitmapscan') OFFSET 0) AS old"""
+
+_RESTORE_PLANNER = sa.text(
+    "SELECT set_config('enable_seqscan', :seqscan, true), set_config('enable_bitmapscan', :bitmapscan, true)"
+)
 
 _NOW = "extract(epoch FROM statement_timestamp())::float8"
 
@@ -144,6 +153,19 @@ class Postgresql(OnConflictDialect):
 
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
         return connection.exec_driver_sql(_SCHEMA_OF, {"table": table}).scalar()
+
+    @contextmanager
+    def forcing_indexes(self, connection: sa.Connection) -> Iterator[None]:
+        # The settings are local, so they never outlive the transaction, whichever session a pooler has given it.
+        seqscan, bitmapscan, *_ = connection.exec_driver_sql(_FORCE_INDEXES).one()
+        old = {"seqscan": seqscan, "bitmapscan": bitmapscan}
+        try:
+            yield
+        except BaseException:
+            with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores them
+                connection.execute(_RESTORE_PLANNER, old).close()
+            raise
+        connection.execute(_RESTORE_PLANNER, old).close()
 
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
         return NotificationWatch(engine, CHANNEL) if notify else IntervalWatch()

@@ -10,7 +10,7 @@ from typing import Any
 from .....driver import PORTION
 from .....pushes import Push, Pushed
 from ...base import DatabaseBase
-from ...push import JobInserter, have_ties, push_rows, wanted_digests
+from ...push import JobInserter, have_ties, have_unused_ids, push_rows, wanted_digests
 from ...receipts import EndedJobs
 from ...statements import OwnTransaction, Row, Transaction
 from ..dialect import Parameters, Statement
@@ -30,6 +30,7 @@ class PostgresqlJobInserter(JobInserter):
         self._free_keys = text_statement(sql.FREE_KEYS, local_clock=local_clock)
         self._store = _for_each_target(sql.STORE, local_clock=local_clock)
         self._store_one = _for_each_target(sql.STORE_ONE, local_clock=local_clock)
+        self._store_all_new = _for_each_target(sql.STORE_ALL_NEW, local_clock=local_clock)
         self._store_new = _for_each_target(sql.STORE_NEW, local_clock=local_clock)
 
     def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
@@ -61,8 +62,8 @@ class PostgresqlJobInserter(JobInserter):
 
     def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new ones of up to `PORTION` jobs."""
-        # In the driver's own transaction, a generated id may belong to a push that is repeated after a lost reply.
-        is_new = len(pushes) == 1 and pushes[0].has_new_id and not isinstance(transaction, OwnTransaction)
+        are_new = have_unused_ids(transaction, pushes)
+        is_new = are_new and len(pushes) == 1
         rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
         keys = _keys(pushes)
         if keys and len(pushes) > 1:  # for a single job, `_explained` frees an expired key
@@ -70,7 +71,7 @@ class PostgresqlJobInserter(JobInserter):
         if is_new:
             answers = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
         else:
-            answers = _answers(pushes, self._rows_left_out(transaction, rows))
+            answers = _answers(pushes, self._rows_left_out(transaction, rows, are_new=are_new))
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
         return self._explained(transaction, answers, rows) if keys else answers
 
@@ -83,9 +84,11 @@ class PostgresqlJobInserter(JobInserter):
         """Insert one row with ties. Return False if its id is used or its unique key is held."""
         return (row["id"],) not in self._rows_left_out(transaction, [row])
 
-    def _rows_left_out(self, transaction: Transaction, rows: Sequence[Parameters]) -> Sequence[Row]:
+    def _rows_left_out(
+        self, transaction: Transaction, rows: Sequence[Parameters], *, are_new: bool = False
+    ) -> Sequence[Row]:
         """Store these rows, and return the ids of those that were left out."""
-        store = self._store[any(row.get("unique_key") for row in rows)]
+        store = (self._store_all_new if are_new else self._store)[any(row.get("unique_key") for row in rows)]
         return transaction.rows(store, _given(rows, within=not isinstance(transaction, OwnTransaction)))
 
     def _explained(

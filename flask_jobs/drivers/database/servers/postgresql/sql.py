@@ -16,7 +16,12 @@ from __future__ import annotations
 # A used id is found by the lookups, and a job that is stored under the id meanwhile meets the unique index. The table
 # of jobs is looked up as well: a job may end while this statement waits for the index, and the statement does not see
 # that end. In a serializable transaction of the app this lookup would conflict with every other push.
-STORE = """
+_IS_UNUSED = """
+    WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until > {now} OFFSET 0)
+        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+        AND (%(within)s::bool OR NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0))"""
+
+_STORE = """
 WITH given AS MATERIALIZED (
     SELECT * FROM ROWS FROM (json_to_recordset(%(rows)s::json) AS (
         id text, name text, queue text, retried_from text, body text, state int, due_amount float8, due_relative int,
@@ -35,20 +40,22 @@ stored AS (
         coalesce(g.due_amount, 0) + coalesce(g.due_relative, 0) * (SELECT {now}), '', (SELECT {now}),
         g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT {now}), g.retried_from, g.body, g.ties, g.unique_key,
         g.key_amount + coalesce(g.key_relative, 0) * (SELECT {now})
-    FROM given g
-    WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until > {now} OFFSET 0)
-        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
-        AND (%(within)s::bool OR NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0))
+    FROM given g {where}
     ORDER BY g.place
     ON CONFLICT {target} DO NOTHING
     RETURNING id
 )
 SELECT g.id FROM given g WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id)"""
+
+STORE = _STORE.replace("{where}", _IS_UNUSED)
 """Stores new jobs, and returns the ids of those that it left out because their id is used or their unique key is held.
 
 `within` says that this happens in a transaction of the app, which may have any isolation level. `(SELECT {now})`
 is computed once instead of for each row.
 """
+
+STORE_ALL_NEW = _STORE.replace("{where}", "")
+"""Does the same as `STORE` for newly generated ids in the app's transaction. It searches no table."""
 
 CONFLICT_TARGETS = {False: "(id)", True: ""}
 """The `{target}` of the `STORE` statements, by whether any job has a unique key.
