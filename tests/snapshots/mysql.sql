@@ -107,7 +107,7 @@ FROM flask_jobs_schema
 FOR UPDATE;
 
 -- push_within: finds jobs whose time with a unique key is over.
--- [MysqlJobInserter._expired_keys]
+-- [JobInserter._expired_keys]
 --   :digest0  digest of the unique key
 --   :digest1  digest of the unique key
 SELECT flask_jobs.id

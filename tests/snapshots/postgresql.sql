@@ -305,6 +305,16 @@ WHERE unique_key = ANY (ARRAY (SELECT json_array_elements_text(:keys::json)))
     AND unique_key IS NOT NULL
     AND key_until <= extract(epoch FROM statement_timestamp())::float8;
 
+-- push_within: finds jobs whose time with a unique key is over.
+-- [JobInserter._expired_keys]
+--   :digest0  digest of the unique key
+--   :digest1  digest of the unique key
+SELECT flask_jobs.id
+FROM flask_jobs
+WHERE flask_jobs.unique_key IN (:digest0::VARCHAR, :digest1::VARCHAR)
+    AND flask_jobs.key_until <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+FOR UPDATE SKIP LOCKED;
+
 -- push: asks whether the id is stored, has failed or is remembered.
 -- [JobInserter._find_known_id]
 --   :id  id of the job
@@ -435,6 +445,21 @@ SET stamp=:new_stamp::VARCHAR,
     until=(CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) + :seconds), text=:new_text::VARCHAR
 WHERE flask_jobs_records.job_id = :record_id::VARCHAR
     AND flask_jobs_records.stamp = :old_stamp::VARCHAR;
+
+-- write_record_within: replaces the text if the stamp is unchanged.
+-- [_RecordStatements.upsert]
+--   :record_id  id of the record's job
+--   :old_stamp  the stamp that the record must have
+--   :new_stamp  the record's next stamp
+--   :seconds    seconds from now
+--   :new_text   the signed content of the record
+INSERT INTO flask_jobs_records AS r (job_id, first_id, stamp, until, text)
+VALUES (:record_id::text, '', :old_stamp::text, 0, '')
+ON CONFLICT (job_id) DO UPDATE
+SET stamp = :new_stamp::text, until = extract(epoch FROM statement_timestamp())::float8 + :seconds::float8,
+    text = :new_text::text
+WHERE r.stamp = excluded.stamp
+RETURNING r.stamp;
 
 -- claim_record, find_record: reads a record by the job's current id.
 -- [_RecordStatements.by_id]

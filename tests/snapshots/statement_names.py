@@ -24,7 +24,7 @@ STATEMENTS: Mapping[str, str] = {
     "MysqlJobInserter._remove_if_used": "push: removes a job before the commit if its id is known.",
     "MysqlJobInserter._remove_pushed": "push: removes a job before the commit whose id has failed or is remembered.",
     "MysqlJobInserter._lock_version_row": "push: waits for transactions that are about to take several unique keys.",
-    "MysqlJobInserter._expired_keys": "push_within: finds jobs whose time with a unique key is over.",
+    "JobInserter._expired_keys": "push_within: finds jobs whose time with a unique key is over.",
     "JobInserter._stored_by": "push: asks whether this push has stored the job.",
     "JobInserter._find_known_id": "push: asks whether the id is stored, has failed or is remembered.",
     "JobInserter._find_used_ids": "push, push_within: finds the ids that have failed or are remembered.",
@@ -40,6 +40,7 @@ STATEMENTS: Mapping[str, str] = {
     "_RecordStatements.restamp": "claim_record: locks the record and fences its earlier holder.",
     "_RecordStatements.is_live": "claim_record: checks the reservation without locking the job.",
     "_RecordStatements.write": "write_record: replaces the text if the stamp is unchanged.",
+    "_RecordStatements.upsert": "write_record_within: replaces the text if the stamp is unchanged.",
     "_RecordStatements.by_id": "claim_record, find_record: reads a record by the job's current id.",
     "_RecordStatements.by_first_id": "find_record: reads a record by the job's first id.",
     "_RecordStatements.page": "records: reads a page of the records of a chain or batch.",
@@ -237,8 +238,9 @@ _NEVER_ALONE = {"JobInserter._insert", "JobInserter._insert_with_ties", "JobInse
 
 NOT_SENT: Mapping[str, set[str]] = {
     "sqlite": {"QueueNotifier._notify", "EndedJobs._expired", "EndedJobs._forget", "JobInserter._find_used_ids"}
-    | {"JobInserter._remove_again"},
-    "mysql": {"QueueNotifier._notify", "EndedJobs._forget_at_once", "JobReserver._reserve"} | _NEVER_ALONE,
+    | {"JobInserter._remove_again", "JobInserter._expired_keys", "_RecordStatements.upsert"},
+    "mysql": {"QueueNotifier._notify", "EndedJobs._forget_at_once", "JobReserver._reserve", "_RecordStatements.upsert"}
+    | _NEVER_ALONE,
     "postgresql": {"EndedJobs._expired", "EndedJobs._forget", "JobReserver._next_queue"}
     | _NEVER_ALONE
     | {"Partitions._lock", "Partitions._set_first", "Partitions._run", "Partitions._remove"},

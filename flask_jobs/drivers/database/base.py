@@ -25,7 +25,7 @@ from .servers.connection_cache import ConnectionCache
 from .servers.dialect import Dialect, Parameters, SingleStatement, Statement, StatementResult
 from .servers.engines import dialect_of, engine_beside
 from .servers.errors import NotAllowed, ReadOnly, describe_lagging_sequence
-from .statements import AppTransaction, Compiler, OwnTransaction, PipelinedTransaction, Row
+from .statements import AppTransaction, Compiler, OwnTransaction, PipelinedTransaction, Row, Transaction
 
 logger = logging.getLogger(__name__)
 
@@ -312,6 +312,14 @@ class DatabaseBase(Driver):
                 yield transaction
                 if transaction.partitions and self.dialect.has_one_writer:
                     self.partitions.advance(transaction)
+
+    def can_work_beside(self, transaction: Transaction) -> bool:
+        """Whether this is the app's transaction, and the driver can use a connection of its own meanwhile.
+
+        That keeps searches out of the transaction. If it is serializable, they conflict with unrelated pushes.
+        """
+        # A shared engine may have a single connection.
+        return isinstance(transaction, AppTransaction) and self._owns_engine and not self.dialect.has_one_writer
 
     def _find_schema(self) -> str | None:
         """Return the schema in which workers find the tables; None if every connection finds the same tables."""

@@ -53,6 +53,9 @@ class JobInserter:
         )
         self._head = compile_(select_head())
         self._find_used_ids = cache(lambda amount: compile_(_find_used_ids(compile_, amount)))
+        self._expired_keys = cache(
+            lambda amount: compile_(compile_.dialect.skip_locked(_expired_keys(compile_, amount)))
+        )
         self._remove_again = compile_(sa.delete(jobs).where(jobs.c.id == parameter("id", sa.String)))
 
     def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
@@ -110,6 +113,17 @@ class JobInserter:
         SQLite needs no wait, because it lets one transaction write at a time.
         """
 
+    def _free_expired_keys(self, pushes: Sequence[Push]) -> None:
+        """Free expired keys in a transaction of the driver, so that the app's transaction need not lock their rows."""
+        keys = [key for push in pushes if (key := key_of(push)) is not None]
+        digests = [key.digest for key in keys if key.seconds is not None]
+        if not digests:
+            return
+        with self._database.writing(lasting=False) as transaction:
+            rows = padded("digest", digests)
+            for (job_id,) in transaction.rows(self._expired_keys(len(rows)), rows):
+                self.keys.free_expired(transaction, job_id)
+
     def _prune(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         if self._has_one_writer or isinstance(transaction, OwnTransaction):
             self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
@@ -166,7 +180,8 @@ class JobInserter:
         Jobs that are pushed to the front together share one position, and so keep their order.
         """
         queues = {push.envelope.queue for push in pushes if push.front}
-        return {queue: transaction.rows(self._head, {"queue": queue})[0][0] for queue in queues}
+        read = self._database.read_alone if self._database.can_work_beside(transaction) else transaction.rows
+        return {queue: read(self._head, {"queue": queue})[0][0] for queue in queues}
 
     def _answers(self, transaction: Transaction, pushes: Sequence[Push], push_token: str) -> list[Pushed]:
         answers: dict[str, bool] = {}
@@ -299,6 +314,12 @@ def _find_used_ids(compile_: Compiler, amount: int) -> sa.CompoundSelect[Any]:
     ids = placeholders("id", amount, sa.String)
     remembered = sa.select(ended.c.id).where(ended.c.id.in_(ids), ended.c.until > compile_.now)
     return sa.union_all(remembered, sa.select(failed.c.id).where(failed.c.id.in_(ids)))
+
+
+def _expired_keys(compile_: Compiler, amount: int) -> sa.Select[Any]:
+    """Select the jobs whose time with one of these keys is over."""
+    of_digests = jobs.c.unique_key.in_(placeholders("digest", amount, sa.String))
+    return sa.select(jobs.c.id).where(of_digests, jobs.c.key_until <= compile_.now)
 
 
 MAX_KEY_ATTEMPTS = 5

@@ -20,7 +20,19 @@ from .receipts import IS_LIVE, receipt_parameters
 from .schema import RESERVED, batches, chains, failed, jobs
 from .schema import records as table
 from .servers.errors import NotAllowed, retry_on_conflict
-from .statements import Compiler, Transaction, constant, in_portions, limited, padded, parameter, placeholders
+from .servers.postgresql.dialect import Postgresql, text_statement
+from .servers.postgresql.sql import WRITE_RECORD
+from .statements import (
+    Compiler,
+    OwnTransaction,
+    Transaction,
+    constant,
+    in_portions,
+    limited,
+    padded,
+    parameter,
+    placeholders,
+)
 
 
 class _StaleClaim(Exception):
@@ -129,8 +141,14 @@ class Records(DatabaseBase, WritesRecordsWithin):
         self, transaction: Transaction, record: StoredRecord, text: str, seconds: float
     ) -> StoredRecord | None:
         written = replace(record, stamp=new_stamp(), text=text)
-        row = {"record_id": record.job_id, "old_stamp": record.stamp, "new_stamp": written.stamp, "new_text": text}
-        return written if transaction.run(self._record_statements.write, {**row, "seconds": seconds}) else None
+        statements, old = self._record_statements, {"record_id": record.job_id, "old_stamp": record.stamp}
+        row = {**old, "new_stamp": written.stamp, "new_text": text, "seconds": seconds}
+        if isinstance(transaction, OwnTransaction) or not isinstance(self.dialect, Postgresql):
+            return written if transaction.run(statements.write, row) else None
+        stamps = transaction.rows(statements.upsert, row)
+        if (record.stamp,) in stamps:
+            transaction.run(statements.delete, old)
+        return written if (written.stamp,) in stamps else None
 
     @cached_property
     def _record_statements(self) -> _RecordStatements:
@@ -160,6 +178,7 @@ class _RecordStatements:
         self.write = compile_(
             update.where(has_stamp).values(stamp=stamp, until=until, text=parameter("new_text", sa.Text))
         )
+        self.upsert = text_statement(WRITE_RECORD, local_clock=compile_.local_clock)
         self.by_id = compile_(select.where(of_job))
         self.by_first_id = compile_(select.where(table.c.first_id == job_id))
         self.page = compile_(limited(page.order_by(table.c.first_id)))

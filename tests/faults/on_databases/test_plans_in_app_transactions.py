@@ -14,6 +14,7 @@ from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.partitions import partitioned
 from flask_jobs.testing.contract.support import pop_one
 from flask_jobs.testing.contract.unique_keys import keyed
+from tests.faults.on_databases.test_plans import fill
 from tests.faults.support import job
 from tests.support.databases import MARIADB, POSTGRESQL
 
@@ -78,6 +79,12 @@ def test_no_statement_scans_a_table_on_postgresql(engine, driver, client, rows):
 def test_no_statement_scans_a_table_on_mariadb(engine, app_engine, driver, rows):
     driver.push([job(due=After(60.0)) for _ in range(rows)])
     analyze(engine)
+    # MySQL plans each statement anew, and rightly scans a table that is still empty.
+    fill(driver, 1_000, 1_000)
+    with app_engine.begin() as connection:
+        connection.exec_driver_sql(
+            "INSERT INTO flask_jobs_ended (id, at, until) SELECT id, 0, 0 FROM flask_jobs_failed"
+        )
     record, scans = claim_record(driver), []
 
     def explain(connection, cursor, statement, parameters, context, executemany):

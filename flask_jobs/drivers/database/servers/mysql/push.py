@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator, Sequence
-from functools import cache
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -20,7 +18,6 @@ from ...push import (
     JobInserter,
     have_ties,
     have_unused_ids,
-    key_of,
     push_row,
     push_rows,
     row_values,
@@ -29,7 +26,7 @@ from ...push import (
 )
 from ...receipts import EndedJobs
 from ...schema import bookings, ended, failed, jobs, schema
-from ...statements import Compiler, OwnTransaction, Transaction, multi_row_insert, padded, parameter, placeholders
+from ...statements import Compiler, OwnTransaction, Transaction, multi_row_insert, parameter
 from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 
@@ -53,7 +50,6 @@ class MysqlJobInserter(JobInserter):
             for tied, values in ((False, row_values), (True, tied_row_values))
         }
         self._lock_version_row = compile_(dialect.for_update(sa.select(schema.c.version)))
-        self._expired_keys = cache(lambda amount: compile_(dialect.skip_locked(_expired_keys(compile_, amount))))
         self._remove_pushed = compile_(
             sa.delete(jobs).where(jobs.c.id == parameter("id", sa.String), jobs.c.token == parameter("push", sa.String))
         )
@@ -122,17 +118,6 @@ class MysqlJobInserter(JobInserter):
         self.keys.free_expired(transaction, holder)
         return None
 
-    def _free_expired_keys(self, pushes: Sequence[Push]) -> None:
-        """Free expired keys in a transaction of the driver, so that the app's transaction need not lock their rows."""
-        keys = [key for push in pushes if (key := key_of(push)) is not None]
-        digests = [key.digest for key in keys if key.seconds is not None]
-        if not digests:
-            return
-        with self._database.writing(lasting=False) as transaction:
-            rows = padded("digest", digests)
-            for (job_id,) in transaction.rows(self._expired_keys(len(rows)), rows):
-                self.keys.free_expired(transaction, job_id)
-
     def insert_with_ties(self, transaction: Transaction, row: Parameters) -> bool:
         """Insert one row with ties. Return False if its id is stored or its unique key is held."""
         return self._insert_all(transaction, [row])
@@ -194,12 +179,6 @@ def _remove_if_used(compile_: Compiler) -> sa.Delete:
     has_failed = sa.exists().where(failed.c.id == id_)
     is_ours = (jobs.c.id == id_, jobs.c.token == parameter("push", sa.String))
     return sa.delete(jobs).where(*is_ours, sa.or_(is_remembered, has_failed))
-
-
-def _expired_keys(compile_: Compiler, amount: int) -> sa.Select[Any]:
-    """Select the jobs whose time with one of these keys is over."""
-    of_digests = jobs.c.unique_key.in_(placeholders("digest", amount, sa.String))
-    return sa.select(jobs.c.id).where(of_digests, jobs.c.key_until <= compile_.now)
 
 
 # On since MariaDB 11.6. The server then undoes a whole transaction that locks a row which has changed after its first

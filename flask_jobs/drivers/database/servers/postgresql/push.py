@@ -67,7 +67,10 @@ class PostgresqlJobInserter(JobInserter):
         rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
         keys = _keys(pushes)
         if keys and len(pushes) > 1:  # for a single job, `_explained` frees an expired key
-            transaction.run(self._free_keys, keys)
+            if self._database.can_work_beside(transaction):
+                self._free_expired_keys(pushes)
+            else:
+                transaction.run(self._free_keys, keys)
         if is_new:
             answers = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
         else:

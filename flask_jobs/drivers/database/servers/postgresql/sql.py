@@ -113,6 +113,20 @@ Each key belongs to one of a few lock numbers, because the server has room for f
 order. The first number of the lock is the driver's own.
 """
 
+WRITE_RECORD = """
+INSERT INTO flask_jobs_records AS r (job_id, first_id, stamp, until, text)
+VALUES (%(record_id)s::text, '', %(old_stamp)s::text, 0, '')
+ON CONFLICT (job_id) DO UPDATE
+SET stamp = %(new_stamp)s::text, until = {now} + %(seconds)s::float8, text = %(new_text)s::text
+WHERE r.stamp = excluded.stamp
+RETURNING r.stamp"""
+"""Replaces the text of a record in the app's transaction if the stamp is unchanged, and returns the new stamp.
+
+`ON CONFLICT` finds the row without a plan and without a predicate lock. An UPDATE would lock at least a page of the
+index, and serializable transactions that write other records on that page would abort each other. If the record is
+gone, the statement inserts a placeholder with the old stamp, which the caller must delete.
+"""
+
 # Ends the live reservations among `acks`, and notes how. The rows are sorted, because renewals lock them in that order.
 _ACKNOWLEDGE = """
 done AS MATERIALIZED (
