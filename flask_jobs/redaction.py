@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+import sys
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cached_property
-from itertools import takewhile
+from itertools import groupby, takewhile
 from operator import eq
 from urllib.parse import quote, quote_plus
 
@@ -37,15 +39,46 @@ class Redactor:
         """Return the text with `HIDDEN` in place of each value. Overlapping values are replaced together."""
         parts: list[str] = []
         position = 0
-        for start, end in sorted(span for spelling in self._spellings for span in _find(spelling, text)):
+        for start, end in sorted(self._find(text)):
             if start >= position:
                 parts += text[position:start], HIDDEN
             position = max(position, end)
         return "".join(parts) + text[position:]
 
+    def _find(self, text: str) -> Iterator[tuple[int, int]]:
+        """Yield the start and end of each occurrence of a value, or of its beginning or its end."""
+        forwards, backwards = self._indexes
+        yield from forwards.find(text)
+        for start, end in backwards.find(text[::-1]):
+            yield len(text) - end, len(text) - start
+
     @cached_property
-    def _spellings(self) -> set[str]:
-        return {spelling for value in self._values for spelling in _spell(value) if spelling}
+    def _indexes(self) -> tuple[_PrefixIndex, _PrefixIndex]:
+        spellings = {spelling for value in self._values for spelling in _spell(value) if spelling}
+        return _PrefixIndex(spellings), _PrefixIndex(each[::-1] for each in spellings if len(each) > _FRAGMENT)
+
+
+class _PrefixIndex:
+    """Groups values by their first `_FRAGMENT` characters, so that a search skips those that are not in the text."""
+
+    def __init__(self, values: Iterable[str]) -> None:
+        groups = groupby(sorted(values), lambda value: value[:_FRAGMENT])
+        self._groups = {prefix: list(group) for prefix, group in groups}
+        self._lengths = set(map(len, self._groups))
+
+    def find(self, text: str) -> Iterator[tuple[int, int]]:
+        """Yield the start and end of each occurrence of a value or of its beginning."""
+        for prefix in self._prefixes_in(text):
+            if len(prefix) >= _SHORT:
+                yield from _find_group(self._groups[prefix], text)
+            else:
+                yield from (word.span() for word in re.finditer(rf"(?<![^\W_]){re.escape(prefix)}(?![^\W_])", text))
+
+    def _prefixes_in(self, text: str) -> Iterable[str]:
+        if len(self._groups) <= len(text):
+            return [prefix for prefix in self._groups if prefix in text]
+        parts = (text[start : start + length] for length in self._lengths for start in range(len(text) - length + 1))
+        return {part for part in parts if part in self._groups}
 
 
 current_redactor: ContextVar[Redactor | None] = ContextVar("flask_jobs.redactor", default=None)
@@ -91,15 +124,18 @@ def _spell(value: str | bytes) -> Iterator[str]:
     yield from (quote_plus(data), *(quote(data, safe) for safe in ("", "/", _URL_DELIMITERS)))
 
 
-def _find(value: str, text: str) -> Iterator[tuple[int, int]]:
-    """Yield the start and end of each occurrence of the value, or of its beginning or its end."""
-    if len(value) >= _SHORT:
-        yield from _find_beginnings(value, text)
-        if len(value) > _FRAGMENT and value[-_FRAGMENT:] in text:
-            for start, end in _find_beginnings(value[::-1], text[::-1]):
-                yield len(text) - end, len(text) - start
-    elif value in text:
-        yield from (match.span() for match in re.finditer(rf"(?<![^\W_]){re.escape(value)}(?![^\W_])", text))
+def _find_group(values: Sequence[str], text: str) -> Iterator[tuple[int, int]]:
+    """Yield the matches of these sorted values, whose common prefix is in the text."""
+    index = 0
+    while index < len(values):
+        value = values[index]
+        spans = list(_find_beginnings(value, text))
+        yield from spans
+        # Values that share the longest match have the same spans, unless they continue as the text does after it.
+        length = max(end - start for start, end in spans)
+        continued = [text[start : end + 1] for start, end in spans if end - start == length]
+        skip_to = min((each for each in continued if each > value), default=value[:length] + chr(sys.maxunicode))
+        index = bisect_left(values, skip_to, index + 1)
 
 
 def _find_beginnings(value: str, text: str) -> Iterator[tuple[int, int]]:
