@@ -16,9 +16,11 @@ import sqlalchemy as sa
 
 from flask_jobs import Access, DiscardJob, Job, ReleaseJob, StoreError, WithoutOverlapping, current_job, job_failed
 from flask_jobs.cli import jobs_cli
+from flask_jobs.operations.records.notes import FINISHED_BODIES
+from flask_jobs.pushes import Note
 from flask_jobs.store import Holder
 from tests.faults.workers import wait_for
-from tests.support.apps import Shop
+from tests.support.apps import Shop, note
 
 TOKEN = "tok_93fa61c0"
 
@@ -277,3 +279,108 @@ def test_the_view_role_sees_no_partition_key(shop: Shop) -> None:
     assert {page.status_code for page in pages} == {200}
     assert [page.request.url for page in pages if "grace" in page.text] == []
     assert "grace" in cli(shop, "explain", waiting)
+
+
+def run_checkpoints(job: Charge) -> None:
+    current_job.step("prepare", note, "prepared")
+    for address in job.token:
+        current_job.step(f"mail {address}", note, "mailed")
+        current_job.cursor(f"rows of {address}", start=0).commit(1)
+    if current_job.attempt == 1 and job.customer == "ada":
+        raise OSError("the mail server is down")
+
+
+def dispatch_checkpoints(shop: Shop, customer: str = "ada", **members: Any) -> str:
+    cls = charge(shop, handle=run_checkpoints, keep_result=60, **members)
+    return shop.jobs.dispatch(cls([f"{TOKEN}-1", f"{TOKEN}-2"], customer)).id
+
+
+def checkpoint_names(shop: Shop, job_id: str) -> list[str]:
+    """Return the names of the steps and cursors, after checking that no view has a sensitive value."""
+    texts = cli(shop, "show", job_id), cli(shop, "explain", job_id, "--json"), shown(shop, job_id)
+    assert TOKEN not in "".join(texts) + shop.app.test_client().get(f"/o/jobs/{job_id}?json=1").text
+    record = json.loads(cli(shop, "show", job_id, "--json"))["record"]
+    return [*record["steps"], *record["cursors"]]
+
+
+REDACTED_NAMES = ["prepare", "mail [hidden]", "mail [hidden]", "rows of [hidden]", "rows of [hidden] (2)"]
+HIDDEN_NAMES = ["[hidden]"] * 4 + ["[hidden] (2)"]
+
+
+@pytest.mark.parametrize("max_attempts", [1, 2], ids=["failed", "delayed"])
+def test_the_names_of_steps_and_cursors_are_redacted(shop: Shop, max_attempts: int) -> None:
+    job_id = dispatch_checkpoints(shop, max_attempts=max_attempts, backoff=60)
+
+    shop.work()
+
+    assert checkpoint_names(shop, job_id) == REDACTED_NAMES
+
+
+def test_a_job_resumes_by_the_real_names_which_are_hidden_after_its_end(shop: Shop) -> None:
+    job_id = dispatch_checkpoints(shop, max_attempts=2, backoff=0)
+
+    shop.work()
+
+    assert shop.noted == ["prepared", "mailed", "mailed"]
+    assert checkpoint_names(shop, job_id) == HIDDEN_NAMES
+
+
+def test_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop: Shop) -> None:
+    job_id = dispatch_checkpoints(shop, "grace")
+    body = shop.driver().find(job_id).envelope.body
+    shop.work()
+
+    shop.driver().write_notes([Note(FINISHED_BODIES.name, job_id, json.dumps(body), 60)])
+
+    assert checkpoint_names(shop, job_id) == REDACTED_NAMES
+
+
+def test_names_are_hidden_after_a_retry_has_replaced_the_value(shop: Shop) -> None:
+    job_id = dispatch_checkpoints(shop)
+    shop.work()
+
+    cli(shop, "retry", job_id, "--json-fields", '{"token": ["corrected"]}')
+
+    assert checkpoint_names(shop, shop.jobs.find_job(job_id).id) == HIDDEN_NAMES
+
+
+def test_names_are_redacted_if_the_field_became_sensitive_later(shop: Shop) -> None:
+    cls = shop.jobs.register("later")(type("Later", (Job,), {"__init__": Charge.__init__, "handle": run_checkpoints}))
+    job_id = shop.jobs.dispatch(cls([f"{TOKEN}-1", f"{TOKEN}-2"]), max_attempts=1).id
+    shop.work()
+
+    cls.sensitive = ("token",)
+
+    assert checkpoint_names(shop, job_id) == REDACTED_NAMES
+
+
+def test_names_are_hidden_by_an_app_that_does_not_know_the_job(shop: Shop, open_shop: Callable[..., Shop]) -> None:
+    job_id = dispatch_checkpoints(shop)
+    shop.work()
+
+    with (other := open_shop(url=shop.url)).context():
+        record = json.loads(cli(other, "show", job_id, "--json"))["record"]
+
+    assert [*record["steps"], *record["cursors"]] == HIDDEN_NAMES
+
+
+@pytest.mark.parametrize(
+    "misuse",
+    [
+        lambda name: [current_job.step(name, int) for _ in range(2)],
+        lambda name: current_job.step(name, current_job.step, "inner", int),
+        lambda name: current_job.step(name, object),
+        lambda name: current_job.cursor(name, start=0).commit(object()),
+    ],
+    ids=["repeated", "nested", "step value", "cursor value"],
+)
+def test_an_error_about_a_checkpoint_redacts_its_name(
+    shop: Shop, caplog: pytest.LogCaptureFixture, misuse: Callable[[str], object]
+) -> None:
+    job_id = shop.jobs.dispatch(charge(shop, handle=lambda job: misuse(f"mail {job.token}"))()).id
+
+    shop.work()
+
+    output = caplog.text + shown(shop, job_id)
+    assert TOKEN not in output
+    assert "'mail [hidden]'" in output

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
 from ...app_state import BoundConnection
 from ...driver import UNFINISHED_RECORD, Driver, KeepsRecords, StoresFailedJobs
+from ...envelope import Envelope
 from ...errors import MalformedEnvelope, NewerVersion, UnknownJob
 from ...redaction import HIDDEN
 from ...serializer.describing import readable
 from ...serializer.records import RecordData
 from ...stored import StoredJob, StoredRecord
+from ..records.finished import finished_body
 from .browsing import AnyJob
 from .lookup import find_record
 
@@ -62,12 +64,17 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
         data = RecordData() if record is None else bound.state.records.load(record)
     except (MalformedEnvelope, NewerVersion) as error:
         return RecordSummary(problem=str(error))
-    if data.name is None or (isinstance(job, StoredJob) and not data.belongs_to(job)):
+    if record is None or data.name is None or (isinstance(job, StoredJob) and not data.belongs_to(job)):
         return RecordSummary()
-    hide_values = hide_values or data.is_sensitive or _may_be_sensitive(bound, data.name)
-    cursors = {name: HIDDEN if hide_values else readable(value) for name, value in data.cursors.items()}
-    result = HIDDEN if hide_values else readable(data.value)
-    return RecordSummary(data.name, list(data.steps), cursors, result if data.has_value else None, data.finished)
+    is_sensitive = data.is_sensitive or _may_be_sensitive(bound, data.name)
+    redact = _name_redactor(bound, job, record=record, name=data.name) if is_sensitive else str
+    hide_values = hide_values or is_sensitive
+    cursors: dict[str, str] = {}
+    for number, (name, value) in enumerate(data.cursors.items(), start=1):
+        label = redact(name)
+        cursors[f"{label} ({number})" if label in cursors else label] = HIDDEN if hide_values else readable(value)
+    steps, result = list(map(redact, data.steps)), HIDDEN if hide_values else readable(data.value)
+    return RecordSummary(data.name, steps, cursors, result if data.has_value else None, data.finished)
 
 
 @contextmanager
@@ -91,6 +98,18 @@ def discarding_checkpoints(driver: StoresFailedJobs, job_id: str) -> Iterator[No
 def _own_record(driver: Driver, job_id: str) -> StoredRecord | None:
     record = find_record(driver, job_id)
     return record if record is not None and record.job_id == job_id else None
+
+
+def _name_redactor(
+    bound: BoundConnection, job: AnyJob | str, *, record: StoredRecord, name: str
+) -> Callable[[str], str]:
+    """Return what redacts the names of steps and cursors. It hides them entirely if the arguments are unknown."""
+    body = finished_body(bound.driver, job) if isinstance(job, str) else job.envelope.body
+    # A retry may have edited the arguments that the names were made from.
+    if body is None or record.first_id != record.job_id:
+        return lambda _: HIDDEN
+    envelope, serializer = Envelope(record.job_id, name, "", body), bound.state.serializer
+    return serializer.redactor(envelope) or (str if serializer.open_fields(envelope) else lambda _: HIDDEN)
 
 
 def _may_be_sensitive(bound: BoundConnection, name: str) -> bool:
