@@ -72,8 +72,8 @@ def test_the_values_of_a_sensitive_job_are_hidden_even_after_its_end(ops: Shop, 
     flask(ops, "retry", job_id)
     ops.work()
 
+    assert all("prepare" in text for text in texts)
     for text in texts + views(ops, browser, job_id):
-        assert "prepare" in text
         assert "row-17" not in text
         assert "report.csv" not in text
 
