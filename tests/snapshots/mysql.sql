@@ -1073,10 +1073,11 @@ ORDER BY found.number;
 --   :batch   id of the batch
 --   :name    name of the batch
 --   :allows  whether the batch goes on when members fail
+--   :size    how many members are pushed with the batch
 INSERT INTO flask_jobs_batches (id, name, allow_failures, created_at, total, pending, done, failed, skipped,
     callbacks)
 SELECT :batch AS anon_1, :name AS anon_2, :allows AS anon_3,
-    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), 0, 0, 0, 0, 0, 0
+    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), :size AS anon_4, :size AS anon__1, 0, 0, 0, 0
 FROM DUAL
 WHERE true = 1;
 

@@ -2087,10 +2087,12 @@ ORDER BY walk.number;
 --   :batch   id of the batch
 --   :name    name of the batch
 --   :allows  whether the batch goes on when members fail
+--   :size    how many members are pushed with the batch
 INSERT INTO flask_jobs_batches (id, name, allow_failures, created_at, total, pending, done, failed, skipped,
     callbacks)
 SELECT :batch::VARCHAR AS anon_1, :name::VARCHAR AS anon_2, :allows AS anon_3,
-    CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_4, 0, 0, 0, 0, 0, 0
+    CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_4, :size::INTEGER AS anon_5,
+    :size::INTEGER AS anon__1, 0, 0, 0, 0
 WHERE true
 ON CONFLICT DO NOTHING;
 

@@ -1000,10 +1000,11 @@ ORDER BY walk.number;
 --   :batch   id of the batch
 --   :name    name of the batch
 --   :allows  whether the batch goes on when members fail
+--   :size    how many members are pushed with the batch
 INSERT INTO flask_jobs_batches (id, name, allow_failures, created_at, total, pending, done, failed, skipped,
     callbacks)
-SELECT :batch AS anon_1, :name AS anon_2, :allows AS anon_3, (julianday('now') - 2440587.5) * 86400.0 AS anon_4, 0,
-    0, 0, 0, 0, 0
+SELECT :batch AS anon_1, :name AS anon_2, :allows AS anon_3, (julianday('now') - 2440587.5) * 86400.0 AS anon_4,
+    :size AS anon_5, :size AS anon__1, 0, 0, 0, 0
 WHERE 1 = 1
 ON CONFLICT DO NOTHING;
 

@@ -321,6 +321,7 @@ ARGUMENTS: Mapping[str, str] = {
     "cause_now": "The cause of the failed job.",
     "name": "name of the job",
     "_BatchStatements.insert:name": "name of the batch",
+    "_BatchStatements.insert:size": "how many members are pushed with the batch",
     "new_body": "the signed body with the edited arguments",
     "new_id": "id of the job that takes its place",
     "note_at": "the instant that the note is about",

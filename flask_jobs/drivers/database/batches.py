@@ -44,12 +44,15 @@ class Batches:
             "batch": batch.id,
             "name": self._charsets.encodable(transaction, batch.name),
             "allows": batch.allow_failures,
+            "size": len(batch.members),
         }
         if not self._keys.insert(transaction, self._statements.insert, row):
             return None
         self._planned.keep(transaction, batch.id, [(role, 0, push) for role, push in batch.callbacks.items()])
         answers = self._inserter.store(transaction, batch.members)
-        self._count_members(transaction, batch.id, answers)
+        # The row already counts all members. Reading it would make serializable transactions abort each other.
+        if not answers or not all(answer.stored for answer in answers):
+            self._count_members(transaction, batch.id, answers, assumed=len(batch.members))
         return answers
 
     def add(self, transaction: Transaction, batch_id: str, members: Sequence[Push]) -> list[Pushed] | None:
@@ -100,13 +103,18 @@ class Batches:
             self._planned.drop(transaction, ids)
         return len(ids)
 
-    def _count_members(self, transaction: Transaction, batch_id: str, answers: Sequence[Pushed]) -> bool:
-        """Count the stored members and those that a unique key kept out. Return False if the batch is over."""
+    def _count_members(
+        self, transaction: Transaction, batch_id: str, answers: Sequence[Pushed], *, assumed: int = 0
+    ) -> bool:
+        """Count the stored members and those that a unique key kept out. Return False if the batch is over.
+
+        `assumed` members are counted as pending already.
+        """
         found = self._lock(transaction, batch_id)
         if found is None or found[0].finished_at is not None:
             return False
         batch, now = found
-        stored = sum(answer.stored for answer in answers)
+        stored = sum(answer.stored for answer in answers) - assumed
         held = [answer.id for answer in answers if answer.holder is not None]
         self._inserter.mark_ids_used(transaction, held)
         after = replace(
@@ -182,6 +190,7 @@ def _insert(compile_: Compiler) -> sa.Insert:
         "allow_failures": parameter("allows", sa.Boolean),
         "created_at": compile_.now,
         **{count: constant(0) for count in _COUNTS},
+        **dict.fromkeys(("total", "pending"), parameter("size", sa.Integer)),
     }
     new = sa.select(*values.values()).where(sa.true())
     return compile_.dialect.insert_unless_taken(batches, list(values), new)

@@ -48,6 +48,7 @@ FOLLOW_UPS = {
     "several unique": lambda jobs: jobs.dispatch_many([Unique(new_id()), Expiring(new_id())]),
     "partition": lambda jobs: jobs.dispatch(Ordered(new_id())),
     "chain": lambda jobs: jobs.chain([Note("a"), Note("b")], catch=Note("c")),
+    "batch": lambda jobs: jobs.batch([Note("a"), Note("b")], then=Note("c")),
 }
 
 
