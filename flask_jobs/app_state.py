@@ -13,7 +13,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
-from flask import Flask, appcontext_pushed, current_app, has_app_context, has_request_context, request_started
+from flask import (
+    Flask,
+    appcontext_pushed,
+    current_app,
+    got_request_exception,
+    has_app_context,
+    has_request_context,
+    request_started,
+)
 from flask.ctx import AppContext
 from flask.globals import app_ctx
 
@@ -24,7 +32,9 @@ from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
 from .dispatch.session_discovery import sessions_of, watch_from_first_context
 from .dispatch.sessions import NoSessions, Sessions
+from .dispatch.transactions import mark_failed
 from .dispatch.workflows import WorkflowDispatcher
+from .dispatch.write_tracker import start_tracking
 from .driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
 from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
@@ -232,7 +242,9 @@ class AppState:
             context=self.job_context if self.config.base_url is None else self._attempt_context,
             middleware=self.config.middleware,
             cleanup=lambda: self.sessions.remove(),
-            expire_rows=lambda: self.sessions.expire_rows(),
+            reload_rows=self._reload_rows,
+            track_writes=partial(start_tracking, lambda: self.sessions.existing()),
+            resumption=self.records.resumption,
             holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
             events=self.events(connection),
             services=AppServices(
@@ -247,6 +259,11 @@ class AppState:
             if tracing is None
             else partial(tracing.run, lambda envelope: self.serializer.metadata(envelope)),
         )
+
+    def _reload_rows(self, envelope: Envelope) -> None:
+        self.sessions.end_snapshot()
+        self.sessions.expire_rows()
+        self.serializer.reload(envelope)
 
     def _trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
         with suppress(Exception):  # an error in the app's span processor must not replace the store's error
@@ -410,6 +427,10 @@ def _apply_base_url(app: Flask, **_: object) -> None:
         _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)
 
 
+def _on_request_exception(app: Flask, **_: object) -> None:
+    mark_failed(app.extensions[EXTENSION].sessions.existing())
+
+
 def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
     """Create the app's state, and watch the app's sessions as soon as they can be found."""
     if EXTENSION in app.extensions:
@@ -418,6 +439,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         )
     state = AppState(app, registry, session, factories)
     app.extensions[EXTENSION] = state
+    got_request_exception.connect(_on_request_exception, app)
     if state.config.base_url is not None:
         appcontext_pushed.connect(_apply_base_url, app)
 

@@ -167,6 +167,15 @@ class Run(Protocol):
     def open_checkpoints(self) -> Checkpoints:
         """Return the steps and cursors of this attempt."""
 
+    def has_checkpoint(self) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, so that the job must not be skipped."""
+
+    def has_yielded(self) -> bool:
+        """Whether this attempt continues one that yielded."""
+
+    def reload_rows(self) -> None:
+        """Read the job's rows again, and expire all others. Call it after taking a lock."""
+
 
 class Cursor(Generic[T]):
     """A job's position in a loop, which survives the attempt. See `current_job.cursor`."""
@@ -240,6 +249,11 @@ class JobContext:
     def batch(self) -> Batch | None:
         """The batch that the job is a member or a callback of, or None."""
         return self.run.find_batch()
+
+    @property
+    def is_resumed(self) -> bool:
+        """Whether an earlier attempt has passed a checkpoint. Middleware must not skip such a job."""
+        return self.run.has_checkpoint()
 
     @property
     def stopping(self) -> bool:

@@ -118,11 +118,14 @@ class JobEvents:
                 job_dispatched, logging.DEBUG, envelope, 0, details, "dispatched, due in %.12g s", round(delay, 2)
             )
 
-    def discarded(self, envelopes: Sequence[Envelope], *, reason: str) -> None:
+    def discarded(self, envelopes: Sequence[Envelope], *, reason: str, lacks_commit: bool = False) -> None:
         """Report jobs that were discarded before they were stored: one log line for all, one signal for each."""
         listed = ", ".join(f"[job:{envelope.id}] {named(envelope)}" for envelope in envelopes[:_MAX_LISTED])
         more = f" and {len(envelopes) - _MAX_LISTED} more" if len(envelopes) > _MAX_LISTED else ""
-        log.write(lifecycle, logging.WARNING, "discarded, because %s: %s%s", reason, listed, more, fields={})
+        level, advice = (
+            (logging.ERROR, ". Call commit() after the dispatch.") if lacks_commit else (logging.WARNING, "")
+        )
+        log.write(lifecycle, level, "discarded, because %s: %s%s", reason, listed, more + advice, fields={})
         for envelope in envelopes:
             _send(job_discarded, self.app, {**self._fields(envelope, 0), "reason": reason})
 

@@ -6,6 +6,8 @@ ends. The queue decides what happens to the jobs, and passes them to their `Comm
 
 from __future__ import annotations
 
+import sys
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -14,8 +16,13 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from ..errors import PushFailed
 
 if TYPE_CHECKING:
+    from weakref import ref
+
     import sqlalchemy as sa
-    from sqlalchemy.orm import SessionTransaction
+    from sqlalchemy.engine.interfaces import ExecutionContext
+    from sqlalchemy.orm import Session, SessionTransaction
+
+    from .write_tracker import WriteTracker
 
 Item = TypeVar("Item")
 
@@ -30,10 +37,12 @@ class CommitQueue:
     while no transaction is open. `stored` are jobs that were stored within the transaction, `discarded` those whose
     savepoint was rolled back; their handlers are told when the transaction ends. `began_unwatched`: the transaction
     was open before the session was watched, so it may have written through any engine. `has_jobs`: a job was
-    added during this transaction.
+    added during this transaction. `is_pinned`: the transaction holds a lock or setting that a commit would end.
+    `streams` are its streamed queries. `has_failed`: its request or job has failed. `aborted_by` is the error with
+    which the database rolled back the data of waiting jobs. `tracker` is that of the job that uses the session.
     """
 
-    __slots__ = ("__weakref__", "began_unwatched", "connections", "discarded", "frames", "has_jobs", "stored")
+    tracker: WriteTracker | None = None
 
     def __init__(self) -> None:
         self.clear()
@@ -51,6 +60,11 @@ class CommitQueue:
         self.discarded: list[QueuedItem] = []
         self.began_unwatched = False
         self.has_jobs = False
+        self.is_pinned = False
+        self.has_failed = False
+        self.aborted_by: BaseException | None = None
+        self.streams: list[ref[ExecutionContext]] = []
+        self._handled_error: BaseException | None = None
 
     @property
     def is_open(self) -> bool:
@@ -64,8 +78,23 @@ class CommitQueue:
 
     @property
     def written(self) -> set[sa.Engine]:
-        """The engines through which the transaction is known to have written."""
+        """The engines through which the transaction is known to have run more than plain reads."""
         return {engine for frame in self.frames for engine in frame.written} if self.is_open else set()
+
+    @property
+    def changed(self) -> set[sa.Engine]:
+        """The engines through which the transaction is known to have changed data."""
+        return {engine for frame in self.frames for engine in frame.changed} if self.is_open else set()
+
+    @property
+    def writes(self) -> int:
+        """The number of writes that are lost unless the transaction commits."""
+        return sum(sum(frame.changed.values()) + frame.expunged for frame in self.frames)
+
+    @property
+    def needs_commit(self) -> bool:
+        """Whether the transaction may have written, or has a job that asked to wait for its commit."""
+        return self.began_unwatched or self.writes > 0 or any(job.needs_commit for job in self.queued())
 
     def queued(self) -> list[QueuedItem]:
         """Return the jobs that wait and can still be committed, in order."""
@@ -76,6 +105,7 @@ class CommitQueue:
         open_frames = [frame for frame in self.frames if not frame.is_rolled_back] or self.frames
         open_frames[-1].queued.extend(jobs)
         self.has_jobs = True
+        self._handled_error = sys.exception()
 
     def begin(self, transaction: SessionTransaction) -> None:
         """Open a frame for a transaction or savepoint that begins."""
@@ -98,18 +128,18 @@ class CommitQueue:
         frame.is_rolled_back = True
         frame.written.clear()
         frame.changed.clear()
+        frame.expunged = 0
         self.discarded += frame.queued
         frame.queued = []
 
     def end_savepoint(self) -> None:
         """Close the innermost frame: its jobs move to the frame around it, or are discarded."""
-        frame = self.frames.pop()
-        if not frame.is_committed:
-            self.discarded += frame.queued
-            return
-        self.frames[-1].queued += frame.queued
-        self.frames[-1].written |= frame.written
-        self.frames[-1].changed |= frame.changed
+        frame, outer = self.frames.pop(), self.frames[-1]
+        (outer.queued if frame.is_committed else self.discarded).extend(frame.queued)
+        # A savepoint that was neither released nor rolled back ends with its transaction, which loses its writes.
+        outer.written |= frame.written
+        outer.changed.update(frame.changed)
+        outer.expunged += frame.expunged
 
     def store_within(self, connection: sa.Connection) -> None:
         """Store the jobs that can be stored through this connection, which is about to commit.
@@ -118,12 +148,15 @@ class CommitQueue:
         covers both, and a connection that has only read might be refused as a writer.
         """
         root = self.frames[0] if self.frames else None
-        if root is not None and root.queued and not self.began_unwatched and root.written == {connection.engine}:
+        if root is None or not root.queued or self.began_unwatched:
+            return
+        if (set(root.changed) or root.written) == {connection.engine}:
             self._store(connection, root)
 
     def end(self) -> None:
         """Close the transaction's frame and pass its jobs to their handlers.
 
+        A transaction that has changed nothing needs no commit: its jobs are stored if it is closed without an error.
         The queue is empty before any handler is called, because a handler may dispatch jobs itself.
         """
         if not self.has_jobs:
@@ -133,14 +166,25 @@ class CommitQueue:
         if root.is_committed and root.queued:
             self._store_in_outer_transaction(root)
         unreported, discarded, stored = self._unreported(), self.discarded, self.stored
+        reason = self._reason_to_discard(root)
         self.clear()
-        if not root.is_committed:
-            report_discarded(unreported, Reason.ROLLED_BACK if root.is_rolled_back else Reason.CLOSED)
+        if reason is not None:
+            report_discarded(unreported, reason)
             return
         report_discarded(discarded, Reason.SAVEPOINT)
         for handler, items in _by_handler(stored):
             handler.confirm_stored(items)
         store_after_commit(root.queued)
+
+    def _reason_to_discard(self, root: TransactionFrame) -> Reason | None:
+        if root.is_committed:
+            return None
+        if root.is_rolled_back:
+            return Reason.ROLLED_BACK
+        if self.has_failed or (sys.exception() is not self._handled_error and _is_failure(sys.exception())):
+            return Reason.FAILED
+        # `stored` has jobs if the COMMIT itself failed.
+        return Reason.CLOSED if self.needs_commit or self.stored or self.aborted_by else None
 
     def _unreported(self) -> list[QueuedItem]:
         waiting = [queued for frame in self.frames for queued in frame.queued]
@@ -161,7 +205,7 @@ class CommitQueue:
             return
         for connection in self.connections.values():
             is_joined = not connection.closed and connection.in_transaction()
-            if is_joined and root.written <= {connection.engine}:
+            if is_joined and (set(root.changed) or root.written) <= {connection.engine}:
                 try:
                     self._store(connection, root, is_joined=True)
                 except BaseException:
@@ -195,22 +239,34 @@ class CommitHandler(Protocol[Item]):
 
 
 class Reason(Enum):
-    """Why jobs that waited for a commit were discarded; the value completes "discarded because …"."""
+    """Why jobs that waited for a commit were discarded.
 
-    ROLLED_BACK = "the transaction was rolled back"
-    SAVEPOINT = "their savepoint was rolled back"
-    CLOSED = "the session was closed without a commit"
-    DROPPED = "the session was dropped without a commit"
-    REFUSED = "they could not be stored in the outer transaction"
-    CUT_SHORT = "storing jobs after the commit was interrupted"
+    `text` completes "discarded because …". `is_mistake`: the app has probably forgotten to commit.
+    """
+
+    ROLLED_BACK = "the transaction was rolled back", False
+    SAVEPOINT = "their savepoint was rolled back", False
+    CLOSED = "the session was closed without a commit", True
+    FAILED = "the session was closed without a commit", False
+    DROPPED = "the session was dropped without a commit", True
+    REFUSED = "they could not be stored in the outer transaction", False
+    CUT_SHORT = "storing jobs after the commit was interrupted", False
+
+    def __init__(self, text: str, is_mistake: bool) -> None:
+        self.text = text
+        self.is_mistake = is_mistake
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class QueuedItem:
-    """One job (or cancellation) that waits for the commit, and the handler that will store it."""
+    """One job (or cancellation) that waits for the commit, and the handler that will store it.
+
+    `needs_commit`: the app asked for the job to wait, so it is not stored without a commit.
+    """
 
     handler: CommitHandler[object]
     item: object
+    needs_commit: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -218,15 +274,26 @@ class TransactionFrame:
     """The queued jobs of one transaction or savepoint, and the engines through which it has written.
 
     After a rollback the frame stays, with `is_rolled_back`, until the session has left the transaction.
-    `changed` is `written` without the engines that only ran statements such as ``SET search_path``.
+    `written` includes engines that only ran statements such as ``SET search_path``. `changed` counts the uncommitted
+    writes by engine, and `expunged` the changed objects that left the session unflushed. `error` is that of the latest
+    statement that failed.
     """
 
     transaction: SessionTransaction
     queued: list[QueuedItem] = field(default_factory=list)
     written: set[sa.Engine] = field(default_factory=set)
-    changed: set[sa.Engine] = field(default_factory=set)
+    changed: Counter[sa.Engine] = field(default_factory=Counter)
+    expunged: int = 0
+    error: BaseException | None = None
     is_committed: bool = False
     is_rolled_back: bool = False
+
+
+def count_changes(session: Session) -> int:
+    """Count the objects that the next flush would write. The owner of a collection counts only if nothing else does."""
+    dirty = session.dirty
+    changed = sum(session.is_modified(row, include_collections=False) for row in dirty)
+    return len(session.new) + len(session.deleted) + changed or any(map(session.is_modified, dirty))
 
 
 def report_discarded(jobs: Sequence[QueuedItem], reason: Reason) -> None:
@@ -250,6 +317,12 @@ def store_after_commit(jobs: Sequence[QueuedItem]) -> None:
                 other.report_discarded(left, Reason.CUT_SHORT)
             raise
     _raise_together(errors)
+
+
+def _is_failure(error: BaseException | None) -> bool:
+    """Whether this exception is an error. A command that succeeds also ends with one."""
+    exit_code = error.code if isinstance(error, SystemExit) else getattr(error, "exit_code", 1)
+    return error is not None and exit_code not in (0, None)
 
 
 def _by_handler(jobs: Iterable[QueuedItem]) -> list[tuple[CommitHandler[object], list[object]]]:

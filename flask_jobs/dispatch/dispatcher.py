@@ -117,7 +117,7 @@ class Dispatcher:
                 deferred.append(as_deferred(push))
         if deferred:
             # Within `jobs.after_commit()` a job may wait for a session that does not exist yet.
-            transactions.defer(session or self._sessions().to_wait_for(), self, deferred)
+            transactions.defer(session or self._sessions().to_wait_for(), self, deferred, call=options.after_commit)
         self._push_now(pushed_now)
 
     def cancel(self, job: object, options: Options) -> Cancellation:
@@ -138,7 +138,7 @@ class Dispatcher:
                 return answer
             answer.status = cancellation.find_status(cancel)
         if answer:
-            transactions.defer(session or self._sessions().to_wait_for(), self, [cancel])
+            transactions.defer(session or self._sessions().to_wait_for(), self, [cancel], call=options.after_commit)
         return answer
 
     def run_now(self, job: object, options: Options) -> bool:
@@ -277,7 +277,8 @@ class Dispatcher:
             for push in group:
                 push.answer.status = Status.DISCARDED
             envelopes = [each.envelope for push in group for each in pushes_in(push.package)]
-            self._events(group[0].connection.settings.name).discarded(envelopes, reason=reason.value)
+            events = self._events(group[0].connection.settings.name)
+            events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
 
     def _must_wait(self, push: PendingPush, session: Session | None, options: Options) -> bool:
         """Whether the job waits for the session's commit. Raises if it must not wait and cannot be stored before."""

@@ -133,6 +133,11 @@ class Batch:
         return self._answer.id
 
     @property
+    def connection(self) -> str | None:
+        """The name of the batch's connection."""
+        return self._answer.connection
+
+    @property
     def status(self) -> Status:
         """The status of the batch's dispatch."""
         return self._answer.status

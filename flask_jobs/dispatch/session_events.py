@@ -7,19 +7,22 @@ All listeners are functions of this module and keep no state, so watching never 
 
 from __future__ import annotations
 
-import re
 import sqlite3
+import sys
 import threading
+import weakref
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import sqlalchemy as sa
 from sqlalchemy import event
-from sqlalchemy.engine.interfaces import ExecutionContext
+from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
-from sqlalchemy.sql.expression import ClauseElement, GenerativeSelect, UpdateBase
-from sqlalchemy.sql.visitors import iterate
 
-from .commit_queue import QUEUE, CommitQueue, QueuedItem
+from ..errors import StoreRefused
+from . import statements
+from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes
+from .write_tracker import CLOSED, current_tracker, rolled_back
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
 
@@ -57,7 +60,21 @@ def watch_engine(engine: sa.Engine) -> None:
             return
         for name in ("do_execute", "do_executemany", "do_execute_no_params"):
             event.listen(engine, name, _on_execute)
+        event.listen(engine, "handle_error", _on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
+
+
+def watch_expunge(session: Session) -> None:
+    """Count the unflushed changes that closing the session discards. Safe to repeat."""
+    # close() begins with expunge_all(), and SQLAlchemy has no event for that.
+    if "expunge_all" not in vars(session):
+        vars(session)["expunge_all"] = partial(_expunge_all, weakref.ref(session))
+
+
+def track(session: Session) -> None:
+    """Report the session's open transaction to the running job, if there is one."""
+    if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
+        watch_expunge(session)
 
 
 def begin_before_savepoint(engine: object) -> None:
@@ -84,6 +101,8 @@ def _listen_to_sessions() -> None:
             return
         event.listen(Session, "after_transaction_create", _on_transaction_create)
         event.listen(Session, "after_begin", _on_connection_begin)
+        event.listen(Session, "before_flush", _before_flush)
+        event.listen(Session, "before_commit", _before_commit)
         # Before other listeners: even if one of them raises, the transaction has ended.
         event.listen(Session, "after_commit", _on_commit, insert=True)
         event.listen(Session, "after_rollback", _on_rollback, insert=True)
@@ -100,6 +119,7 @@ def _on_transaction_create(session: Session, transaction: SessionTransaction) ->
         queue = session.info[QUEUE] = CommitQueue()
     if queue.frames or transaction.parent is None:
         queue.begin(transaction)
+        track(session)
 
 
 def _on_connection_begin(session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
@@ -118,6 +138,53 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
+def _expunge_all(reference: weakref.ref[Session]) -> None:
+    session = reference()
+    assert session is not None
+    queue: CommitQueue = session.info[QUEUE]
+    if queue.is_open:
+        queue.frames[0].expunged += count_changes(session)
+    if queue.tracker is not None:
+        queue.tracker.on_expunge(session)
+        # Row locks and writes that were rolled back to a savepoint would look the same, but they pin the transaction.
+        if queue.tracker.is_strict and queue.is_open and not queue.is_pinned:
+            hidden = filter(statements.has_hidden_write, queue.connections.values())
+            queue.frames[0].changed.update(connection.engine for connection in hidden)
+    type(session).expunge_all(session)
+
+
+def _before_flush(session: Session, *_: object) -> None:
+    queue: CommitQueue | None = session.info.get(QUEUE)
+    if queue is not None and queue.tracker is not None:
+        queue.tracker.on_flush(session)
+
+
+def _before_commit(session: Session) -> None:
+    queue: CommitQueue | None = session.info.get(QUEUE)
+    if queue is None or len(queue.frames) != 1:
+        return
+    root, tracker = queue.frames[0], queue.tracker
+    if tracker is not None:
+        tracker.has_committed = True
+        if tracker.refuse_commit is not None and (queue.needs_commit or count_changes(session)):
+            tracker.refuse_commit()
+    if is_aborted(queue) and root.queued:
+        queue.aborted_by = root.error
+    if queue.aborted_by is not None:
+        raise StoreRefused(
+            f"The database rolled back this transaction after {type(queue.aborted_by).__name__}, and jobs are waiting "
+            "for its data. Nothing was committed. Call rollback() after the error, or use a savepoint."
+        )
+    if tracker is not None and is_aborted(queue) and queue.writes:
+        tracker.add(rolled_back(root.error, by_app=False))
+
+
+def is_aborted(queue: CommitQueue) -> bool:
+    """Whether the transaction is open only to be rolled back, because the app has caught an error."""
+    has_error = queue.is_open and queue.frames[0].error is not None
+    return has_error and any(map(statements.is_aborted, queue.connections.values()))
+
+
 def _on_commit(session: Session) -> None:
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is not None and queue.frames:
@@ -126,8 +193,15 @@ def _on_commit(session: Session) -> None:
 
 def _on_rollback(session: Session) -> None:
     queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is not None and queue.frames:
-        queue.roll_back()
+    if queue is None or not queue.frames:
+        return
+    if queue.tracker is not None and len(queue.frames) == 1:
+        # The job is told of the one object that a flush fails to write.
+        unwritten = max(0, count_changes(session) - session._flushing)
+        if unwritten or queue.writes or queue.queued():
+            error = queue.frames[0].error or (sys.exception() if session._flushing else None)
+            queue.tracker.add(rolled_back(error, by_app=True))
+    queue.roll_back()
 
 
 def _on_transaction_end(session: Session, transaction: SessionTransaction) -> None:
@@ -136,8 +210,13 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
         return
     if transaction.nested:
         queue.end_savepoint()
-    else:
-        queue.end()
+        return
+    if queue.tracker is not None:
+        root = queue.frames[0]
+        queue.tracker.open_sessions.pop(session, None)
+        if root.expunged or (not root.is_committed and not root.is_rolled_back and queue.needs_commit):
+            queue.tracker.add(CLOSED)
+    queue.end()
 
 
 def _queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
@@ -151,13 +230,59 @@ def _on_execute(
     if context is None:
         return
     connection = context.root_connection
-    for queue in _queues_on(connection):
-        if not queue.frames or connection.engine in queue.frames[-1].changed:
-            continue
-        if not is_read_only(statement, context):
+    queues = [queue for queue in _queues_on(connection) if queue.frames]
+    if not queues:
+        return
+    effect, options = statements.effect_of(statement, context), context.execution_options
+    for queue in queues:
+        if effect.defers:
             queue.frames[-1].written.add(connection.engine)
-            if not _SETTING.fullmatch(statement):
-                queue.frames[-1].changed.add(connection.engine)
+        # While the session connects, the statement comes from a listener that will run again for the next transaction.
+        if effect.pins and queue.frames[0].transaction.is_active:
+            queue.is_pinned = True
+        if effect.writes:
+            if queue.tracker is not None and queue.tracker.refuse_commit is not None:
+                _begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT at once
+            _count_write(queue, connection, statement)
+        elif options.get("stream_results") or options.get("yield_per"):
+            queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
+
+
+def _count_write(queue: CommitQueue, connection: sa.Connection, statement: str) -> None:
+    if statements.first_word(statement) == "ROLLBACK":
+        _lose_writes(queue, connection, None)
+        return
+    queue.frames[-1].changed[connection.engine] += 1
+    if statements.commits_itself(statement, connection):
+        for frame in queue.frames:
+            frame.changed[connection.engine] = 0
+
+
+def _on_error(failure: ExceptionContext) -> None:
+    connection, context = failure.connection, failure.execution_context
+    if connection is None:
+        return
+    for queue in _queues_on(connection):
+        if not queue.frames:
+            continue
+        frame = queue.frames[-1]
+        frame.error = error = failure.sqlalchemy_exception or failure.original_exception
+        if context is None or failure.is_disconnect or not isinstance(error, sa.exc.DBAPIError):
+            continue
+        if frame.changed[connection.engine] and statements.effect_of(failure.statement or "", context).writes:
+            frame.changed[connection.engine] -= 1
+        if queue.writes and statements.has_rolled_back(connection, failure.original_exception):
+            _lose_writes(queue, connection, error)
+
+
+def _lose_writes(queue: CommitQueue, connection: sa.Connection, error: BaseException | None) -> None:
+    """Record a rollback that SQLAlchemy does not know of."""
+    if not sum(frame.changed.pop(connection.engine, 0) for frame in queue.frames):
+        return
+    if queue.queued():
+        queue.aborted_by = error
+    if queue.tracker is not None:
+        queue.tracker.add(rolled_back(error, by_app=error is None))
 
 
 def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
@@ -202,49 +327,14 @@ def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:
 
 
 def _begin_before_savepoint(cursor: object, statement: str, *_: object) -> None:
-    if not statement.startswith("SAVEPOINT") or not isinstance(cursor, sqlite3.Cursor):
+    if statement.startswith("SAVEPOINT"):
+        _begin_on_sqlite(cursor)
+
+
+def _begin_on_sqlite(cursor: object) -> None:
+    if not isinstance(cursor, sqlite3.Cursor):
         return
     connection = cursor.connection
     legacy = getattr(connection, "autocommit", -1) == -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
     if legacy and connection.isolation_level is not None and not connection.in_transaction:
         connection.execute(f"BEGIN {connection.isolation_level}")
-
-
-# Statements for savepoints and BEGIN change no data themselves.
-_READ_ONLY = re.compile(
-    r"(?:\s|\(|--[^\n]*\n|/\*.*?\*/)*(?:SELECT|SAVEPOINT|RELEASE|ROLLBACK\s+TO|BEGIN)\b",
-    re.IGNORECASE | re.DOTALL,
-)
-
-_SETTING = re.compile(r"\s*(?:SET|USE|SHOW|PRAGMA)\b[^;]*;?\s*", re.IGNORECASE)
-
-_WITH = re.compile(r"(?:\s|\()*WITH\b", re.IGNORECASE)
-
-_LOCKING = re.compile(
-    r"\bFOR\s+(?:NO\s+KEY\s+|KEY\s+)?(?:UPDATE|SHARE)\b|\bLOCK\s+IN\s+SHARE\s+MODE\b",
-    re.IGNORECASE,
-)
-
-
-def is_read_only(statement: str, context: ExecutionContext | None) -> bool:
-    """Whether the statement is a plain SELECT: one that changes nothing and asks for no lock.
-
-    A statement built with SQLAlchemy is judged by its structure, any other by how its text begins.
-    """
-    compiled = context.compiled if context is not None else None
-    element = compiled.statement if compiled is not None else None
-    if isinstance(element, UpdateBase):
-        return False
-    if isinstance(element, GenerativeSelect):
-        return not _locks(element, statement) and not _changes_data(element, statement)
-    return _READ_ONLY.match(statement) is not None and _LOCKING.search(statement) is None
-
-
-def _locks(select: GenerativeSelect, statement: str) -> bool:
-    # SQLite compiles FOR UPDATE to nothing, but code that asks for it is going to write.
-    return select._for_update_arg is not None or (" FOR " in statement and _LOCKING.search(statement) is not None)
-
-
-def _changes_data(select: ClauseElement, statement: str) -> bool:
-    # Only a common table expression can hide an INSERT, UPDATE or DELETE in a SELECT.
-    return _WITH.match(statement) is not None and any(isinstance(part, UpdateBase) for part in iterate(select))

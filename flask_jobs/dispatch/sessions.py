@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ConfigurationError
-from .transactions import holds_write_lock
+from .transactions import end_snapshot, holds_write_lock
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -67,10 +67,17 @@ class Sessions(ABC):
         return session is not None and holds_write_lock(session, lambda engine: engine.dialect.name == "sqlite")
 
     def expire_rows(self) -> None:
-        """Reload the rows in the session of the context on their next use, unless it has unflushed changes."""
-        session = self.existing()
-        if session is not None and not session.dirty:
-            session.expire_all()
+        """Reload the rows in the session of the context on their next use. Unflushed changes are kept."""
+        if (session := self.existing()) is None:
+            return
+        for state in session.identity_map.all_states():
+            if (row := state.object) is not None and (unchanged := state.unmodified):
+                session.expire(row, unchanged)
+
+    def end_snapshot(self) -> None:
+        """Let the session of the context see later commits, by ending its transaction if that has only read."""
+        if (session := self.existing()) is not None:
+            end_snapshot(session)
 
     def watch(self) -> None:
         """Watch all transactions of these sessions. Needs an app context. Safe to repeat."""

@@ -5,7 +5,7 @@ ends, its jobs
 
 - are stored within the transaction, just before its COMMIT, if their driver can use the transaction's connection;
 - else are stored after the COMMIT, when the session is free again;
-- or are discarded, if the transaction was rolled back or ended without a commit.
+- or are discarded, if the transaction was rolled back, or ended without the commit that its changes needed.
 
 The session's own outermost transaction counts. A session may join a transaction that began on its connection, as in the
 usual fixture of a test suite. The session's commit then stores its jobs, in the outer transaction if the driver can use
@@ -16,16 +16,22 @@ This module does not import SQLAlchemy, which takes long, and which an app with 
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem
+from flask import after_this_request, has_request_context
+
+from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, count_changes
+from .write_tracker import rolled_back
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
+    from werkzeug import Response
 
 Item = TypeVar("Item")
 
@@ -52,8 +58,8 @@ def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bo
     return _queue_of(session).is_open if call else default and has_written(session)
 
 
-def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item]) -> None:
-    """Queue the jobs for the session's outermost commit.
+def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item], *, call: bool | None = None) -> None:
+    """Queue the jobs for the session's outermost commit. `call` is the call's `after_commit`.
 
     If no transaction is open, one is begun (SQLAlchemy sends no statement for that), so that every end is reported.
     """
@@ -64,10 +70,27 @@ def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item])
         session.begin()
     of_any_item = cast("CommitHandler[object]", handler)  # the handler only ever gets its own items back
     queue = _queue_of(session)
-    added = [QueuedItem(of_any_item, item) for item in items]
+    if not queue.has_jobs:
+        session_events.watch_expunge(session)
+        if has_request_context():
+            after_this_request(partial(_check_response, queue))
+    added = [QueuedItem(of_any_item, item, bool(call) or handler in _deferring.get()) for item in items]
     queue.add(added)
     for connection in queue.connections.values():
         session_events.listen_to_commit(connection, added)
+
+
+def _check_response(queue: CommitQueue, response: Response) -> Response:
+    # abort() and errors with a handler reach neither teardown functions nor signals.
+    queue.has_failed |= queue.has_jobs and response.status_code >= 400
+    return response
+
+
+def mark_failed(session: Session | None) -> None:
+    """Discard the waiting jobs unless the transaction commits, because the request has raised an exception."""
+    queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
+    if queue is not None and queue.frames:
+        queue.has_failed = True
 
 
 def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[Item]:
@@ -97,10 +120,68 @@ def has_written(session: Session) -> bool:
 
 
 def has_uncommitted_work(session: Session) -> bool:
-    """Whether a commit is known to change rows or store jobs."""
+    """Whether the transaction is known to have changed rows, or has jobs that asked to wait for its commit."""
     if not session.in_transaction():
         return False
-    return any(frame.changed or frame.queued for frame in _queue_of(session).frames) or _has_changes(session)
+    queue = _queue_of(session)
+    return bool(queue.changed) or any(job.needs_commit for job in queue.queued()) or _has_changes(session)
+
+
+def close_streams(session: Session) -> bool:
+    """Close the streamed results that the app is still iterating over, and return whether there were any."""
+    from .statements import is_open
+
+    queue: CommitQueue | None = session.info.get(QUEUE)
+    if queue is None or not queue.streams:
+        return False
+    streams, queue.streams = [stream for stream in queue.streams if is_open(stream())], []
+    for cursor in [context.cursor for context in (stream() for stream in streams) if context is not None]:
+        cursor.close()
+    if streams:
+        gc.collect()  # a loop that was left early may leave its result in a reference cycle
+    return any(stream() for stream in streams)
+
+
+def is_pinned(session: Session) -> bool:
+    """Whether the app depends on this transaction: it began it explicitly, or holds a lock or setting in it."""
+    from sqlalchemy.orm import SessionTransactionOrigin
+
+    transaction = session.get_transaction()
+    if transaction is None:
+        return False
+    queue = _queue_of(session)
+    is_atomic = queue.tracker is not None and queue.tracker.refuse_commit is not None
+    is_explicit = transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction()
+    return is_atomic or is_explicit or queue.is_pinned or queue.began_unwatched or bool(queue.streams)
+
+
+def holds_server_state(session: Session) -> bool:
+    """Whether a commit would end row locks or transaction settings of the app. SQLite has neither."""
+    queue = _queue_of(session)
+    return queue.is_pinned and any(engine.dialect.name != "sqlite" for engine in queue.connections)
+
+
+def roll_back_if_aborted(session: Session) -> None:
+    """Roll back a transaction that PostgreSQL has aborted after an error that the app has caught."""
+    from . import session_events
+
+    if session.in_transaction() and session_events.is_aborted(queue := _queue_of(session)):
+        if queue.tracker is not None and (queue.writes or queue.queued() or count_changes(session)):
+            queue.tracker.add(rolled_back(queue.frames[0].error, by_app=False))
+        session.rollback()
+
+
+def end_snapshot(session: Session) -> None:
+    """End a transaction that has only read, without expiring any rows. Any other transaction stays open."""
+    if not session.in_transaction() or not session.is_active or is_pinned(session):
+        return
+    if has_uncommitted_work(session) or _queue_of(session).queued():
+        return
+    before, session.expire_on_commit = session.expire_on_commit, False
+    try:
+        session.commit()
+    finally:
+        session.expire_on_commit = before
 
 
 def watch(session: Session) -> None:
@@ -136,8 +217,9 @@ def _queue_of(session: Session) -> CommitQueue:
     session_events.watch(session)
     queue = session.info[QUEUE]
     queue.begin_unwatched(session.get_nested_transaction() or session.get_transaction())
+    session_events.track(session)
     return queue
 
 
 def _has_changes(session: Session) -> bool:
-    return bool(session.new or session.deleted) or any(session.is_modified(changed) for changed in session.dirty)
+    return bool(session.new or session.deleted or count_changes(session))

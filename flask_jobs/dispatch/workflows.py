@@ -77,7 +77,12 @@ class WorkflowDispatcher:
         driver = connection.driver
         if not isinstance(driver, RunsBatches) or driver.batch(batch_id) is None:
             return None
-        return self._batch(connection, driver, Dispatched(batch_id, Status.PUSHED))
+        return self._batch(connection, driver, Dispatched(batch_id, Status.PUSHED, connection=connection.settings.name))
+
+    def restore_batch(self, batch_id: str, connection: str | None) -> results.Batch:
+        """Return the batch that a step or job has returned. It may have been pruned since."""
+        named = self._builder.connection_for(None, Options(connection=connection), batch_id)
+        return self._batch(named, _require_batches(named), Dispatched(batch_id, Status.PUSHED, connection=connection))
 
     def add_to_batch(self, batch_id: str, jobs: Iterable[Job], options: Options) -> int:
         """Push more members into a batch at once, and return how many were stored."""

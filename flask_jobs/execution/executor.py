@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from .. import clock, log
-from ..control import MiddlewareServices, NoServices, running
+from ..control import JobInterrupted, MiddlewareServices, NoServices, running
 from ..driver import ContextFactory, Driver
 from ..envelope import Envelope, Hook, Progress, Reservation, Settlement
 from ..errors import (
@@ -28,17 +28,18 @@ from ..errors import (
 )
 from ..events import JobEvents, log_fields
 from ..job import Job, Middleware
-from ..redaction import Redactor, current_redactor, redact
+from ..redaction import Redactor, current_redactor
 from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override, resolve_retries
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
 from . import policy, sentry
 from .coroutines import await_result
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, JobRun, Timer, never, untimed
+from .pipeline import GRACE, JobRun, Resumption, Timer, never, row_is_gone, untimed
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
+    from ..dispatch.write_tracker import WriteTracker
     from ..records.checkpoints import Checkpoints
 
 logger = logging.getLogger(__name__)
@@ -57,7 +58,8 @@ class Executor:
     attempt used. `find_batch` returns the batch with an id. `services` gives middleware its limiters and stores.
     `run_in_span` makes the call of an attempt within a span, if the application traces. `find_redactor` returns the
     redactor for a job's sensitive values.
-    `expire_rows` and `holds_sqlite_lock` are those of the app's `Sessions`. `record_options` looks up
+    `reload_rows` reads a job's rows again. `track_writes` starts tracking the sessions of the current attempt.
+    `holds_sqlite_lock` is that of the app's `Sessions`. `record_options` looks up
     `keep_result` and `atomic` by a job's name, and `new_checkpoints` opens the record of an attempt.
     `middleware` wraps every job. `retry_options` reads the options of a job that could not be rebuilt.
     """
@@ -69,7 +71,9 @@ class Executor:
         context: ContextFactory,
         cleanup: Callable[[], None],
         events: JobEvents,
-        expire_rows: Callable[[], None] = lambda: None,
+        reload_rows: Callable[[Envelope], None] = lambda envelope: None,
+        track_writes: Callable[[], WriteTracker | None] = lambda: None,
+        resumption: Resumption | None = None,
         holds_sqlite_lock: Callable[[], bool] = lambda: False,
         find_batch: Callable[[str | None], Batch | None] = lambda batch_id: None,
         services: MiddlewareServices | None = None,
@@ -90,7 +94,9 @@ class Executor:
         self._decode = decode
         self._context = context
         self._cleanup = cleanup
-        self._expire_rows = expire_rows
+        self._reload_rows = reload_rows
+        self._track_writes = track_writes
+        self._resumption = resumption
         self.holds_sqlite_lock = holds_sqlite_lock
         self._events = events
         self._services = NoServices() if services is None else services
@@ -127,7 +133,8 @@ class Executor:
             report,
             self._services,
             self._find_batch,
-            self._expire_rows,
+            self._reload_rows,
+            self._resumption,
             self._new_checkpoints,
             self._middleware,
         )
@@ -159,6 +166,7 @@ class Executor:
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
         reservation = run.reservation
+        run.writes = self._track_writes()
         # First, because a job that has finished may have deleted its rows or used its last attempt.
         if self._record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
             run.end(outcome)
@@ -168,14 +176,14 @@ class Executor:
             reason = None if reservation.envelope.ties is None else run.reason_to_skip()
             if overrides and run.has_expired(overrides.get("expires_at"), now):
                 reason = "it expired before it started"
-        except (ConnectionLost, StoreRefused) as error:
+        except (ConnectionLost, StoreRefused, JobInterrupted) as error:
             run.end(Interrupted(f"it is unknown whether its batch was cancelled or it has expired: {error}"))
             return error
         if reason is not None:
             run.end(Skipped(reason))
             return None
         try:
-            run.job = self._decode(reservation.envelope)
+            run.job = self._rebuild(reservation.envelope, run.has_checkpoint)
             run.options = override(self._resolve(run.job, defaults), overrides)
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
@@ -194,6 +202,14 @@ class Executor:
         self._events.processing(reservation, job=run.job, now=now)
         return run.run()
 
+    def _rebuild(self, envelope: Envelope, has_checkpoint: Callable[[], bool]) -> Job:
+        try:
+            return self._decode(envelope)
+        except ModelNotFound:
+            if self._resumption is None or not has_checkpoint():
+                raise
+        return self._resumption.decode(envelope)
+
     def _start_redacting(self, envelope: Envelope) -> Redactor | None:
         """Redact the job's sensitive values for the rest of this `Context`."""
         redactor = self._find_redactor(envelope)
@@ -207,15 +223,17 @@ class Executor:
         *,
         timer: Timer = untimed,
         limit: Callable[[Job], float] = lambda job: 0,
+        driver: Driver | None = None,
     ) -> Hook:
         """Rebuild the job in a fresh context, call its `failed(error)`, and return how the call ended. Never raises.
 
-        `limit` is called right before the hook and returns its time limit in seconds (0: no limit).
+        `limit` is called right before the hook and returns its time limit in seconds (0: no limit). `driver` is asked
+        for the job's checkpoints if one of its rows is gone.
         """
         answer = [Hook.RAISED]
 
         def call() -> None:
-            answer[0] = self._call_failed(reservation, error, timer, limit)
+            answer[0] = self._call_failed(reservation, error, timer, limit, driver)
 
         scope = sentry.new_scope(reservation, self._find_redactor)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
@@ -223,12 +241,17 @@ class Executor:
         return answer[0]
 
     def _call_failed(
-        self, reservation: Reservation, error: BaseException, timer: Timer, limit: Callable[[Job], float]
+        self,
+        reservation: Reservation,
+        error: BaseException,
+        timer: Timer,
+        limit: Callable[[Job], float],
+        driver: Driver | None,
     ) -> Hook:
-        envelope, fields = reservation.envelope, log_fields(reservation)
+        envelope, fields, resumption = reservation.envelope, log_fields(reservation), self._resumption
         self._start_redacting(envelope)
         try:
-            job = self._decode(envelope)
+            job = self._rebuild(envelope, lambda: bool(resumption and resumption.has_checkpoint(driver, reservation)))
         except Exception:  # without the job there is no hook to call; the signal `job_failed` is sent all the same
             message = "Job %s (%s) cannot be rebuilt; its failed() is not called."
             log.exception(logger, message, envelope.id, envelope.name, fields=fields)
@@ -320,9 +343,11 @@ def outcome_of_rebuilding(error: BaseException) -> Outcome:
         case NewerVersion() | MalformedEnvelope(has_unknown_key=True):
             return NewerThanWorker(error)
         case ModelNotFound(quietly=True):
-            return Skipped(f"a referenced row no longer exists: {redact(str(error))}")
+            return Skipped(row_is_gone(error))
         case MalformedEnvelope() | UnrebuildableJob() | ModelNotFound():
             return Unretryable(error)
+        case JobInterrupted():
+            return Interrupted(str(error))
         case _:
             return Raised(error)
 

@@ -107,7 +107,7 @@ class FailedHooks:
             return seconds
 
         self._scoreboard.limit_changed(rebuilding_limit)
-        hook = self._executor.run_hook(reservation, error, timer=self._timer, limit=begin)
+        hook = self._executor.run_hook(reservation, error, timer=self._timer, limit=begin, driver=self._driver)
         self._scoreboard.timer_stopped()
         self._record(reservation, hook)
 
@@ -132,7 +132,9 @@ def _may_have_hook(attempt: Attempt) -> bool:
 
 
 def _reservation_of(failed: FailedJob) -> Reservation:
-    return Reservation(failed.envelope, failed.counters, receipt="", now=failed.failed_at, pushed_at=failed.pushed_at)
+    return Reservation(
+        failed.envelope, failed.counters, "", now=failed.failed_at, pushed_at=failed.pushed_at, history=failed.history
+    )
 
 
 # The errors that a supervisor records when a worker process dies.

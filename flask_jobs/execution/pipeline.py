@@ -7,27 +7,31 @@ import datetime as dt
 import inspect
 import logging
 import math
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
 
 from .. import clock, log
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob
-from ..driver import Driver, HoldsKeys, KeepsRecords, RunsBatches
-from ..envelope import Event, Progress, Reservation
-from ..errors import ConfigurationError
+from ..driver import Driver, HoldsKeys, RunsBatches
+from ..envelope import Envelope, Event, Progress, Reservation
+from ..errors import CheckpointError, ConfigurationError, ConnectionLost, ModelNotFound, StoreRefused
+from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..redaction import Redactor, redact
 from ..registry.options import JobOptions
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
 from ..ticks import time_zone
+from . import policy
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
+    from ..dispatch.write_tracker import WriteTracker
     from ..records.checkpoints import Checkpoints
 
 logger = logging.getLogger(__name__)
@@ -45,6 +49,16 @@ class Timer(Protocol):
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
+
+
+class Resumption(Protocol):
+    """Recognizes and rebuilds jobs that are half finished."""
+
+    def has_checkpoint(self, driver: Driver | None, reservation: Reservation) -> bool:
+        """Whether an earlier attempt has passed a checkpoint."""
+
+    def decode(self, envelope: Envelope) -> Job:
+        """Rebuild the job, with placeholders for rows that have been deleted."""
 
 
 def untimed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
@@ -70,6 +84,8 @@ class JobRun:
     redactor: Redactor | None = None
     progress: Progress | None = None
     checkpoints: Checkpoints | None = None
+    writes: WriteTracker | None = None
+    _has_checkpoint: bool | None = None
     _deadline = math.inf
     _innermost = ""
     _interruption: JobTimeout | JobInterrupted | None = None
@@ -84,7 +100,8 @@ class JobRun:
         report: Callable[[Progress], None],
         services: MiddlewareServices,
         find_batch: Callable[[str | None], Batch | None],
-        expire_rows: Callable[[], None],
+        reload_rows: Callable[[Envelope], None],
+        resumption: Resumption | None,
         new_checkpoints: Callable[[JobRun], Checkpoints] | None,
         app_middleware: Sequence[Middleware],
     ) -> None:
@@ -98,7 +115,8 @@ class JobRun:
         self._is_stopping = is_stopping
         self._scoreboard = scoreboard
         self._find_batch = find_batch
-        self._expire_rows = expire_rows
+        self._reload_rows = reload_rows
+        self._resumption = resumption
         self._new_checkpoints = new_checkpoints
         self._app_middleware = app_middleware
 
@@ -128,6 +146,10 @@ class JobRun:
         if self._interruption is not None and not isinstance(error, JobTimeout | JobInterrupted):
             error = self._interruption
         outcome = self._outcome_of_return() if error is None else self._outcome_of(error)
+        if isinstance(outcome, Skipped) and not self.has_started:
+            outcome = self._refuse_skip_after_checkpoint(outcome)
+        if self.writes is not None:
+            outcome = self._end_transactions(self.writes, outcome)
         self.end(outcome if self.checkpoints is None else self.checkpoints.conclude(outcome))
         if error is not None and isinstance(self.outcome, Raised | TimedOut):
             self._call_backoff_again(options)
@@ -149,7 +171,7 @@ class JobRun:
         ties = envelope.ties
         if ties is None or ties.batch is None or ties.is_callback or not isinstance(self._driver, RunsBatches):
             return None
-        if envelope.retried_from is not None or self.reservation.attempt > 1:
+        if envelope.retried_from is not None or policy.has_started_before(self.reservation):
             # An operator who retries a job wants it to run, and the job's own failure may have cancelled the batch.
             # A job that has started before is finished.
             return None
@@ -162,14 +184,45 @@ class JobRun:
         reservation = self.reservation
         if not isinstance(expires_at, int | float) or now <= expires_at or reservation.envelope.retried_from:
             return False
-        return not (reservation.attempt > 1 or reservation.counters.interruptions or self.has_checkpoint())
+        return not (policy.has_started_before(reservation) or self.has_checkpoint())
 
     def has_checkpoint(self) -> bool:
-        """Whether an earlier attempt reached a checkpoint. The attempt number cannot tell: yielding resets it."""
-        if not self.reservation.history or not isinstance(self._driver, KeepsRecords):
-            return False
-        record = self._driver.find_record(self.reservation.envelope.id)
-        return record is not None and bool(record.text)
+        """Whether an earlier attempt has passed a checkpoint. Raises `JobInterrupted` if the store is unavailable."""
+        if self._has_checkpoint is None:
+            try:
+                found = self._resumption is not None and self._resumption.has_checkpoint(self._driver, self.reservation)
+            except (ConnectionLost, StoreRefused) as error:
+                raise JobInterrupted(f"it is unknown whether it has passed a checkpoint: {error}") from error
+            self._has_checkpoint = found
+        return self._has_checkpoint
+
+    def has_yielded(self) -> bool:
+        """Whether this attempt continues one that yielded."""
+        has_yielded = policy.has_yielded(self.reservation)
+        return self.has_checkpoint() if has_yielded is None else has_yielded
+
+    def reload_rows(self) -> None:
+        """Read the job's rows again, and expire all others. A row that is gone ends the job as at its start."""
+        try:
+            self._reload_rows(self.reservation.envelope)
+        except ModelNotFound as error:
+            if not self.has_checkpoint():
+                raise DiscardJob(row_is_gone(error)) if error.quietly else FailJob(error) from error
+
+    @contextlib.contextmanager
+    def waiting_for_store(self) -> Iterator[Callable[[float], None]]:
+        """Yield a `sleep` for after the time limit, which only a forced shutdown interrupts.
+
+        The supervisor then treats the worker like one that waits to settle a job. After an error it goes on doing so:
+        killing the worker for its expired lease would refund the attempt.
+        """
+
+        def sleep(seconds: float) -> None:
+            self._scoreboard.idle()
+            self._timer(0, partial(time.sleep, seconds))
+
+        yield sleep
+        self._scoreboard.busy()
 
     def open_checkpoints(self) -> Checkpoints:
         """Return the steps and cursors of this attempt."""
@@ -291,7 +344,7 @@ class JobRun:
         if isinstance(self._driver, HoldsKeys) and not self._driver.give_back_key(self.reservation):
             raise JobInterrupted("its lease passed to another worker before its body started")
         # The job's rows were loaded while it held the key, so a change since then has no job of its own.
-        self._expire_rows()
+        self.reload_rows()
 
     def _call_backoff(self, options: JobOptions) -> None:
         """Replace the job's `backoff()` by its answer. The call may hang, so the job's time limit applies."""
@@ -318,6 +371,35 @@ class JobRun:
             log.exception(logger, message, envelope.id, envelope.name)
         finally:
             self._scoreboard.timer_stopped()
+
+    def _refuse_skip_after_checkpoint(self, skipped: Skipped) -> Outcome:
+        try:
+            if not self.has_checkpoint():
+                return skipped
+        except JobInterrupted as error:
+            return Interrupted(str(error))
+        refusal = CheckpointError(
+            f"{self._innermost} skipped a job that has passed a checkpoint, which would leave it half done. Release "
+            "the job instead, or call call_next() if current_job.is_resumed."
+        )
+        return self.open_checkpoints().start() or Unretryable(refusal)
+
+    def _end_transactions(self, writes: WriteTracker, outcome: Outcome) -> Outcome:
+        """Report what the job has left uncommitted, and store jobs that wait for a commit they do not need."""
+        reservation = self.reservation
+        if isinstance(outcome, Done) and (loss := writes.find_unintended_loss()) is not None:
+            names, fields = (reservation.envelope.id, reservation.envelope.name), log_fields(reservation)
+            log.write(logger, logging.WARNING, "Job %s (%s) returned, but %s", *names, loss, fields=fields)
+        if isinstance(outcome, Raised) and writes.deleted_rows:
+            outcome.error.add_note(
+                f"The job resumed without its deleted rows ({', '.join(map(str, writes.deleted_rows))}), of which only "
+                "the keys are available. Return other columns from a step before the rows are deleted."
+            )
+        try:
+            writes.end_transactions(has_failed=not isinstance(outcome, Done | Skipped | Released))
+        except Exception as error:  # the store may be unavailable, and a job that runs inline may raise anything
+            return Raised(error)
+        return outcome
 
     def _outcome_of_return(self) -> Outcome:
         if self.has_started:
@@ -354,6 +436,11 @@ class JobRun:
                 return Raised(error)
             case _:
                 return Raised(error)
+
+
+def row_is_gone(error: ModelNotFound) -> str:
+    """Return the reason for skipping a job with `delete_when_missing`."""
+    return f"a referenced row no longer exists: {redact(str(error))}"
 
 
 def _may_have_booked(reservation: Reservation) -> bool:

@@ -142,6 +142,32 @@ def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused
     return None
 
 
+def has_started_before(reservation: Reservation) -> bool:
+    """Whether an earlier attempt started the body. Releases by middleware may have spent attempts without doing so."""
+    counters, entries = reservation.counters, reservation.history
+    next_attempts = [*(entry.attempt for entry in entries[1:]), reservation.attempt]
+    spent = [after > entry.attempt for entry, after in zip(entries, next_attempts, strict=False) if _is_blocked(entry)]
+    # The history may be cut short. The releases that it has lost are taken to be like those that it has kept.
+    by_releases = counters.releases if spent and all(spent) else min(sum(spent), counters.releases)
+    return bool(counters.errors or counters.interruptions) or reservation.attempt - 1 > by_releases
+
+
+def has_yielded(reservation: Reservation) -> bool | None:
+    """Whether the latest attempt that started has yielded. None if the history no longer goes back that far."""
+    entries = reservation.history
+    latest = next(
+        (each for each in reversed(entries) if not _is_blocked(each) and each.event not in _NOT_REBUILT), None
+    )
+    if latest is None:
+        return None if len(entries) >= history.ENTRIES and reservation.attempt == 1 else False
+    return latest.reason == YIELDED
+
+
+def _is_blocked(entry: Entry) -> bool:
+    """Whether the job was released before its body started."""
+    return entry.event is Event.RELEASED and entry.seconds is None
+
+
 def final_error(outcome: Outcome, record: ErrorRecord) -> BaseException:
     """Return the error that `failed()` and the signal `job_failed` receive."""
     match outcome:

@@ -18,6 +18,7 @@ Duration = float | dt.timedelta
 class ReleasingMiddleware:
     """Releases a job that may not run now, or drops the job. Each public method returns a changed copy.
 
+    A job that has passed a checkpoint is never dropped.
     `store` is the name of a connection, or "memory". None means JOBS_STORE.
     """
 
@@ -58,8 +59,11 @@ class ReleasingMiddleware:
         changed._store = _store_name(name)
         return changed
 
+    def _may_drop(self) -> bool:
+        return self._drops and not current_run().has_checkpoint()
+
     def _release_or_drop(self, delay: float, reason: str) -> NoReturn:
-        if self._drops:
+        if self._may_drop():
             raise DiscardJob(f"dropped: {reason}")
         raise ReleaseJob(
             delay if self._release_after is None else self._release_after, reason, spend_attempt=self._spend_attempt

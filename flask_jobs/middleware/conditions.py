@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..control import DiscardJob, FailJob
+from ..control import DiscardJob, FailJob, running
 from ..errors import InvalidArgument
 
 Condition = bool | Callable[[Any], bool]
 
 
 class Skip:
-    """Skips a job when a condition is true."""
+    """Skips a job when a condition is true, unless the job has passed a checkpoint."""
 
     def __init__(self, condition: Condition, reason: str = "") -> None:
         self._condition = condition
@@ -32,9 +32,24 @@ class Skip:
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Check the condition, and run the job or skip it."""
-        if self._condition(job) if callable(self._condition) else self._condition:
+        if self._applies_to(job):
             raise DiscardJob(f"skipped: {self._reason}" if self._reason else "skipped by its middleware")
         call_next()
+
+    def _applies_to(self, job: Any) -> bool:
+        # The condition comes first, because looking for a checkpoint takes a round trip.
+        try:
+            is_met = self._condition(job) if callable(self._condition) else self._condition
+        except Exception:  # the app's condition may read a row that a step has deleted
+            if _is_resumed():
+                return False
+            raise
+        return is_met and not _is_resumed()
+
+
+def _is_resumed() -> bool:
+    run = running.get(None)
+    return run is not None and run.has_checkpoint()
 
 
 class FailOnException:

@@ -15,6 +15,9 @@ from ..validation import count
 from ..validation import seconds as as_seconds
 from .base import Duration, ReleasingMiddleware, current_run, key_text, utc_text
 
+# Seconds for which a job is released if `release_after` is None, but the job must not be dropped.
+_RELEASE_AFTER = 5
+
 
 class ConcurrencyLimit(ReleasingMiddleware):
     """Lets at most `limit` jobs with this key run concurrently.
@@ -71,7 +74,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         return f"{self.kind}/{self._key}" if self._is_shared else f"{self.kind}/{name}/{self._key}"
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
-        """Take a lock, run the job, and release the lock. Without a free lock, release or drop the job."""
+        """Take a lock, reload the job's rows, and run it. Without a free lock, release or drop the job."""
         run = current_run()
         backend = run.services.lock_backend(self._store)
         key = self.lock_key(run.services.name_of(job))
@@ -79,10 +82,11 @@ class ConcurrencyLimit(ReleasingMiddleware):
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
         answer = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
         if isinstance(answer, Taken):
-            self._release_or_drop(0, self._reason(answer))
+            self._release_or_drop(_RELEASE_AFTER, self._reason(answer))
         run.cleanups.append(lambda: backend.store.release(key, holder))
         if not backend.shares_connection:
             run.cleanups.append(_keep_extending(run, backend, key, holder, lock_seconds))
+        run.reload_rows()  # the previous holder may have changed them since they were loaded
         call_next()
 
     def _reason(self, taken: Taken) -> str:

@@ -19,7 +19,8 @@ class RateLimited(ReleasingMiddleware):
     """Limits how often jobs start, using a named limiter (`Jobs.limiter`).
 
     A job above the limit books the next free slot, is released until then, and runs. With `release_after` the job books
-    nothing: it is released for that many seconds and checked again. With `drop` it ends without an error.
+    nothing: it is released for that many seconds and checked again. With `drop` it ends without an error. A job
+    that resumes after yielding is not counted again.
     """
 
     def __init__(
@@ -39,7 +40,7 @@ class RateLimited(ReleasingMiddleware):
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Run the job if all its limits allow it now. If not, release or drop the job."""
         run = current_run()
-        limits = run.services.limits(self.limiter, job)
+        limits = () if run.has_yielded() else run.services.limits(self.limiter, job)
         if not limits:
             call_next()
             return
@@ -52,7 +53,7 @@ class RateLimited(ReleasingMiddleware):
         call_next()
 
     def _book(self, run: Run, backend: LockBackend, limits: Sequence[Limit]) -> Granted | Turn:
-        can_book = self._release_after is None and not self._drops
+        can_book = self._release_after is None and not self._may_drop()
         owner = run.reservation.envelope.id
         quotas = [limit.quota(self.limiter) for limit in limits]
         answer = backend.store.book(quotas, owner=owner, name=self.limiter, ahead=can_book)
@@ -62,6 +63,6 @@ class RateLimited(ReleasingMiddleware):
 
     def _reason(self, turn: Turn, limits: Sequence[Limit]) -> str:
         used_up = f"the limit {self.limiter!r} of {limits[turn.blocker]} is exhausted"
-        if self._drops or self._release_after is not None:
+        if self._may_drop() or self._release_after is not None:
             return f"{used_up} until {utc_text(turn.at)}"
         return f"{used_up}; the job is rescheduled for {utc_text(turn.at)}"

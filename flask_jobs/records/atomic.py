@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ..config import WITHOUT_STORE, ConnectionSettings
 from ..dispatch import transactions
 from ..dispatch.commit_queue import QUEUE, CommitQueue
+from ..dispatch.write_tracker import WriteTracker
 from ..driver import Driver, WritesRecordsWithin
 from ..errors import CheckpointError, ConfigurationError, InvalidArgument
+from ..job import Job
+from ..serializer.annotations import annotated_classes
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -39,12 +42,8 @@ class AtomicRequirements:
                 f"{name} is atomic, but the app has no session for the library to commit. Use Flask-SQLAlchemy, "
                 "Flask-SQLAlchemy-Lite or Jobs(session=scoped_session(...))."
             ) from None
-        if driver.durable:
-            engine = self._shared_engine(driver)
-            is_shared = engine is not None
-        else:
-            store = self._state.config.connection(str(settings.options.get("store", settings.name)))
-            engine, is_shared = next(iter(self._engines()), None), self._would_join(store)
+        engine = self._shared_engine(driver) if driver.durable else next(iter(self._faked_engines(settings)), None)
+        is_shared = engine is not None or (not driver.durable and not self._engines() and self._would_join(settings))
         if not is_shared:
             raise ConfigurationError(
                 f"{name} is atomic, but the connection {settings.name!r} does not store jobs through the app's engine. "
@@ -53,36 +52,49 @@ class AtomicRequirements:
         if engine is not None and self._engine_autocommits(engine, connect=connect and driver.durable):
             raise ConfigurationError(f"{name} is atomic, but {_AUTOCOMMITS}")
 
-    def join(self, session: Session, driver: Driver) -> sa.Connection | None:
+    def find_other_binds(self, cls: type[Job]) -> list[str]:
+        """Return the annotated arguments whose rows are in a database that the job's commit cannot cover."""
+        state, session = self._state, self._state.sessions.current()
+        engines = self._faked_engines(state.config.connection(cls.connection))
+        models = {field: model for field, model in annotated_classes(cls) if state.registry.model_of(model)}
+        return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
+
+    def join(self, session: Session, settings: ConnectionSettings, driver: Driver) -> sa.Connection | None:
         """Return the connection for the record, or None if that is in memory. The session must be flushed.
 
         Raises `CheckpointError` unless the commit of one connection covers the whole transaction.
         """
+        from ..dispatch.statements import autocommits  # an app without sessions never imports SQLAlchemy
+
         queue: CommitQueue = session.info[QUEUE]
         connection = self._connection(session, driver) if isinstance(driver, WritesRecordsWithin) else None
-        engines = queue.written if connection is None else queue.written | {connection.engine}
-        if len(engines) > 1:
+        allowed = self._faked_engines(settings) if connection is None else [connection.engine]
+        engine = next((each for each in allowed if each in queue.changed), next(iter(allowed), None))
+        if len(queue.changed if engine is None else queue.changed | {engine}) > 1:
             raise CheckpointError(
                 "An atomic job wrote through a second engine, which its commit cannot cover. Move that write to "
                 "another job."
             )
-        if connection is not None and _autocommits(connection):
+        if any(autocommits(queue.connections[each]) for each in queue.changed) or (
+            connection and autocommits(connection)
+        ):
             raise CheckpointError(f"The job is atomic, but {_AUTOCOMMITS}")
-        self._check_dispatches(session, engines or set(self._engines()))
+        self._check_dispatches(session, engine)
         return connection
 
-    def _check_dispatches(self, session: Session, engines: set[sa.Engine]) -> None:
+    def _check_dispatches(self, session: Session, engine: sa.Engine | None) -> None:
         dispatcher = self._state.dispatcher
         for item in transactions.queued_for(session, dispatcher):
+            settings = item.connection.settings
             if item.connection.driver.durable:
-                joins = any(dispatcher.shares(item, engine) for engine in engines)
+                joins = engine is not None and dispatcher.shares(item, engine)
             else:
-                joins = self._would_join(item.connection.settings)
+                joins = self._would_join(settings) and (engine is None or engine in self._faked_engines(settings))
             if not joins:
                 raise CheckpointError(
-                    f"An atomic job dispatched to the connection {item.connection.settings.name!r}, which cannot join "
-                    "its transaction: a crash after the commit would lose the job. Use a connection in the app's "
-                    "database, or pass after_commit=False to dispatch it at least once."
+                    f"An atomic job dispatched to the connection {settings.name!r}, which cannot join its transaction: "
+                    "a crash after the commit would lose the job. Use a connection in the app's database, or pass "
+                    "after_commit=False to dispatch it at least once."
                 )
 
     def _connection(self, session: Session, driver: WritesRecordsWithin) -> sa.Connection:
@@ -103,12 +115,25 @@ class AtomicRequirements:
 
     def _would_join(self, settings: ConnectionSettings) -> bool:
         """Judge a faked connection by its settings, because a test may be unable to open the real driver."""
+        return not (settings.driver == "redis" or settings.options.get("url") or "store" in settings.options)
+
+    def _faked_engines(self, settings: ConnectionSettings) -> list[sa.Engine]:
+        """Return the app's engine that would store the connection's jobs.
+
+        A `sync` or `fake` connection may stand in for any of the app's database connections.
+        """
+        config, sessions = self._state.config, self._state.sessions
         if settings.driver in WITHOUT_STORE:
-            return True
-        if settings.driver == "redis" or settings.options.get("url") or "store" in settings.options:
-            return False
-        pool = getattr(settings.options.get("engine"), "pool", None)
-        return pool is None or any(engine.pool is pool for engine in self._engines())
+            stored = (each for each in config.connections.values() if each.driver == "database")
+            return [engine for each in stored for engine in self._faked_engines(each)] or self._engines()[:1]
+        store = config.connection(str(settings.options.get("store", settings.name)))
+        if not self._would_join(store):
+            return []
+        if (pool := getattr(store.options.get("engine"), "pool", None)) is not None:
+            return [engine for engine in self._engines() if engine.pool is pool]
+        if (bind := store.options.get("bind")) is not None:
+            return [engine.engine for key, engine in sessions.binds().items() if key == bind]
+        return self._engines()[:1]
 
     def _engine_autocommits(self, engine: sa.Engine, *, connect: bool) -> bool:
         if engine in self._verified:
@@ -116,25 +141,18 @@ class AtomicRequirements:
         if not connect:  # the caller may hold the pool's only connection
             default = getattr(engine.dialect, "_on_connect_isolation_level", None)
             return str(engine.get_execution_options().get("isolation_level", default)).upper() == "AUTOCOMMIT"
+        from ..dispatch.statements import autocommits  # an app without sessions never imports SQLAlchemy
+
         with engine.begin() as connection:
-            if _autocommits(connection):
+            if autocommits(connection):
                 return True
         self._verified.add(engine)
         return False
 
 
-def _autocommits(connection: sa.Connection) -> bool:
-    """Ask the DBAPI connection, because `connect_args` and event listeners can turn autocommit on too."""
-    raw: Any = connection.connection.dbapi_connection
-    is_on = raw.get_autocommit() if hasattr(raw, "get_autocommit") else getattr(raw, "autocommit", None) is True
-    if connection.dialect.name == "sqlite":  # many apps turn off sqlite3's own BEGIN and emit it in a listener
-        return bool(is_on or raw.isolation_level is None) and not raw.in_transaction
-    return bool(is_on)
-
-
 @contextmanager
-def guard_commits(session: Session, before_commit: Callable[[], None]) -> Iterator[None]:
-    """Call `before_commit`, which may raise, before the session or one of its connections commits."""
+def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callable[[], None]) -> Iterator[None]:
+    """Call `before_commit`, which may raise, before the session, one of its connections or a nested context commits."""
     from sqlalchemy import event  # an app without sessions never imports SQLAlchemy
 
     def listen(target: object, name: str, listener: Callable[..., None]) -> None:
@@ -164,6 +182,8 @@ def guard_commits(session: Session, before_commit: Callable[[], None]) -> Iterat
             on_begin(session, None, connection)
         session.info[_GUARDED] = True
         listeners.callback(session.info.pop, _GUARDED)
+        tracker.refuse_commit = before_commit
+        listeners.callback(setattr, tracker, "refuse_commit", None)
         yield
 
 

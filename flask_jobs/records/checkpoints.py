@@ -4,39 +4,33 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from .. import log
 from ..control import Cursor, DiscardJob, FailJob, JobInterrupted, JobStopped, ReleaseJob
 from ..dispatch import transactions
-from ..driver import UNFINISHED_RECORD
 from ..errors import (
-    CapabilityMissing,
     CheckpointError,
     ConfigurationError,
-    MalformedEnvelope,
-    ModelNotFound,
-    SchemaMissing,
     UnrebuildableJob,
     UnserializableJob,
 )
 from ..events import log_fields
 from ..execution.coroutines import close_coroutine
-from ..execution.executor import outcome_of_rebuilding
-from ..execution.outcome import Done, Interrupted, NewerThanWorker, Outcome, Raised, Unretryable, Yielded
+from ..execution.outcome import Done, Interrupted, Outcome, Raised, TimedOut, Unretryable
 from ..execution.pipeline import JobRun
-from ..execution.policy import YIELDED
 from ..job import Job, Task, body_of
-from ..registry.options import RecordOptions
 from ..serializer.codec import JSON
 from ..serializer.records import RecordData, size_of
+from . import rules
 from .atomic import guard_commits
-from .claim import Claim, roll_back
-from .service import require_records
+from .claim import roll_back
+from .writer import RecordWriter
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
@@ -60,39 +54,36 @@ class Simulation:
 
 
 class Checkpoints:
-    """The record-keeping of one attempt. `steps_run` names the steps that it started, in order.
-
-    Once a method has ended the attempt, that outcome stands even if the job or a middleware catches the exception.
-    """
+    """The steps, cursors and result of one attempt. `steps_run` names the steps that it started, in order."""
 
     def __init__(self, state: AppState, connection: str, simulation: Simulation | None, run: JobRun) -> None:
         self._state = state
-        self._settings = state.config.connection(connection)
+        self._record = RecordWriter(state, connection, run)
         self._simulation = simulation or Simulation()
         self._run = run
+        assert run.writes is not None
+        self._writes = run.writes
         self._name = run.reservation.envelope.name
-        self._options = state.records.options_of(self._name) or RecordOptions()
-        self._claim: Claim | None = None
+        self._options = self._record.options
         self._atomic_session: Session | None = None
-        self._ending: tuple[Outcome, BaseException] | None = None
         self._used_names: set[str] = set()
         self._open_step: str | None = None
+        self._unawaited: dict[str, list[object]] = {}
         self._has_advanced = False
-        self._is_committing = False
         self._returned: object = _NOT_RETURNED
         self.steps_run: list[str] = []
 
     def start(self) -> Outcome | None:
         """Claim the record before the job is decoded. Return the outcome if the job must not run."""
         with suppress(DiscardJob, FailJob, JobInterrupted):
-            claim = self._acquire()
+            claim = self._record.acquire()
             if self._options.atomic:
                 try:
-                    self._state.records.atomic.check(self._name, self._settings, claim.driver, connect=True)
+                    self._state.records.atomic.check(self._name, self._record.settings, claim.driver, connect=True)
                 except ConfigurationError as error:
-                    self._fail(error)
+                    self._record.fail(error)
                 transactions.watch(self._state.sessions.current())
-        return None if self._ending is None else self._ending[0]
+        return None if self._record.ending is None else self._record.ending[0]
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the stored value of the step, or make the call and store its value."""
@@ -107,12 +98,22 @@ class Checkpoints:
                 f"calling it: step({name!r}, function, *args)."
             )
         call = partial(function, *args, **kwargs)
-        if inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(inspect.unwrap(call.func)):
-            return self._async_step(name, call)
+        if inspect.iscoroutinefunction(call):
+            return self._expect_await(name, self._async_step(name, call))
+        # A decorator around a coroutine function may pass the coroutine on, or run it. Only the call can tell.
+        may_be_async = inspect.iscoroutinefunction(inspect.unwrap(call.func))
+        if not may_be_async:
+            self._refuse_unawaited()
         if self._has_completed(name):
-            return self._decode(self._data.steps[name], call.func, f"the step {name!r}")
-        with self._running_step(name):
-            return self._complete_step(name, call.func, call())
+            value = self._decode(self._data.steps[name], call.func, f"the step {name!r}")
+            return _ready(value) if may_be_async and name not in self._data.blocking else value
+        self._begin_step(name)
+        with self._inside_step(name):
+            value = call()
+            if may_be_async and inspect.isawaitable(value):
+                return self._expect_await(name, self._await_step(name, call.func, value), value)
+            self._complete_step(name, call.func, value, is_blocking=may_be_async)
+        return value
 
     def cursor(self, name: str, start: object) -> Cursor[Any]:
         """Return the cursor at its stored position, or at `start`."""
@@ -124,10 +125,12 @@ class Checkpoints:
         def commit(value: object) -> None:
             before = self._data.cursors
             with self._rolling_back():
-                self._flush()
+                self._refuse_unawaited()
+                self._refuse_if(rules.find_open_stream(self._state.sessions.existing(), name))
+                self._flush(what)
                 encoded = self._encode(value, source, what)
-                self._checkpoint(name, replace(self._data, cursors={**before, name: encoded}))
-            self._has_advanced |= encoded != before.get(name, initial)
+                data = replace(self._data, cursors={**before, name: encoded})
+                self._checkpoint(name, data, advances=encoded != before.get(name, initial))
             self._yield_if_due()
 
         stored = self._data.cursors
@@ -139,11 +142,14 @@ class Checkpoints:
             return body()
         self._atomic_session = self._state.sessions.current()
         transactions.watch(self._atomic_session)
-        guard = guard_commits(self._atomic_session, self._refuse_commit)
+        self._writes.is_strict = True
+        guard = guard_commits(self._atomic_session, self._writes, self._refuse_commit)
         with self._rolling_back(), guard, transactions.deferring(self._state.dispatcher):
             value = body()
-            self._flush()
-            self._commit(self._finished_with(value))
+            self._refuse_unawaited()
+            self._flush("the atomic job")
+            self._record.commit(self._finished_with(value))
+            self._writes.reset()
         return value
 
     def body_returned(self, value: object) -> None:
@@ -156,16 +162,16 @@ class Checkpoints:
         if self._data.finished:
             self._log_late_error(error)
             return Done()
-        if isinstance(outcome, Done) and self._ending is None and self._returned is not _NOT_RETURNED:
-            with suppress(FailJob, JobInterrupted):
-                data = self._finished_with(self._returned)
-                self._state.sessions.remove()  # an uncommitted write may hold SQLite's lock
-                self._write(data)
-        return outcome if self._ending is None or isinstance(error, JobStopped) else self._ending[0]
+        with suppress(FailJob, JobInterrupted, ReleaseJob):
+            self._store_the_rest(outcome)
+        for coroutine in chain.from_iterable(self._unawaited.values()):
+            close_coroutine(coroutine)
+        ending = self._record.ending
+        return outcome if ending is None or isinstance(error, JobStopped) else ending[0]
 
     def has_finished_despite(self, outcome: Outcome) -> bool:
-        """Ask the store whether the job finished after all. Raises `JobInterrupted` if the store is unavailable."""
-        if self._claim is None or not self._claim.confirm_finished():
+        """Ask the store whether the job finished after all. Raises `RecordUnavailable` during an outage."""
+        if not self._record.confirm_finished():
             return False
         self._log_late_error(getattr(outcome, "error", None))
         return True
@@ -176,38 +182,52 @@ class Checkpoints:
 
     @property
     def _data(self) -> RecordData:
-        return RecordData() if self._claim is None else self._claim.data
+        return self._record.data
 
-    def _acquire(self) -> Claim:
-        if self._claim is not None:
-            return self._claim
-        assert self._run.driver is not None
-        try:
-            driver = require_records(self._run.driver, self._settings.name)
-            self._claim = Claim(self._state.records, driver, self._run.reservation)
-            with self._ending_if_interrupted():
-                self._claim.acquire()
-        except CapabilityMissing as error:
-            self._fail(error)
-        except (MalformedEnvelope, UnrebuildableJob) as error:
-            self._end(outcome_of_rebuilding(error), FailJob(error))
-        except SchemaMissing as error:  # wait for `init-db` as for a deploy, without spending attempts
-            self._end(NewerThanWorker(error), FailJob(error))
-        except ConfigurationError as error:
-            self._end(Raised(error), FailJob(error))
-        if self._data.finished:
-            self._end(Done(), DiscardJob("an earlier attempt finished the job"))
-        return self._claim
+    def _store_the_rest(self, outcome: Outcome) -> None:
+        record = self._record
+        if record.ending is not None:
+            return
+        if isinstance(outcome, Done) and self._returned is not _NOT_RETURNED:
+            self._refuse_unawaited()
+            record.finish(self._finished_with(self._returned))
+        elif isinstance(outcome, TimedOut) and record.unsaved is not None:
+            record.write_after_time_limit(record.unsaved)  # its work is committed, so it must not be repeated
+            record.yield_job()
+
+    def _expect_await(self, name: str, step: Coroutine[Any, Any, Any], *inner: object) -> Coroutine[Any, Any, Any]:
+        self._unawaited[name] = [step, *inner]
+        return step
+
+    def _refuse_unawaited(self) -> None:
+        for name in self._unawaited:
+            self._refuse(
+                f"The step {name!r} has an async function, and never ran because it was not awaited. Write `await "
+                "current_job.step(...)` in an async job, or wrap the function in asyncio.run()."
+            )
 
     async def _async_step(self, name: str, call: partial[Any]) -> Any:
+        self._unawaited.pop(name, None)
         if self._has_completed(name):
             return self._decode(self._data.steps[name], call.func, f"the step {name!r}")
-        with self._running_step(name):
-            return self._complete_step(name, call.func, await call())
+        self._begin_step(name)
+        with self._inside_step(name):
+            self._complete_step(name, call.func, value := await call())
+        return value
 
-    def _has_completed(self, name: str) -> bool:
+    async def _await_step(self, name: str, function: object, awaitable: Awaitable[object]) -> Any:
+        self._refuse_overlap(name)
+        del self._unawaited[name]
+        with self._inside_step(name):
+            self._complete_step(name, function, value := await awaitable)
+        return value
+
+    def _refuse_overlap(self, name: str) -> None:
         if self._open_step is not None:
             self._refuse(f"The step {name!r} started while {self._open_step!r} was running. Run steps one at a time.")
+
+    def _has_completed(self, name: str) -> bool:
+        self._refuse_overlap(name)
         self._declare(name)
         return name in self._data.steps
 
@@ -218,40 +238,52 @@ class Checkpoints:
             self._refuse("The name of a step or cursor must be a non-empty string.")
         if name in self._used_names:
             self._refuse(f"The name {name!r} was used twice in one attempt. Give each step and cursor its own name.")
-        if session is not None and transactions.has_uncommitted_work(session):
-            self._refuse(
-                f"The session has uncommitted writes or jobs before {name!r}, which every attempt would repeat. Move "
-                "them into a step."
-            )
+        if session is not None:
+            transactions.roll_back_if_aborted(session)
+        self._refuse_if(rules.find_uncommitted_work(session, name) or rules.find_open_stream(session, name))
+        self._refuse_loss(session, f"the code before {name!r}")
+        is_first, self._writes.is_strict = not self._used_names, True
         self._used_names.add(name)
-        if self._claim is None and session is not None and session.in_transaction():
+        if session is not None and not self._options.atomic:
+            self._end_read_transaction(session, is_first=is_first)
+        self._record.acquire()
+        if self._data.name is None and self._options.keep_result is not None and not self._options.atomic:
+            self._record.write(self._data)  # tells the next attempt that a step may have committed
+        if self._open_step is None:
+            self._writes.reset()
+
+    def _end_read_transaction(self, session: Session, *, is_first: bool) -> None:
+        """Store the jobs that only a read has deferred, and free what the claim needs."""
+        has_jobs = transactions.queued_for(session, self._state.dispatcher)
+        if has_jobs or (is_first and session.in_transaction() and not transactions.holds_server_state(session)):
             session.commit()  # even a read may hold a SQLite lock, or the connection that the claim needs
-        self._acquire()
+
+    def _begin_step(self, name: str) -> None:
+        self._yield_if_due()
+        self.steps_run.append(name)
 
     @contextmanager
-    def _running_step(self, name: str) -> Iterator[None]:
-        self._yield_if_due()
+    def _inside_step(self, name: str) -> Iterator[None]:
         self._open_step = name
-        self.steps_run.append(name)
         try:
             with self._rolling_back():
                 yield
         finally:
             self._open_step = None
-        self._has_advanced = True
-        if self._simulation.always_yields:
-            self._yield_if_due()
 
-    def _complete_step(self, name: str, function: object, value: object) -> object:
+    def _complete_step(self, name: str, function: object, value: object, *, is_blocking: bool = False) -> None:
         if inspect.isawaitable(value):
             close_coroutine(value)
             self._refuse(f"The step {name!r} returned an awaitable. Pass the async function itself to step().")
-        self._flush()
-        encoded = self._encode(value, function, f"the step {name!r}")
-        self._checkpoint(name, replace(self._data, steps={**self._data.steps, name: encoded}))
-        return value
+        what, before = f"the step {name!r}", self._data
+        self._flush(what)
+        steps = {**before.steps, name: self._encode(value, function, what)}
+        blocking = [*before.blocking, name] if is_blocking else before.blocking
+        self._checkpoint(name, replace(before, steps=steps, blocking=blocking))
+        if self._simulation.always_yields:
+            self._yield_if_due()
 
-    def _checkpoint(self, name: str, data: RecordData) -> None:
+    def _checkpoint(self, name: str, data: RecordData, *, advances: bool = True) -> None:
         if size_of([data.steps, data.cursors]) > MAX_CHECKPOINTS:
             self._refuse(
                 f"With {name!r}, the job's steps and cursors exceed {MAX_CHECKPOINTS // 1024} KiB. Return keys instead "
@@ -259,14 +291,16 @@ class Checkpoints:
             )
         if name == self._simulation.crash_at:
             self._simulate_crash(name)
-        self._commit(data)
+        self._record.commit(data, advances=advances)
+        self._writes.reset()
+        self._has_advanced |= advances
 
     def _simulate_crash(self, name: str) -> NoReturn:
         self._simulation.crash_at = None
         if not self._options.atomic and (session := self._state.sessions.existing()) is not None:
             session.commit()
         reason = f"simulated crash at {name!r}"
-        self._end(Interrupted(reason), JobInterrupted(reason))
+        self._record.end(Interrupted(reason), JobInterrupted(reason))
 
     def _finished_with(self, value: object) -> RecordData:
         if self._options.keep_result is None:
@@ -274,96 +308,58 @@ class Checkpoints:
         body = body_of(self._state.registry.job_class(self._name))
         return replace(self._data, finished=True, has_value=True, value=self._encode(value, body, "the result"))
 
-    def _commit(self, data: RecordData) -> None:
-        """Commit the session and store `data`: in one transaction if the job is atomic, else in that order."""
-        session, claim = self._state.sessions.existing(), self._acquire()
-        if session is None:
-            self._write(data)
-            return
-        try:
-            connection = self._state.records.atomic.join(session, claim.driver) if self._options.atomic else None
-        except CheckpointError as error:
-            self._fail(error)
-        self._is_committing = True
-        try:
-            if connection is None:
-                session.commit()
-                self._write(data)
-            else:
-                with self._ending_if_interrupted():
-                    claim.commit(session, connection, data=self._next_revision(data), seconds=self._retention(data))
-        finally:
-            self._is_committing = False
-
-    def _write(self, data: RecordData) -> None:
-        with self._ending_if_interrupted():
-            self._acquire().write(self._next_revision(data), self._retention(data))
-
-    def _next_revision(self, data: RecordData) -> RecordData:
-        return replace(
-            data,
-            name=self._name,
-            pushed_at=self._run.reservation.pushed_at,
-            is_sensitive=data.is_sensitive or bool(self._run.job is not None and self._run.job.sensitive),
-            revision=data.revision + 1,
-            attempt=self._run.reservation.attempt,
-            progress=self._run.progress or data.progress,
-        )
-
-    def _retention(self, data: RecordData) -> float:
-        # The result becomes visible with the ack, which a crash can delay by one lease.
-        return (self._options.keep_result or 0) + self._settings.retry_after if data.finished else UNFINISHED_RECORD
-
     def _yield_if_due(self) -> None:
-        if not self._has_advanced or self._acquire().driver.runs_inline:  # `sync` drops a released job
-            return
-        if not (self._simulation.always_yields or self._run.should_yield()):
+        if not self._has_advanced or not (self._simulation.always_yields or self._run.should_yield()):
             return
         if self._run.progress not in (None, self._data.progress):  # a release clears the job's own progress
-            self._commit(self._data)
-        self._end(Yielded(), ReleaseJob(0, YIELDED))
+            self._record.commit(self._data)
+        self._record.yield_job()
 
     def _session_for_checkpoint(self) -> Session | None:
-        if self._ending is not None:
-            raise self._ending[1]
+        if self._record.ending is not None:
+            raise self._record.ending[1]
         session = self._state.sessions.existing()
-        if session is not None and session.in_nested_transaction():
-            self._refuse("A checkpoint cannot commit inside a savepoint. End the begin_nested() block first.")
-        if self._atomic_session not in (None, session):
-            self._refuse("An atomic job replaced its session. Do not remove it, or checkpoint in another app context.")
+        self._refuse_if(rules.find_obstacle(session, self._atomic_session))
         return session
 
-    def _flush(self) -> None:
-        """Flush the session, so that new rows have primary keys when a value is encoded."""
-        if (session := self._session_for_checkpoint()) is not None:
-            session.flush()
+    def _flush(self, what: str) -> None:
+        """Flush, so that new rows have primary keys when a value is encoded, and check that nothing is lost."""
+        session = self._session_for_checkpoint()
+        if session is not None:
+            transactions.roll_back_if_aborted(session)
+            if session.is_active:
+                session.flush()
+        self._refuse_loss(session, what)
+
+    def _refuse_loss(self, session: Session | None, what: str) -> None:
+        if (loss := rules.find_loss(self._writes, session, is_atomic=self._options.atomic)) is None:
+            return
+        error = CheckpointError(f"In {what}, {loss}")
+        error.__cause__ = loss.error
+        self._record.end(Raised(error) if loss.is_transient else Unretryable(error), FailJob(error))
 
     def _encode(self, value: object, source: object, what: str) -> JSON:
         try:
             return self._state.records.values.encode(value, source, f"{what} of {self._name}")
         except UnserializableJob as error:
-            self._fail(error)
+            self._record.fail(error)
 
     def _decode(self, encoded: JSON, source: object, what: str) -> object:
         try:
-            return self._state.records.values.decode(encoded, source, f"{what} of {self._name}")
-        except (UnrebuildableJob, ModelNotFound) as error:
-            self._fail(error)
+            records = self._state.records
+            return records.values.decode(encoded, source, f"{what} of {self._name}", load=records.resumption.load_rows)
+        except UnrebuildableJob as error:
+            self._record.fail(error)
 
     @contextmanager
     def _rolling_back(self) -> Iterator[None]:
         try:
             yield
         except BaseException:
-            roll_back(self._state.sessions.existing())
+            for session in {self._state.sessions.existing(), *self._writes.open_sessions}:
+                roll_back(session)
+            self._writes.reset()
             raise
-
-    @contextmanager
-    def _ending_if_interrupted(self) -> Iterator[None]:
-        try:
-            yield
-        except JobInterrupted as error:
-            self._end(Interrupted(str(error) or "the worker is stopping"), error)
 
     def _log_late_error(self, error: BaseException | None) -> None:
         if error is not None:
@@ -373,18 +369,19 @@ class Checkpoints:
             log.write(logger, logging.ERROR, message, *names, fields=log_fields(reservation), error=error)
 
     def _refuse_commit(self) -> None:
-        if not self._is_committing:
+        if not self._record.is_committing:
             self._refuse(
                 f"{self._name} is atomic and must not commit: the library commits at each checkpoint and when the job "
                 "returns. Use flush() instead."
             )
 
+    def _refuse_if(self, problem: str | None) -> None:
+        if problem is not None:
+            self._refuse(problem)
+
     def _refuse(self, message: str) -> NoReturn:
-        self._fail(CheckpointError(message))
+        self._record.fail(CheckpointError(message))
 
-    def _fail(self, error: Exception) -> NoReturn:
-        self._end(Unretryable(error), FailJob(error))
 
-    def _end(self, outcome: Outcome, exception: BaseException) -> NoReturn:
-        self._ending = self._ending or (outcome, exception)
-        raise self._ending[1]
+async def _ready(value: object) -> object:
+    return value

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from .. import clock, log
 from ..control import JobInterrupted
-from ..driver import UNFINISHED_RECORD, KeepsRecords, WritesRecordsWithin
+from ..driver import UNFINISHED_RECORD, KeepsRecords, Renewable, WritesRecordsWithin
 from ..envelope import Reservation
-from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreRefused
+from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreError, StoreRefused
 from ..events import log_fields
 from ..serializer.records import RecordData
 from ..stored import StoredRecord
@@ -30,16 +30,27 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 RETRY_FOR = 5.0
-"""Seconds for which a claim or write is retried while the store is unavailable."""
+"""Seconds for which a claim is retried while the store is unavailable, unless giving up would repeat work."""
+
+# A write that fails this often in a row, while the store accepts other writes, is not going to succeed.
+_MAX_REFUSALS = 5
+
+Sleep = Callable[[float], None]
+
+
+class RecordUnavailable(StoreError):
+    """A job's record could not be read or written. The cause is the store's error."""
 
 
 class Claim:
     """Reads and writes the record of a reserved job. `data` is what is known to be stored.
 
-    The methods raise `JobInterrupted` if another worker has taken over, or the store stays unavailable.
+    The methods raise `JobInterrupted` if another worker has taken over, and `RecordUnavailable` if the store has been
+    unavailable for `timeout` seconds. `is_refused`: the store is available but rejects the record.
     """
 
     _record: StoredRecord
+    is_refused = False
 
     def __init__(self, records: AppRecords, driver: KeepsRecords, reservation: Reservation) -> None:
         self._records = records
@@ -47,17 +58,17 @@ class Claim:
         self.driver = driver
         self.data = RecordData()
 
-    def acquire(self) -> None:
+    def acquire(self, *, timeout: float) -> None:
         """Claim and read the record. Raises `MalformedEnvelope` or `NewerVersion` if it is unreadable."""
         self._records.sweep_occasionally(self.driver)
-        _retry(self._claim)
+        self._retry(self._claim, timeout)
         data = self._records.load(self._record)
         if data.belongs_to(self._reservation):
             self.data = data
         else:  # emptied now, because a retry of this job could not tell that the content is not its own
-            self.write(RecordData(), UNFINISHED_RECORD)
+            self.write(RecordData(), UNFINISHED_RECORD, timeout=timeout)
 
-    def write(self, data: RecordData, seconds: float) -> None:
+    def write(self, data: RecordData, seconds: float, *, timeout: float, sleep: Sleep = time.sleep) -> None:
         """Store `data` through the driver's own connection."""
         text = self._records.dump(self._record, data)
 
@@ -67,28 +78,37 @@ class Claim:
             self._claim()  # an earlier write whose reply was lost may have replaced the stamp
             return self.driver.write_record(self._record, text, seconds)
 
-        self._record, self.data = _require_live(_retry(write)), data
+        self._record, self.data = _require_live(self._retry(write, timeout, sleep)), data
 
-    def commit(self, session: Session, connection: sa.Connection, *, data: RecordData, seconds: float) -> None:
-        """Store `data` in the session's transaction, and commit both or neither."""
+    def commit(
+        self, session: Session, connection: sa.Connection, *, data: RecordData, seconds: float, timeout: float
+    ) -> bool:
+        """Store `data` in the session's transaction, and commit both or neither.
+
+        Returns False if the commit took effect but raised. The session then treats its new rows as never stored.
+        """
         assert isinstance(self.driver, WritesRecordsWithin)
         text = self._records.dump(self._record, data)
         try:
             written = _require_live(self.driver.write_record_within(connection, self._record, text, seconds))
             session.commit()
-            self._record = written
         except Exception:  # only the record can tell whether a commit that raised took effect
             roll_back(session)
-            _retry(self._claim)
+            self._retry(self._claim, timeout)
             if self._record.text != text:
                 raise
             message, fields = "A commit of job %s raised an error but took effect.", log_fields(self._reservation)
             log.exception(logger, message, self._record.job_id, fields=fields)
-        self.data = data
+            self.data = data
+            return False
+        self._record, self.data = written, data
+        return True
 
     def confirm_finished(self) -> bool:
         """Claim again, which waits for a commit in flight, and return whether the job has finished."""
-        record = _retry(lambda: self.driver.claim_record(self._reservation, create=False))
+        if self.is_refused:
+            return False
+        record = self._retry(lambda: self.driver.claim_record(self._reservation, create=False), RETRY_FOR)
         try:
             data = RecordData() if record is None else self._records.load(record)
         except (MalformedEnvelope, NewerVersion):
@@ -99,6 +119,30 @@ class Claim:
 
     def _claim(self) -> None:
         self._record = _require_live(self.driver.claim_record(self._reservation))
+
+    def _retry(self, call: Callable[[], T], timeout: float, sleep: Sleep = time.sleep) -> T:
+        deadline, pause, refusals = clock.monotonic() + timeout, 0.05, 0
+        while True:
+            try:
+                return call()
+            except (ConnectionLost, StoreRefused) as error:
+                if clock.monotonic() + pause > deadline:
+                    raise RecordUnavailable(f"The job's record is unavailable: {error}") from error
+                refusals = refusals + 1 if self._accepts_writes() else 0
+                if refusals >= _MAX_REFUSALS:
+                    self.is_refused = True
+                    raise RecordUnavailable(
+                        f"The store is available, but rejects the job's record: {error} The job may have done its "
+                        "work, so check that before you retry it."
+                    ) from error
+            sleep(pause)
+            pause = min(2 * pause, 0.5)
+
+    def _accepts_writes(self) -> bool:
+        try:
+            return isinstance(self.driver, Renewable) and not self.driver.renew([self._reservation])
+        except (ConnectionLost, StoreRefused):
+            return False
 
 
 def roll_back(session: Session | None) -> None:
@@ -115,15 +159,3 @@ def _require_live(record: StoredRecord | None) -> StoredRecord:
     if record is None:
         raise JobInterrupted("its lease passed to another worker")
     return record
-
-
-def _retry(call: Callable[[], T]) -> T:
-    deadline, pause = clock.monotonic() + RETRY_FOR, 0.05
-    while True:
-        try:
-            return call()
-        except (ConnectionLost, StoreRefused) as error:
-            if clock.monotonic() + pause > deadline:
-                raise JobInterrupted(f"its record is unavailable: {error}") from error
-        time.sleep(pause)
-        pause = min(2 * pause, 0.5)

@@ -9,16 +9,19 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from ..config import ConnectionSettings
+from ..dispatch.results import Batch
 from ..driver import Driver, KeepsRecords
 from ..drivers.sync import SyncDriver
 from ..errors import CapabilityMissing, NoResult, StoreError, UnknownJob
 from ..job import Job, body_of
 from ..registry.options import RecordOptions, record_options
+from ..registry.registry import ValueCodec
 from ..serializer.codec import Reference
 from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
 from ..serializer.signing import Signing
 from ..stored import StoredRecord
 from .atomic import AtomicRequirements, keep_transaction_open
+from .resumption import Resumption
 
 if TYPE_CHECKING:
     from ..app_state import AppState
@@ -34,13 +37,20 @@ class AppRecords:
         self._claims = itertools.count(1)
         self._signers: dict[bool, Signing] = {}
         self.atomic = AtomicRequirements(state)
+        self.resumption = Resumption(state)
 
     @cached_property
     def values(self) -> ValueSerializer:
         """The serializer for results, step values and cursors."""
         state = self._state
+        codec = ValueCodec(
+            "flask_jobs.batch",
+            Batch,
+            lambda batch: [batch.id, batch.connection],
+            lambda stored: state.workflows.restore_batch(*stored),
+        )
         return ValueSerializer(
-            state.registry, state.serializer.references, load=self._load_rows, max_payload=state.config.max_payload
+            state.registry, state.serializer.references, batch_codec=codec, max_payload=state.config.max_payload
         )
 
     def load(self, record: StoredRecord) -> RecordData:
@@ -62,7 +72,7 @@ class AppRecords:
         """Decode the result of a job that has ended, or raise `NoResult`."""
         if name is not None and data.has_value:
             body = body_of(self._state.registry.job_class(name))
-            return self.values.decode(data.value, body, f"the result of {name}")
+            return self.values.decode(data.value, body, f"the result of {name}", load=self._reload_rows)
         options = None if name is None else self.options_of(name)
         if options is not None and options.keep_result is not None:
             raise NoResult(f"{name} has no result: it did not run to completion, or its result has expired.")
@@ -93,9 +103,11 @@ class AppRecords:
             self._signers[has_key] = self._state.new_signer(RECORD_SALT)
         return self._signers[has_key]
 
-    def _load_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+    def _reload_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        """Load a result's rows as they are now: the caller may have read them before the job committed."""
+        self._state.sessions.end_snapshot()
         keep_transaction_open(self._state.sessions.current())
-        return self._state.serializer.references.load(wanted)
+        return self._state.serializer.references.reload(wanted)
 
 
 def store_of(driver: Driver) -> Driver:

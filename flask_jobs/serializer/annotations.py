@@ -11,6 +11,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any
@@ -100,6 +101,14 @@ class ReturnAnnotation(Annotations):
             annotated, names = ({RETURN: self._source}, {}) if is_type else _of_function(self._source)
             self._known[owner] = {RETURN: _candidates(annotated.get(RETURN), names)}
         return super()._fields(owner)
+
+
+def annotated_classes(owner: type) -> Iterator[tuple[str, type]]:
+    """Yield each field of a job with each class that its annotation names."""
+    for annotated, names in _sources(owner):
+        for field, annotation in annotated.items():
+            with suppress(Exception):  # an annotation is any expression, and evaluating it may raise anything
+                yield from ((field, cls) for cls in _classes_in(_resolve(annotation, names)) if field != RETURN)
 
 
 def _read(owner: type) -> dict[str, Candidates]:

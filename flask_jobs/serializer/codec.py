@@ -57,6 +57,14 @@ class References(Protocol):
     def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load the rows of all references. For a row that is gone return a stand-in, or raise `ModelNotFound`."""
 
+    def load_remaining(
+        self, wanted: Collection[Reference]
+    ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
+        """Return the rows that exist, and a detached object with only the key for each one that is gone."""
+
+    def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        """Like `load`, but replace what the session has already read of these rows."""
+
 
 LoadRows = Callable[[Collection[Reference]], Mapping[Reference, object]]
 """Returns an object for each of these references to rows."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..errors import UnrebuildableJob
 from ..job import rebuild
-from ..registry.registry import Registry
+from ..registry.registry import Registry, ValueCodec
 from . import pydantic_models
 from .annotations import Annotations, Scope
 from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, path_step
@@ -29,6 +29,8 @@ def are_plain(fields: Mapping[str, JSON]) -> bool:
 
 class Decoder:
     """Decodes the fields of one job. `loaded` holds the rows that the fields refer to."""
+
+    extra_codec: ValueCodec | None = None
 
     def __init__(self, registry: Registry, annotations: Annotations, loaded: Mapping[Reference, object]) -> None:
         self._registry = registry
@@ -134,7 +136,8 @@ class Decoder:
 
     def _with_codec(self, raw: JSON, depth: int, scope: Scope) -> object:
         name, stored = _pair(raw)
-        codec = self._registry.codec_named(_text(name))
+        is_extra = self.extra_codec is not None and name == self.extra_codec.name
+        codec = self.extra_codec if is_extra else self._registry.codec_named(_text(name))
         if codec is None:
             raise InvalidValue(f"needs the codec {name!r}, which is not registered.")
         plain = self._value(stored, _enter(depth), scope)

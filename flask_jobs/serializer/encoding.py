@@ -33,7 +33,12 @@ from .datetimes import unfrozen
 
 
 class Encoder:
-    """Encodes the fields of one job. Raises `InvalidValue` when the values need more than `limit` characters."""
+    """Encodes the fields of one job. Raises `InvalidValue` when the values need more than `limit` characters.
+
+    `extra_codec` is used for its class unless the app has registered one.
+    """
+
+    extra_codec: ValueCodec | None = None
 
     def __init__(self, registry: Registry, references: References, annotations: Annotations, limit: int) -> None:
         self._registry = registry
@@ -120,6 +125,8 @@ class Encoder:
             return self._dataclass(type(value), attributes_of(value), depth, scope)
         if pydantic_models.is_supported(type(value)):
             return self._dataclass(type(value), pydantic_models.fields_of(value), depth, scope)
+        if self.extra_codec is not None and type(value) is self.extra_codec.cls:
+            return self._with_codec(self.extra_codec, value, depth, scope)
         raise InvalidValue(_unsupported_type(value))
 
     def _bytes(self, value: bytes, depth: int, scope: Scope) -> JSON:

@@ -31,6 +31,16 @@ class LateReferences:
         """Load all rows. `stand_ins`: return an object also for a row that is gone."""
         return self._references.load(wanted, stand_ins=stand_ins) if wanted else {}
 
+    def load_remaining(
+        self, wanted: Collection[Reference]
+    ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
+        """Return the rows that exist, and a detached object with only the key for each one that is gone."""
+        return self._references.load_remaining(wanted)
+
+    def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        """Like `load`, but replace what the session has already read of these rows."""
+        return self._references.reload(wanted) if wanted else {}
+
     @cached_property
     def _references(self) -> ModelReferences:
         from .references import ModelReferences

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import astuple, dataclass, field
 
 from ..envelope import Progress, Reservation
 from ..errors import MalformedEnvelope, NewerVersion, UnrebuildableJob, UnserializableJob
-from ..registry.registry import Registry
+from ..registry.registry import Registry, ValueCodec
 from ..stored import StoredJob, StoredRecord
 from ..validation import known_fields
 from .annotations import RETURN, ReturnAnnotation
@@ -29,7 +29,8 @@ _dumps = json.JSONEncoder(separators=(",", ":")).encode
 class RecordData:
     """The content of a record, with its values still encoded. `revision` counts the writes.
 
-    `is_sensitive`: the job has `sensitive` fields, so operators must not see the values.
+    `is_sensitive`: the job has `sensitive` fields, so operators must not see the values. `blocking` names the steps
+    whose function wraps a coroutine function, but returned a plain value.
     """
 
     name: str | None = None
@@ -43,6 +44,7 @@ class RecordData:
     is_sensitive: bool = False
     has_value: bool = False
     value: JSON = None
+    blocking: Sequence[str] = ()
 
     def belongs_to(self, job: Reservation | StoredJob) -> bool:
         """False if an earlier job with the same id left this record."""
@@ -95,20 +97,23 @@ def size_of(encoded: JSON) -> int:
 
 
 class ValueSerializer:
-    """Encodes single values by the rules for job arguments.
+    """Encodes single values by the rules for job arguments, and batches with `batch_codec`.
 
     In both methods, `source` is that of `ReturnAnnotation`, and `what` names the value in error messages.
     """
 
-    def __init__(self, registry: Registry, references: References, *, load: LoadRows, max_payload: int) -> None:
+    def __init__(
+        self, registry: Registry, references: References, *, batch_codec: ValueCodec, max_payload: int
+    ) -> None:
         self._registry = registry
         self._references = references
-        self._load = load
+        self._batch_codec = batch_codec
         self._max_payload = max_payload
 
     def encode(self, value: object, source: object, what: str) -> JSON:
         """Encode a value, or raise `UnserializableJob`. The message never contains the value."""
         encoder = Encoder(self._registry, self._references, ReturnAnnotation(source), self._max_payload)
+        encoder.extra_codec = self._batch_codec
         try:
             encoded = encoder.fields(ReturnAnnotation, {RETURN: value})[RETURN]
             if size_of(encoded) <= self._max_payload:
@@ -121,11 +126,12 @@ class ValueSerializer:
             "database or a file, and return its key or path."
         )
 
-    def decode(self, encoded: JSON, source: object, what: str) -> object:
-        """Decode a value and load its rows. Raises `UnrebuildableJob` or `ModelNotFound`."""
+    def decode(self, encoded: JSON, source: object, what: str, *, load: LoadRows) -> object:
+        """Decode a value and `load` its rows. Raises `UnrebuildableJob` or `ModelNotFound`."""
         try:
             wanted = set(references_in(encoded))
-            decoder = Decoder(self._registry, ReturnAnnotation(source), self._load(wanted) if wanted else {})
+            decoder = Decoder(self._registry, ReturnAnnotation(source), load(wanted) if wanted else {})
+            decoder.extra_codec = self._batch_codec
             return decoder.fields(ReturnAnnotation, {RETURN: encoded})[RETURN]
         except InvalidValue as invalid:
             raise UnrebuildableJob(f"Cannot restore {what}: {_explain(invalid)}") from invalid.__cause__

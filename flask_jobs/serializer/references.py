@@ -21,6 +21,8 @@ VALUES = 500
 
 _KEY = "flask_jobs_key"
 
+_SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
+
 
 class ModelReferences:
     """References to rows of classes that SQLAlchemy maps.
@@ -62,27 +64,52 @@ class ModelReferences:
         Raises `ModelNotFound` if a row is gone. With `stand_ins` it returns an object for that row, which has the key,
         and raises `ObjectDeletedError` when another column is read.
         """
+        rows, missing = self._load(wanted)
+        if missing and not stand_ins:
+            raise _not_found(missing)
+        for reference, model in missing.items():
+            rows[reference] = _stand_in(model, reference)
+            self._session().add(rows[reference])
+        return rows
+
+    def load_remaining(
+        self, wanted: Collection[Reference]
+    ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
+        """Return the rows that exist, and a detached object with only the key for each one that is gone."""
+        rows, missing = self._load(wanted)
+        return rows, {reference: _stand_in(model, reference) for reference, model in missing.items()}
+
+    def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        """Like `load`, but replace what the session has already read of these rows. Unflushed changes are kept."""
+        session = self._session()
+        for reference in wanted:
+            if (mapper := _mapper(self._registry.model_named(reference.model).cls)) is not None:
+                row = session.identity_map.get(mapper.identity_key_from_primary_key(reference.identity))
+                if row is not None and (unchanged := sa.inspect(row).unmodified):
+                    session.expire(row, unchanged)
+        rows, missing = self._load(wanted, is_open=session.in_transaction())
+        if missing:
+            raise _not_found(missing)
+        return rows
+
+    def _load(
+        self, wanted: Collection[Reference], *, is_open: bool = False
+    ) -> tuple[dict[Reference, object], dict[Reference, Model]]:
+        rows: dict[Reference, object] = {}
+        missing: dict[Reference, Model] = {}
         if not wanted:
-            return {}
+            return rows, missing
         session = self._session()
         is_ours = not session.in_transaction()
         with _reading_from_the_primary(session):
-            rows = self._load(session, wanted, stand_ins)
+            for name in sorted({reference.model for reference in wanted}):
+                model = self._registry.model_named(name)
+                references = [reference for reference in wanted if reference.model == name]
+                rows |= _load_model(session, model, references, is_open=is_open)
+                missing |= {reference: model for reference in references if reference not in rows}
         if is_ours:
             _end_transaction(session)
-        return rows
-
-    def _load(self, session: Session, wanted: Collection[Reference], stand_ins: bool) -> dict[Reference, object]:
-        rows: dict[Reference, object] = {}
-        missing: dict[Reference, Model] = {}
-        for name in sorted({reference.model for reference in wanted}):
-            model = self._registry.model_named(name)
-            references = [reference for reference in wanted if reference.model == name]
-            rows |= _load_model(session, model, references)
-            missing |= {reference: model for reference in references if reference not in rows}
-        if missing and not stand_ins:
-            raise _not_found(missing)
-        return rows | {reference: _stand_in(session, model, reference) for reference, model in missing.items()}
+        return rows, missing
 
     def _model_of(self, cls: type, mapper: Mapper[Any]) -> Model:
         model = self._registry.model_of(cls)
@@ -133,7 +160,9 @@ def _mapper(cls: type) -> Mapper[Any] | None:
     return mapper if isinstance(mapper, Mapper) else None
 
 
-def _load_model(session: Session, model: Model, references: Sequence[Reference]) -> dict[Reference, object]:
+def _load_model(
+    session: Session, model: Model, references: Sequence[Reference], *, is_open: bool
+) -> dict[Reference, object]:
     mapper = _mapper(model.cls)
     if mapper is None:
         raise UnrebuildableJob(f"{model.cls.__qualname__}, registered as {model.name!r}, is not a mapped class.")
@@ -144,8 +173,15 @@ def _load_model(session: Session, model: Model, references: Sequence[Reference])
                 f"A stored reference to {model.name!r} has {len(reference.identity)} key columns, its table has "
                 f"{len(keys)}."
             )
-    rows = [row for chunk in _chunks(references, VALUES // len(keys)) for row in _query(session, model, mapper, chunk)]
+    locks = is_open and _has_snapshot(session.connection(bind_arguments={"mapper": mapper}))
+    chunks = _chunks(references, VALUES // len(keys))
+    rows = [row for chunk in chunks for row in _query(session, model, mapper, chunk, locks=locks)]
     return _rows_by_reference(references, rows)
+
+
+def _has_snapshot(connection: sa.Connection) -> bool:
+    """Whether only a locking read notices later commits. MySQL then returns them, and PostgreSQL raises an error."""
+    return connection.dialect.name != "sqlite" and connection.get_isolation_level() in _SNAPSHOT_LEVELS
 
 
 @lru_cache(maxsize=256)
@@ -160,11 +196,14 @@ def _select_by_key(mapper: Mapper[Any], *, is_single: bool) -> sa.Select[Any]:
     return sa.select(mapper.class_).where(key == wanted if is_single else key.in_(wanted))
 
 
-def _query(session: Session, model: Model, mapper: Mapper[Any], references: Sequence[Reference]) -> Sequence[object]:
+def _query(
+    session: Session, model: Model, mapper: Mapper[Any], references: Sequence[Reference], *, locks: bool
+) -> Sequence[object]:
     is_composite = len(mapper.primary_key) > 1
     keys = [reference.identity if is_composite else reference.identity[0] for reference in references]
     is_single = len(keys) == 1 and not is_composite
     select = _select_by_key(mapper, is_single=is_single)
+    select = select.with_for_update(read=True, of=mapper.class_) if locks else select
     try:
         return session.scalars(select, {_KEY: keys[0] if is_single else keys}).unique().all()
     except exc.DBAPIError as error:
@@ -193,13 +232,12 @@ def _rows_by_reference(references: Sequence[Reference], rows: Sequence[object]) 
     return found
 
 
-def _stand_in(session: Session, model: Model, reference: Reference) -> object:
+def _stand_in(model: Model, reference: Reference) -> object:
     mapper: Mapper[Any] = sa.inspect(model.cls)
     row = mapper.class_manager.new_instance()
     for column, value in zip(mapper.primary_key, reference.identity, strict=True):
         set_committed_value(row, mapper.get_property_by_column(column).key, value)
     make_transient_to_detached(row)
-    session.add(row)
     return row
 
 

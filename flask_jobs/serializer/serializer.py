@@ -153,8 +153,18 @@ class Serializer:
         except UnrebuildableJob as error:
             raise UnrebuildableJob(f"{name} cannot be rebuilt: {error}") from error.__cause__
         except ModelNotFound as error:
-            chosen = _delete_when_missing(cls, fields if version == cls.version else {})
-            error.quietly = error.quietly if chosen is None else chosen
+            _apply_delete_when_missing(error, cls, payload)
+            raise
+
+    def reload(self, envelope: Envelope) -> None:
+        """Read the rows of a decoded job again. Raises `ModelNotFound` as `decode` does."""
+        if '"$model"' not in envelope.body:
+            return
+        payload = self._payload(envelope)
+        try:
+            self.references.reload(set(references_in(payload["fields"])))
+        except ModelNotFound as error:
+            _apply_delete_when_missing(error, self._registry.job_class(payload["job"]), payload)
             raise
 
     def metadata(self, envelope: Envelope) -> Metadata:
@@ -262,6 +272,11 @@ class Serializer:
             if not isinstance(fields, dict) or not all(isinstance(name, str) for name in fields):
                 raise UnrebuildableJob(f"its upcaster from version {version} did not return a dict of fields.")
         return fields
+
+
+def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _Payload) -> None:
+    chosen = _delete_when_missing(cls, payload["fields"] if payload["jv"] == cls.version else {})
+    error.quietly = error.quietly if chosen is None else chosen
 
 
 def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:

@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 
 from .. import clock, log
 from ..app_state import AppState
+from ..config import ConnectionSettings
 from ..driver import Driver, Renewable
 from ..drivers.fake import FakeDriver
 from ..drivers.memory.driver import MemoryDriver
@@ -36,8 +37,6 @@ from ..worker.leases import LeaseRenewer
 from ..worker.settings import safety_margin
 
 __tracebackhide__ = True  # pytest shows the failed assertion in the test, and not the code here
-
-_DEFAULTS = WorkerDefaults()
 
 _MAX_CHARACTERS = 200
 """The number of characters of a message in the repr of a result."""
@@ -137,12 +136,12 @@ def run_attempt(
     connection: str,
     *,
     executor: Executor | None = None,
-    defaults: WorkerDefaults = _DEFAULTS,
 ) -> Result:
     """Run and settle the reserved job as a worker does, including logs and signals, and return the result.
 
     Ctrl-C interrupts the job, which loses no attempt, and is raised again.
     """
+    defaults = _worker_defaults(state.connections.settings(connection), driver)
     with state.sessions.set_aside(), SignalTimer() as timer:
         executor = executor or _executor_for(state, driver, connection)
         worker = InlineWorker(driver, executor, state.events(connection), timer=timer, defaults=defaults)
@@ -158,6 +157,19 @@ def run_attempt(
     if checkpoints is None:
         return Result(name, outcome, finished.settlement, [], partial(state.records.result_of, name, RecordData()))
     return Result(name, outcome, finished.settlement, checkpoints.steps_run, checkpoints.result)
+
+
+def _worker_defaults(settings: ConnectionSettings, driver: Driver) -> WorkerDefaults:
+    if _is_renewed(settings, driver):
+        return WorkerDefaults()
+    lease = settings.retry_after - safety_margin(settings.retry_after)
+    defaults = WorkerDefaults(lease=lease)
+    # A fake does not know the workers' --timeout, so it rejects only jobs whose own timeout outlasts the lease.
+    return defaults if driver.durable else replace(defaults, timeout=min(defaults.timeout or lease, 0.99 * lease))
+
+
+def _is_renewed(settings: ConnectionSettings, driver: Driver) -> bool:
+    return settings.renew and isinstance(driver, Renewable)
 
 
 def _executor_for(state: AppState, driver: Driver, connection: str) -> Executor:
@@ -180,11 +192,9 @@ def work_one(state: AppState, queues: Sequence[str], connection: str | None) -> 
         state.events(settings.name).lease_expired(reclaimed, retry_after=settings.retry_after)
     if not popped.reservations:
         return None
-    is_renewed = settings.renew and isinstance(driver, Renewable)
-    with LeaseRenewer(driver, is_wanted=is_renewed, retry_after=settings.retry_after) as leases:
+    with LeaseRenewer(driver, is_wanted=_is_renewed(settings, driver), retry_after=settings.retry_after) as leases:
         (held_job,) = leases.hold(popped.reservations, sent=sent)
-        lease = None if is_renewed else settings.retry_after - safety_margin(settings.retry_after)
-        return run_attempt(state, driver, held_job, settings.name, defaults=WorkerDefaults(lease=lease))
+        return run_attempt(state, driver, held_job, settings.name)
 
 
 def _pop_one(driver: Driver, queues: Sequence[str]) -> Popped:

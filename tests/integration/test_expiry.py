@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 import time_machine
 
-from flask_jobs import InvalidArgument, Job, current_job
+from flask_jobs import InvalidArgument, Job, ReleaseJob, current_job
 from flask_jobs.control import JobInterrupted
 from flask_jobs.ids import new_id
 from flask_jobs.testing import FakeQueue
@@ -132,3 +132,26 @@ def test_a_field_named_expires_is_not_the_option(jobs_shop: Shop, queue: FakeQue
     queue.drain()
 
     assert jobs_shop.noted == ["voucher", "link"]
+
+
+class Blocks:
+    def __init__(self, times: int, *, spend_attempt: bool) -> None:
+        self.times, self.spend_attempt = times, spend_attempt
+
+    def handle(self, job, call_next) -> None:
+        if self.times:
+            self.times -= 1
+            raise ReleaseJob(0 if self.times else 120, spend_attempt=self.spend_attempt)
+        call_next()
+
+
+@pytest.mark.parametrize("times", [1, 30])
+@pytest.mark.parametrize("spend_attempt", [False, True])
+def test_a_job_that_middleware_has_only_released_expires(jobs_shop: Shop, queue: FakeQueue, times, spend_attempt):
+    middleware = [Blocks(times, spend_attempt=spend_attempt)]
+    task = jobs_shop.jobs.task("blocked", expires=60, max_attempts=99, middleware=middleware)(lambda: note("sent"))
+
+    jobs_shop.jobs.dispatch(task())
+
+    queue.drain(travel=True)[-1].assert_skipped()
+    assert jobs_shop.noted == []

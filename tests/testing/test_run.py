@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flask_jobs import InvalidArgument, Job, UnserializableJob, current_job, job_failed
+from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob, current_job, job_failed
 from flask_jobs.envelope import Counters, Envelope, ErrorRecord, Fail, Reservation
 from flask_jobs.execution.outcome import Done, Raised, Released, TimedOut, Unretryable
 from tests.support.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
@@ -310,3 +310,14 @@ def test_a_job_that_swallows_nothing_of_the_run_leaves_no_context(shop: Shop) ->
 
     with pytest.raises(RuntimeError, match="No job is running"):
         _ = current_job.id
+
+
+def test_the_fake_and_run_reject_a_timeout_that_outlasts_a_lease_without_renewal(open_shop):
+    shop = open_shop(JOBS_CONNECTIONS={"database": {"renew": False, "retry_after": 30}})
+    slow, default = shop.jobs.task("slow", timeout=60)(lambda: None), shop.jobs.task("default")(lambda: None)
+
+    with shop.context(), shop.jobs.fake() as queue:
+        shop.jobs.dispatch(slow())
+        for result in (*queue.drain(), shop.jobs.run(slow())):
+            result.assert_failed_with(ConfigurationError, "renew is off")
+        shop.jobs.run(default()).assert_done()

@@ -61,7 +61,18 @@ def collect_warnings(state: AppState) -> list[Finding]:
     for name, cls in state.registry.jobs().items():
         messages = (*find_misspellings(cls), *options.find_shadowed(cls))
         warnings += [Finding("options", message, subject=name) for message in messages]
-    return warnings
+    return [*warnings, *check_atomic_arguments(state)]
+
+
+def check_atomic_arguments(state: AppState) -> Iterator[Finding]:
+    """Warn of atomic jobs that take a row from a second database. Only running them shows whether they write to it."""
+    for name, cls in state.registry.jobs().items():
+        with suppress(Exception):  # other checks report a wrong set-up, and `get_bind` may need a request
+            record_options = options.record_options(cls)
+            fields = state.records.atomic.find_other_binds(cls) if record_options and record_options.atomic else []
+            for field in fields:
+                problem = f"The job {name} is atomic, and fails if it writes to the database of its argument {field!r}."
+                yield Finding("options", problem, "Move such writes to a job that is not atomic.", name)
 
 
 def check_grace(timeout: float, grace: float) -> Iterator[Finding]:

@@ -20,6 +20,7 @@ from tests.support.servers import own_prefix, required_redis
 SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
 MAIL_JOB = "habits.mail"
 ACCOUNT_IDS = (1, 2, 3)
+ADD_ENTRY = "CREATE FUNCTION add_entry(text) RETURNS void AS 'INSERT INTO entries (label) VALUES ($1)' LANGUAGE sql"
 
 
 class Base(DeclarativeBase):
@@ -156,6 +157,8 @@ def open_application(setup, folder):
             Base.metadata.create_all(engine)
         with app.engine.begin() as connection:
             connection.execute(sa.insert(Account), [{"id": number} for number in ACCOUNT_IDS])
+            if setup.store == "postgresql":
+                connection.exec_driver_sql(ADD_ENTRY)
         with app.flask.app_context():
             app.jobs.driver().prepare()
         yield app

@@ -16,6 +16,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, InvalidRequestError, Oper
 from sqlalchemy.orm import Session
 
 from tests.integration.habits.application import ACCOUNT_IDS, Account, Entry
+from tests.integration.records.conftest import SETTINGS
 
 
 class Works(Enum):
@@ -73,11 +74,6 @@ def habit(**description):
 
 INSERT = "INSERT INTO entries (label) VALUES ('a')"
 DUPLICATE = "INSERT INTO accounts (id, notes) VALUES (2, '')"
-SETTINGS = {
-    "sqlite": "PRAGMA defer_foreign_keys = ON",
-    "postgresql": "SET LOCAL search_path = public",
-    "mariadb": "SET @tenant = 7",
-}
 
 
 def read(app):
@@ -115,6 +111,12 @@ def change_setting(app):
 @habit()
 def read_second_bind(app):
     app.session.execute(sa.text("WITH one AS (SELECT 1) SELECT * FROM one"), bind_arguments={"bind": app.other_engine})
+
+
+@habit()
+def break_out_of_stream(app):
+    for _ in app.session.query(Account).yield_per(1):
+        break
 
 
 @habit()
@@ -173,7 +175,7 @@ def insert_inside_textual_cte(app):
     app.execute(f"WITH new AS ({INSERT} RETURNING id) SELECT id FROM new").all()
 
 
-@habit(pending="a")
+@habit(pending="a", unless="sqlite")  # there, a dispatch waits for the lock of a write that the library cannot see
 def insert_with_dbapi_cursor(app):
     with closing(app.session.connection().connection.cursor()) as cursor:
         cursor.execute(INSERT)
@@ -242,6 +244,27 @@ def close_after_changing_row(app):
     app.session.close()
 
 
+@habit(lost="a", works=Works.UNLESS_LIBRARY_COMMITS)
+def change_row_after_close(app):
+    account = app.account
+    app.session.close()
+    account.notes += " a"
+
+
+@habit(pending="a")
+def merge_row_after_close(app):
+    account = app.account
+    app.session.close()
+    account.notes += " a"
+    app.session.merge(account)
+
+
+@habit(lost="a", works=Works.UNLESS_LIBRARY_COMMITS, only="postgresql")
+def close_after_function_call(app):
+    app.session.scalar(sa.select(sa.func.add_entry("a")))
+    app.session.close()
+
+
 @habit(lost="a mail", pending="b", works=Works.UNLESS_LIBRARY_COMMITS)
 def close_after_dispatch(app):
     insert_with_text(app)
@@ -289,6 +312,16 @@ def catch_core_error_in_savepoint(app):
     app.add("b")
 
 
+@habit(lost="a", pending="b", works=Works.UNLESS_LIBRARY_COMMITS)
+def roll_back_after_flush_of_two_rows(app):
+    app.add("a")
+    try:
+        flush_duplicate(app)
+    except IntegrityError:
+        app.session.rollback()
+    app.add("b")
+
+
 @habit(pending="a")
 def roll_back_after_flush_error(app):
     try:
@@ -298,7 +331,7 @@ def roll_back_after_flush_error(app):
     app.add("a")
 
 
-@habit(pending="b", works=Works.UNLESS_ATOMIC)
+@habit(lost="a", pending="b", works=Works.UNLESS_LIBRARY_COMMITS)
 def roll_back_after_core_error(app):
     app.write("a")
     try:
@@ -373,6 +406,13 @@ def commit_in_app_context(app):
     with app.flask.app_context():
         add_and_dispatch(app)
         app.session.commit()
+
+
+@habit(lost="a", works=Works.UNLESS_LIBRARY_COMMITS)
+def change_row_of_app_context(app):
+    with app.flask.app_context():
+        account = app.session.get(Account, 2)
+    account.notes += " a"
 
 
 @habit(pending="a b", unless="scoped_session")

@@ -2,12 +2,15 @@ from __future__ import annotations
 
 import datetime as dt
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
 import time_machine
 
+from flask_jobs import clock
 from flask_jobs.cli import jobs_cli
+from flask_jobs.execution import pipeline
 from tests.support.apps import Order, Shop
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
@@ -17,6 +20,12 @@ SQL = ("sqlite", *SERVERS)
 STORES = (*SQL, "redis")
 QUEUED = (*STORES, "fake")
 EVERYWHERE = (*QUEUED, "sync")
+SETTINGS = {
+    "sqlite": "PRAGMA defer_foreign_keys = ON",
+    "postgresql": "SET LOCAL search_path = public",
+    "mysql": "SET @tenant = 7",
+    "mariadb": "SET @tenant = 7",
+}
 
 
 def on(*stores):
@@ -66,6 +75,14 @@ def travel():
         yield traveller.shift
 
 
+@pytest.fixture
+def use_half_the_timeout(monkeypatch):
+    """Moves the attempt's clock past half of a 60-second time limit."""
+    real, calls = clock.monotonic, []
+    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(monotonic=lambda: real() + 31 * len(calls)))
+    return lambda: calls.append(None)
+
+
 def drain(jobs):
     """Run all due jobs, and return the result of each attempt."""
     return list(iter(jobs.work_one, None))
@@ -80,6 +97,12 @@ def add(shop: Shop, state: object) -> Order:
 def committed(shop: Shop) -> list[str]:
     with shop.engine.connect() as connection:
         return list(connection.scalars(sa.select(Order.state).order_by(Order.id)))
+
+
+def change_elsewhere(shop: Shop, statement) -> None:
+    """Commit a statement as another process would."""
+    with shop.engine.begin() as connection:
+        connection.execute(statement)
 
 
 def command(shop: Shop, *arguments: str, exit_code: int = 0) -> str:

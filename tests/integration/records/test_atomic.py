@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from types import NoneType
 
 import pytest
 import sqlalchemy as sa
@@ -152,6 +153,8 @@ def test_autocommit_in_connect_args_is_refused_before_the_job_runs(open_store, s
     shop.jobs.work_one().assert_failed_with(ConfigurationError, "autocommit")
     assert "autocommit" in command(shop, "check", exit_code=1)
     assert shop.noted == []
+    writing = shop.jobs.task("writing", atomic=True)(lambda: add(shop, "entry"))
+    shop.jobs.run(writing()).assert_failed_with(CheckpointError, "autocommit")
 
 
 @pytest.mark.parametrize("session", [None, sa.orm.sessionmaker()])
@@ -197,6 +200,71 @@ def test_the_record_decides_a_commit_with_an_unknown_outcome(shop, jobs, monkeyp
 
     expected = (["entry"], ["next", "receipt"]) if is_committed else ([], ["catch", "failed"])
     assert (committed(shop), sorted(shop.noted)) == expected
+
+
+@on(*SQL)
+def test_a_step_whose_commit_reply_is_lost_continues_with_rows_that_can_be_changed(shop, jobs, monkeypatch):
+    def lose_the_reply(connection):
+        monkeypatch.undo()
+        connection.commit()
+        connection.dbapi_connection.close()
+        connection.commit()
+
+    def create():
+        monkeypatch.setattr(shop.engine.dialect, "do_commit", lose_the_reply)
+        return add(shop, "draft")
+
+    @jobs.task("bill", atomic=True, max_attempts=1)
+    def bill():
+        current_job.step("create", create).state = "final"
+
+    jobs.dispatch(bill())
+    drain(jobs)[-1].assert_done()
+
+    assert committed(shop) == ["final"]
+
+
+@pytest.mark.parametrize("jobs_bind", [None, "other"])
+@pytest.mark.parametrize("written_bind", [None, "other"])
+def test_every_runner_accepts_only_writes_to_the_database_that_stores_the_job(
+    open_store, tmp_path, jobs_bind, written_bind
+):
+    connections = {"database": {"bind": jobs_bind}}
+    shop = open_store(SQLALCHEMY_BINDS={"other": f"sqlite:///{tmp_path}/other.db"}, JOBS_CONNECTIONS=connections)
+    jobs, engines = shop.jobs, shop.app.extensions["sqlalchemy"].engines
+    Order.__table__.create(engines["other"])
+
+    @jobs.task("audit", atomic=True)
+    def audit():
+        shop.session.execute(sa.insert(Order.__table__), bind_arguments={"bind": engines[written_bind]})
+
+    jobs.dispatch(audit())
+    results = [jobs.work_one(), jobs.run(audit())]
+    with jobs.fake() as queue:
+        jobs.dispatch(audit())
+        results += queue.drain()
+    with suppress(CheckpointError):
+        assert jobs.dispatch(audit(), connection="sync")
+        assert jobs_bind == written_bind
+    engines["other"].dispose()
+
+    assert [type(result.error) for result in results] == [
+        NoneType if jobs_bind == written_bind else CheckpointError
+    ] * 3
+
+
+def test_check_warns_of_an_atomic_job_that_takes_a_row_of_a_second_database(open_store, tmp_path):
+    binds = {"other": f"sqlite:///{tmp_path}/other.db"}
+    shop = open_store(SQLALCHEMY_BINDS=binds, JOBS_CONNECTIONS={"database": {"bind": "other"}})
+
+    @shop.jobs.task("pack", atomic=True)
+    def pack(order: Order | None, remark: str) -> None: ...
+
+    output = command(shop, "check", "--timeout", "30")
+    shop.app.extensions["sqlalchemy"].engines["other"].dispose()
+
+    assert "pack is atomic, and fails if it writes to the database of its argument 'order'" in output
+    assert "remark" not in output
 
 
 @on(*SQL)

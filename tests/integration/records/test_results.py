@@ -330,3 +330,45 @@ def test_a_retry_with_changed_fields_keeps_the_first_id_and_the_steps(shop, jobs
     drain(jobs)
 
     assert jobs.find_job(sent).value == 5
+
+
+@on(*EVERYWHERE)
+@pytest.mark.parametrize("view", ["reads", "writes", "begins"])
+def test_a_result_shows_what_the_job_committed_and_not_the_views_snapshot(shop, jobs, store, view):
+    old = shop.add_order("old")
+    key = old.id
+    shop.session.rollback()
+
+    @jobs.task("build", keep_result=60)
+    def build():
+        rows = [shop.session.get(Order, key), add(shop, "created")]
+        rows[0].state = "changed"
+        shop.session.commit()
+        return rows
+
+    if view == "begins":
+        shop.session.begin()
+    if store == "postgresql" and view != "reads":  # a snapshot that the library must not end hides new rows there
+        shop.session.connection(execution_options={"isolation_level": "READ COMMITTED"})
+    assert old.state == "old"
+    sent = jobs.dispatch(build())
+    drain(jobs)
+    if view == "writes":
+        add(shop, "never committed")
+
+    assert [order.state for order in jobs.find_job(sent).value] == ["changed", "created"]
+    shop.session.rollback()
+    assert committed(shop) == ["changed", "created"]
+
+
+@pytest.mark.parametrize("how", ["add", "flush", "close"])
+def test_a_job_that_returns_without_committing_is_reported(shop, jobs, caplog, how):
+    @jobs.task("forgetful")
+    def forgetful():
+        add(shop, "lost")
+        if how != "add":
+            getattr(shop.session, how)()
+
+    jobs.run(forgetful()).assert_done()
+
+    assert "(forgetful) returned, but changes or jobs were lost" in caplog.text

@@ -9,9 +9,10 @@ import time
 import uuid
 from collections import Counter
 from contextlib import suppress
-from types import SimpleNamespace
+from functools import wraps
 
 import pytest
+import sqlalchemy as sa
 
 from flask_jobs import (
     CheckpointError,
@@ -24,20 +25,22 @@ from flask_jobs import (
     current_job,
 )
 from flask_jobs.envelope import Counters
-from flask_jobs.execution import pipeline
 from flask_jobs.ids import new_id
 from flask_jobs.operations.records.stats import read_stats
 from flask_jobs.records import claim
-from tests.integration.records.conftest import EVERYWHERE, QUEUED, STORES, add, command, committed, drain, on
+from tests.integration.records.conftest import (
+    EVERYWHERE,
+    QUEUED,
+    SETTINGS,
+    SQL,
+    STORES,
+    add,
+    command,
+    committed,
+    drain,
+    on,
+)
 from tests.support.apps import Note
-
-
-@pytest.fixture
-def use_half_the_timeout(monkeypatch):
-    """Moves the attempt's clock past half of a 60-second time limit."""
-    real, calls = clock.monotonic, []
-    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(monotonic=lambda: real() + 31 * len(calls)))
-    return lambda: calls.append(None)
 
 
 @pytest.fixture
@@ -224,6 +227,14 @@ def test_a_record_signed_with_a_newer_key_is_left_to_a_worker_that_has_it(shop, 
         assert rotated.jobs.work_one(connection="database").value == 111
 
 
+def traced(function):
+    return wraps(function)(lambda *arguments: function(*arguments))
+
+
+def blocking(function):
+    return wraps(function)(lambda *arguments: asyncio.run(function(*arguments)))
+
+
 MISTAKES = {
     "used twice": lambda shop: (current_job.step("a", int), current_job.cursor("a", start=0)),
     "one at a time": lambda shop: current_job.step("a", current_job.step, "b", int),
@@ -232,6 +243,8 @@ MISTAKES = {
     "uncommitted": lambda shop: (add(shop, "early"), current_job.step("a", int)),
     "would repeat": lambda shop: (add(shop, "early"), shop.session.flush(), current_job.cursor("a", start=0)),
     "awaitable": lambda shop: current_job.step("a", lambda: asyncio.sleep(0)),
+    "not awaited": lambda shop: current_job.step("a", asyncio.sleep, 0),
+    "never ran": lambda shop: (current_job.step("a", traced(asyncio.sleep), 0), current_job.step("b", add, shop, "b")),
     "non-empty string": lambda shop: current_job.step(1, int),
     "without calling it": lambda shop: current_job.step("a", add(shop, "called too early")),
     "jobs.dispatch": lambda shop: current_job.step("a", shop.jobs.task("inner")(lambda: None)),
@@ -269,6 +282,66 @@ def test_async_steps_resume_and_cannot_overlap(jobs):
 
     assert result.value == result.steps == ["a", "b"]
     jobs.run(concurrent()).assert_failed_with(CheckpointError, "one at a time")
+
+
+@pytest.mark.parametrize("resume", [False, True])
+def test_a_decorator_decides_whether_its_async_function_is_awaited(jobs, resume):
+    @jobs.task("blocking", keep_result=60)
+    def run_blocking():
+        return [current_job.step(name, blocking(asyncio.sleep), 0, name) for name in "ab"]
+
+    @jobs.task("awaiting", keep_result=60)
+    async def run_awaiting():
+        return [await current_job.step(name, traced(asyncio.sleep), 0, name) for name in "ab"]
+
+    for job in (run_blocking(), run_awaiting()):
+        result = jobs.run(job, resume=resume)
+        assert result.value == result.steps == ["a", "b"]
+
+
+@on(*EVERYWHERE)
+def test_a_step_stores_one_batch_and_returns_it_in_every_attempt(shop, jobs, store):
+    seen = []
+
+    @jobs.task("campaign", backoff=0, keep_result=60)
+    def campaign():
+        seen.append(batch := current_job.step("fan-out", jobs.batch, [Note("mail")]))
+        return {"batch": batch} if store == "sync" or current_job.attempt > 1 else current_job.release()
+
+    sent = jobs.dispatch(campaign())
+    drain(jobs)
+    batch = jobs.find_job(sent).value["batch"]
+
+    assert shop.noted == ["mail"]
+    assert ({each.id for each in seen}, batch.is_finished) == ({batch.id}, True)
+
+
+@on(*SQL, "fake")
+@pytest.mark.parametrize("atomic", [False, True])
+def test_a_job_that_only_a_setting_has_deferred_does_not_block_a_step(shop, jobs, store, atomic):
+    @jobs.task("tenant", atomic=atomic)
+    def tenant():
+        shop.session.execute(sa.text(SETTINGS[shop.engine.dialect.name]))
+        if not atomic:
+            jobs.dispatch(Note("mail"))
+        current_job.step("entry", add, shop, "entry")
+
+    jobs.dispatch(tenant())
+    drain(jobs)
+
+    assert (committed(shop), shop.noted) == (["entry"], [] if atomic else ["mail"])
+
+
+@on("postgresql")
+def test_the_first_step_runs_with_the_settings_and_locks_taken_before_it(shop, jobs):
+    @jobs.task("tenant", keep_result=60)
+    def tenant():
+        shop.session.execute(sa.text("SELECT set_config('app.tenant', '7', true)"))
+        return current_job.step("read", shop.session.scalar, sa.text("SELECT current_setting('app.tenant')"))
+
+    jobs.dispatch(tenant())
+
+    assert jobs.work_one().value == "7"
 
 
 @pytest.mark.parametrize(

@@ -300,7 +300,7 @@ class Printer:
 session_events.watch(factory)
 for ending in ("commit", "rollback", "close"):
     session = factory()
-    transactions.defer(session, Printer(), [ending])
+    transactions.defer(session, Printer(), [ending], call=True)
     try:
         getattr(session, ending)()
     except ZeroDivisionError:

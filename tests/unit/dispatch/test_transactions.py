@@ -5,7 +5,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.engine.default import DefaultExecutionContext
 
-from flask_jobs.dispatch.session_events import is_read_only
+from flask_jobs.dispatch.statements import effect_of
 
 orders = sa.table("orders", sa.column("id"), sa.column("state"))
 
@@ -15,6 +15,10 @@ class Context(DefaultExecutionContext):
 
     def __init__(self, compiled):
         self.compiled = compiled
+
+
+def is_read_only(statement, context):
+    return not effect_of(statement, context).defers
 
 
 def judge(statement, dialect):
@@ -106,3 +110,28 @@ def test_the_text_of_a_read(statement):
 )
 def test_the_text_of_a_write(statement):
     assert not is_read_only(statement, None)
+
+
+@pytest.mark.parametrize(
+    ("statement", "writes"),
+    [
+        ("WITH sales AS (SELECT 5 AS cents) SELECT sum(cents) FROM sales", False),
+        ("WITH due AS (SELECT * FROM orders FOR UPDATE) SELECT replace(state, 'a', 'b') FROM due", False),
+        ("WITH log AS (SELECT '(DELETE FROM x); INSERT INTO' AS \"into\") SELECT * FROM log -- into", False),
+        ("SELECT (insert('abc', 1, 1, 'x')), updated_at FROM orders INTO @text, @time", False),
+        ("/* tenant */ SET LOCAL search_path = acme; SET ROLE reader;", False),
+        ("EXPLAIN ANALYZE SELECT 1", False),
+        ("VALUES (1)", False),
+        ("LOCK TABLE orders", False),
+        ("WITH old AS (DELETE FROM orders RETURNING id) SELECT * FROM old", True),
+        ("with old as (select 1) update orders set state = 'x'", True),
+        ("WITH new AS (SELECT 1) INSERT INTO orders SELECT * FROM new", True),
+        ("EXPLAIN ANALYZE DELETE FROM orders", True),
+        ("SELECT * INTO archive FROM orders", True),
+        ("SELECT 1; DELETE FROM orders", True),
+        ("SET LOCAL lock_timeout = '1s'; TRUNCATE orders", True),
+        ("CALL close_month()", True),
+    ],
+)
+def test_only_statements_that_change_data_count_as_writes(statement, writes):
+    assert effect_of(statement, None).writes is writes

@@ -1,0 +1,146 @@
+"""Determines what a statement of the app, or its failure, does to the transaction."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import sqlalchemy as sa
+from sqlalchemy.engine.interfaces import ExecutionContext
+from sqlalchemy.sql.expression import GenerativeSelect, UpdateBase
+from sqlalchemy.sql.visitors import iterate
+
+
+class Effect(NamedTuple):
+    """What a statement does. `defers`: later jobs wait for the commit. `pins`: a commit would end a lock or setting."""
+
+    defers: bool = False
+    pins: bool = False
+    writes: bool = False
+
+
+READ, QUERY, STATE, WRITE = Effect(), Effect(True), Effect(True, True), Effect(True, True, True)
+
+_COMMENT_OR_QUOTED = re.compile(r"""--[^\n]*|/\*(?!M?!).*?\*/|'[^']*'|"[^"]*"|`[^`]*`|(\$\w*\$).*?\1""", re.DOTALL)
+
+_FIRST_WORD = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*(?!M?!).*?\*/)*+(ROLLBACK\s+TO\b|\w*)", re.IGNORECASE | re.DOTALL)
+
+_EFFECTS = {
+    **dict.fromkeys(("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK TO", "BEGIN"), READ),
+    **dict.fromkeys(("WITH", "VALUES", "TABLE", "EXPLAIN", "DESCRIBE", "DESC", "SHOW"), QUERY),
+    **dict.fromkeys(("SET", "RESET", "USE", "PRAGMA", "LOCK", "DECLARE", "FETCH", "MOVE", "CLOSE"), STATE),
+}
+
+_LOCKING = re.compile(
+    r"\bFOR\s+(?:NO\s+KEY\s+|KEY\s+)?(?:UPDATE|SHARE)\b|\bLOCK\s+IN\s+SHARE\s+MODE\b",
+    re.IGNORECASE,
+)
+
+# A write begins a common table expression, or follows one or EXPLAIN. SELECT … INTO creates a table.
+_WRITING = re.compile(
+    r"\bINTO\b(?!\s*@)|(?:[()]|\b(?:EXPLAIN|ANALYZE|VERBOSE)\b)\s*(?:INSERT|UPDATE|DELETE)\s+(?!\()", re.IGNORECASE
+)
+
+_MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE"})
+
+# Errors with which InnoDB rolls back the transaction: a snapshot conflict, a full lock table, a deadlock.
+_MYSQL_ROLLBACKS, _MYSQL_LOCK_TIMEOUT = (1020, 1206, 1213), 1205
+
+_POSTGRESQL_IN_ERROR = 3
+
+
+def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
+    """Classify a statement: by its structure if SQLAlchemy built it, else by its text."""
+    compiled = context.compiled if context is not None else None
+    element = compiled.statement if compiled is not None else None
+    if isinstance(element, UpdateBase):
+        return WRITE
+    effect = _effect_of_select(element, statement) if isinstance(element, GenerativeSelect) else _effect_of(statement)
+    return effect._replace(pins=True) if "set_config" in statement or "_xact_lock" in statement else effect
+
+
+def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:
+    # Only a common table expression can hide an INSERT, UPDATE or DELETE in a SELECT.
+    if statement.startswith(("WITH", "(WITH")) and any(isinstance(part, UpdateBase) for part in iterate(select)):
+        return WRITE
+    # SQLite compiles FOR UPDATE to nothing, but code that asks for it is going to write.
+    is_locking = select._for_update_arg is not None or (" FOR " in statement and _LOCKING.search(statement))
+    return STATE if is_locking else READ
+
+
+def _effect_of(text: str) -> Effect:
+    if first_word(text) not in _EFFECTS:
+        return WRITE
+    code, locks = _LOCKING.subn("", _COMMENT_OR_QUOTED.sub(" ", text))
+    if _WRITING.search(code):
+        return WRITE
+    effects = (_EFFECTS.get(first_word(part), WRITE) for part in code.split(";") if part.strip())
+    return max(STATE if locks else READ, *effects)
+
+
+def first_word(statement: str) -> str:
+    """Return the keyword that a statement begins with, in capitals."""
+    found = _FIRST_WORD.match(statement)
+    return " ".join(found[1].upper().split()) if found else ""
+
+
+def commits_itself(statement: str, connection: sa.Connection) -> bool:
+    """Whether this write, and every earlier one on the connection, is committed as soon as it has run."""
+    word, dialect = first_word(statement), connection.dialect.name
+    if word in ("COMMIT", "END") or autocommits(connection):
+        return True
+    if dialect == "sqlite":  # sqlite3 begins a transaction for these four words only
+        raw: Any = connection.connection.dbapi_connection
+        return word not in ("INSERT", "UPDATE", "DELETE", "REPLACE") and not getattr(raw, "in_transaction", True)
+    return word in _MYSQL_DDL and dialect in ("mysql", "mariadb")
+
+
+def autocommits(connection: sa.Connection) -> bool:
+    """Ask the DBAPI connection, because `connect_args` and event listeners can turn autocommit on too."""
+    raw: Any = connection.connection.dbapi_connection
+    is_on = raw.get_autocommit() if hasattr(raw, "get_autocommit") else getattr(raw, "autocommit", None) is True
+    if connection.dialect.name == "sqlite":  # many apps turn off sqlite3's own BEGIN and emit it in a listener
+        return bool(is_on or raw.isolation_level is None) and not raw.in_transaction
+    return bool(is_on)
+
+
+def has_rolled_back(connection: sa.Connection, error: BaseException) -> bool:
+    """Whether the database answered this error by rolling back, so that the next statement begins a new transaction."""
+    raw: Any = connection.connection.dbapi_connection
+    if connection.dialect.name == "sqlite":
+        return not getattr(raw, "in_transaction", True)
+    code = error.args[0] if error.args and connection.dialect.name in ("mysql", "mariadb") else None
+    if code != _MYSQL_LOCK_TIMEOUT:
+        return code in _MYSQL_ROLLBACKS
+    with raw.cursor() as cursor:
+        return bool(cursor.execute("SELECT 1 FROM DUAL WHERE @@innodb_rollback_on_timeout"))
+
+
+def has_hidden_write(connection: sa.Connection) -> bool:
+    """Ask PostgreSQL whether a transaction of plain reads has written after all, in a function that it called."""
+    if connection.dialect.name != "postgresql" or connection.closed or connection.invalidated or is_aborted(connection):
+        return False
+    with suppress(sa.exc.DBAPIError):  # the connection is lost, or the server lacks the function
+        return connection.exec_driver_sql("SELECT txid_current_if_assigned()").scalar() is not None
+    return False
+
+
+def is_aborted(connection: sa.Connection) -> bool:
+    """Whether PostgreSQL would answer COMMIT with a rollback, for which its drivers raise no error."""
+    if connection.closed or connection.invalidated:
+        return False
+    info = getattr(connection.connection.dbapi_connection, "info", None)
+    return getattr(info, "transaction_status", None) == _POSTGRESQL_IN_ERROR
+
+
+def is_open(context: ExecutionContext | None) -> bool:
+    """Whether the cursor of a streamed query is open. On SQLite, the test consumes one of its rows."""
+    cursor: Any = None if context is None else context.cursor
+    if isinstance(cursor, sqlite3.Cursor):
+        try:
+            cursor.fetchone()
+        except sqlite3.ProgrammingError:
+            return False
+    return cursor is not None and not getattr(cursor, "closed", False) and bool(getattr(cursor, "connection", True))

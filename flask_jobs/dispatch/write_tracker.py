@@ -1,0 +1,168 @@
+"""Tracks whether the changes that a job makes through the app's session can still be committed.
+
+A job may use several transactions, and has a new session in each app context that it pushes. `session_events` reports
+every transaction that ends without a commit, whatever ended it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from .commit_queue import QUEUE, CommitQueue, count_changes
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import InstanceState, Session
+
+    from ..serializer.codec import Reference
+
+current_tracker: ContextVar[WriteTracker | None] = ContextVar("flask_jobs.write_tracker", default=None)
+"""The tracker of the running attempt."""
+
+# A job may detach millions of rows to save memory, so those it has dropped are forgotten from this number on.
+_MIN_DETACHED = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """Changes or jobs that cannot be committed. `error` is the cause of a rollback, and `is_rollback` the app's own."""
+
+    cause: str
+    advice: str
+    error: BaseException | None = None
+    is_rollback: bool = False
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether a deadlock, a timeout or a lost connection was the cause, so that another attempt may succeed."""
+        from sqlalchemy.exc import OperationalError  # an app without sessions never imports SQLAlchemy
+
+        return isinstance(self.error, OperationalError)
+
+    def __str__(self) -> str:
+        return f"changes or jobs were lost, because {self.cause}. {self.advice}"
+
+
+CLOSED = Loss(
+    "the session was closed before they were committed",
+    "Remove close(), remove(), expunge_all() and `with app.app_context():`; a job has its own context and session.",
+)
+
+_OTHER_SESSION = Loss(
+    "they are in the session of another app context",
+    "Remove `with app.app_context():`; a job has its own context, and its rows belong to that context's session.",
+)
+
+_DETACHED = Loss(
+    "the changed rows were detached from the session",
+    "Unless the rows have been deleted, remove close(), remove() and `with app.app_context():`.",
+)
+
+_UNCOMMITTED = Loss("the job did not commit them", "Call commit(), use a step, or set atomic=True.")
+
+_USE_A_SAVEPOINT = "Put statements that may fail, or that you may want to undo, in `with session.begin_nested():`."
+
+
+def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
+    """Describe a rollback. Errors of the database quote parameters, so only their class is named."""
+    cause = "the transaction was rolled back" + ("" if error is None else f" after {type(error).__name__}")
+    return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
+
+
+class WriteTracker:
+    """Collects the losses of one attempt. `find_session` returns the app's session in the current context.
+
+    `open_sessions` have a transaction. `has_committed`: the job has called `commit()` since `reset`. `is_strict`: a
+    loss fails the job, and is worth a query to detect. `refuse_commit` is set while an atomic job runs, and raises
+    unless the commit is the library's. `deleted_rows` are those that a resumed job has had to do without.
+    """
+
+    is_strict = False
+    has_committed = False
+    refuse_commit: Callable[[], None] | None = None
+
+    def __init__(self, find_session: Callable[[], Session | None]) -> None:
+        self._find_session = find_session
+        self.open_sessions: dict[Session, CommitQueue] = {}
+        self._losses: dict[tuple[str, bool], Loss] = {}
+        self._detached: dict[object, InstanceState[Any]] = {}
+        self._prune_at = _MIN_DETACHED
+        self.deleted_rows: list[Reference] = []
+
+    def adopt(self, session: Session) -> bool:
+        """Track the session's new transaction, if it is the app's session. Other sessions are the job's own concern."""
+        queue: CommitQueue = session.info[QUEUE]
+        if queue.tracker is not self and self._find_session() is not session:
+            return False
+        queue.tracker, self.open_sessions[session] = self, queue
+        return True
+
+    def add(self, loss: Loss) -> None:
+        """Record a loss, unless one of its kind is known."""
+        self._losses.setdefault((loss.cause, loss.is_rollback), loss)
+
+    def on_expunge(self, session: Session) -> None:
+        """Remember the rows that are about to leave the session, because nothing saves a later change to them."""
+        if len(self._detached) >= self._prune_at:
+            self._detached = {key: state for key, state in self._detached.items() if state.modified or _is_alive(state)}
+            self._prune_at = max(_MIN_DETACHED, 2 * len(self._detached))
+        self._detached.update((state.key, state) for state in session.identity_map.all_states())
+
+    def on_deleted(self, rows: Mapping[Reference, object]) -> None:
+        """Remember the detached objects that stand in for deleted rows."""
+        from sqlalchemy import inspect  # an app without sessions never imports SQLAlchemy
+
+        self.deleted_rows += rows
+        states: list[InstanceState[Any]] = [inspect(row, raiseerr=True) for row in rows.values()]
+        self._detached.update((state.key, state) for state in states)
+
+    def on_flush(self, session: Session) -> None:
+        """Forget detached rows whose changes the job has merged into the session."""
+        if self._detached:
+            for row in (*session.dirty, *session.deleted):
+                self._detached.pop(session.identity_key(instance=row), None)
+
+    def find_losses(self, committed: Session | None) -> list[Loss]:
+        """Return all losses since `reset`, counting what is left out when only this session is committed."""
+        losses = list(self._losses.values())
+        others = ((session, queue) for session, queue in self.open_sessions.items() if session is not committed)
+        if any(queue.needs_commit or count_changes(session) for session, queue in others):
+            losses.append(_OTHER_SESSION)
+        if any(state.modified and state.detached for state in self._detached.values()):
+            losses.append(_DETACHED)
+        return losses
+
+    def find_unintended_loss(self) -> Loss | None:
+        """Return why work of a job that has returned is missing, other than by its own `rollback()`."""
+        session = self._find_session()
+        if session in self.open_sessions and (self.open_sessions[session].writes or count_changes(session)):
+            return _UNCOMMITTED
+        return next((loss for loss in self.find_losses(session) if not loss.is_rollback), None)
+
+    def reset(self) -> None:
+        """Start again after a checkpoint, or after a rollback to the last one."""
+        self._losses, self.has_committed = {}, False
+        self._detached = {
+            key: state for key, state in self._detached.items() if _is_alive(state) and not state.modified
+        }
+
+    def end_transactions(self, *, has_failed: bool) -> None:
+        """Store or discard the jobs that still wait for a commit, before the outcome of the attempt is final."""
+        self.is_strict = False
+        for session, queue in list(self.open_sessions.items()):
+            queue.has_failed |= has_failed
+            if queue.has_jobs and not has_failed:
+                session.close()
+
+
+def start_tracking(find_session: Callable[[], Session | None]) -> WriteTracker:
+    """Track the app's sessions for the rest of this `contextvars.Context`."""
+    tracker = WriteTracker(find_session)
+    current_tracker.set(tracker)
+    return tracker
+
+
+def _is_alive(state: InstanceState[Any]) -> bool:
+    return state.object is not None

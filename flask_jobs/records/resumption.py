@@ -1,0 +1,55 @@
+"""Lets a job that has passed a checkpoint continue, even if its rows have been deleted since."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING
+
+from ..dispatch.write_tracker import current_tracker
+from ..driver import Driver, KeepsRecords
+from ..envelope import Envelope, Event, Reservation
+from ..errors import MalformedEnvelope, NewerVersion
+from ..job import Job
+from ..serializer.codec import Reference
+from .atomic import keep_transaction_open
+
+if TYPE_CHECKING:
+    from ..app_state import AppState
+
+_CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED})
+
+
+class Resumption:
+    """Recognizes and rebuilds the half-finished jobs of one app."""
+
+    def __init__(self, state: AppState) -> None:
+        self._state = state
+
+    def has_checkpoint(self, driver: Driver | None, reservation: Reservation) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, or crashed between its first commit and the record."""
+        envelope, records = reservation.envelope, self._state.records
+        if not (reservation.history or envelope.retried_from) or not isinstance(driver, KeepsRecords):
+            return False
+        record = driver.find_record(envelope.id)
+        if record is None or record.job_id != envelope.id:
+            return False
+        try:
+            data = records.load(record)
+        except (MalformedEnvelope, NewerVersion):  # the claim reports it
+            return True
+        # Without `keep_result` and `atomic`, only a step or cursor creates the record.
+        has_begun = data.name is not None or records.options_of(envelope.name) is None
+        has_crashed = has_begun and any(entry.event in _CRASHES for entry in reservation.history)
+        return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or has_crashed)
+
+    def decode(self, envelope: Envelope) -> Job:
+        """Rebuild the job with `load_rows`."""
+        return self._state.serializer.decode(envelope, self.load_rows, restores=True)
+
+    def load_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        """Load rows. One that is gone comes back as a commit leaves a deleted row, detached, but with only its key."""
+        keep_transaction_open(self._state.sessions.current())
+        rows, deleted = self._state.serializer.references.load_remaining(wanted)
+        if (tracker := current_tracker.get()) is not None:
+            tracker.on_deleted(deleted)
+        return {**rows, **deleted}

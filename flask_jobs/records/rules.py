@@ -1,0 +1,53 @@
+"""The state in which a checkpoint expects the app's session. Each function returns what is wrong, or None."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ..dispatch import transactions
+from ..dispatch.write_tracker import Loss, WriteTracker
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
+
+def find_obstacle(session: Session | None, atomic_session: Session | None) -> str | None:
+    """Say why the session cannot be committed here."""
+    if session is not None and session.in_nested_transaction():
+        return "A checkpoint cannot commit inside a savepoint. End the begin_nested() block first."
+    if atomic_session not in (None, session):
+        return "An atomic job replaced its session. Do not remove it, or checkpoint in another app context."
+    return None
+
+
+def find_open_stream(session: Session | None, name: str) -> str | None:
+    """Refuse a commit within a `yield_per` loop, which some servers would end early without an error."""
+    if session is None or not transactions.close_streams(session):
+        return None
+    return (
+        f"A streamed result (yield_per or stream_results) is still open at {name!r}, and a checkpoint's commit would "
+        "cut it short. Query one page at a time with limit(), or close the result first."
+    )
+
+
+def find_uncommitted_work(session: Session | None, name: str) -> str | None:
+    """Refuse changes made outside a step, before it begins."""
+    if session is None or not transactions.has_uncommitted_work(session):
+        return None
+    return (
+        f"The session has uncommitted writes or jobs before {name!r}, which every attempt would repeat. Move them into "
+        "a step."
+    )
+
+
+def find_loss(tracker: WriteTracker, session: Session | None, *, is_atomic: bool) -> Loss | None:
+    """Return a loss since the last checkpoint that the job cannot have intended.
+
+    A step may undo its work with `rollback()`. After a database error it may have meant to undo only the statement that
+    failed, unless it also commits, and so manages its transactions itself.
+    """
+    for loss in tracker.find_losses(session):
+        is_intended = loss.is_rollback and (loss.error is None or tracker.has_committed)
+        if is_atomic or not is_intended:
+            return loss
+    return None

@@ -1,0 +1,181 @@
+"""Stores the checkpoints and the result of one attempt, and ends the attempt when that is impossible."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, NoReturn
+
+from ..control import DiscardJob, FailJob, JobInterrupted, ReleaseJob
+from ..driver import UNFINISHED_RECORD
+from ..errors import (
+    CapabilityMissing,
+    CheckpointError,
+    ConfigurationError,
+    MalformedEnvelope,
+    SchemaMissing,
+    UnrebuildableJob,
+)
+from ..execution.executor import outcome_of_rebuilding
+from ..execution.outcome import Done, Interrupted, NewerThanWorker, Outcome, Raised, Unretryable, Yielded
+from ..execution.pipeline import JobRun
+from ..execution.policy import YIELDED
+from ..registry.options import RecordOptions
+from ..serializer.records import RecordData
+from . import claim as claims
+from .claim import Claim, RecordUnavailable, Sleep
+from .service import require_records
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from sqlalchemy.orm import Session
+
+    from ..app_state import AppState
+
+
+class RecordWriter:
+    """The record of one attempt.
+
+    `ending` is the outcome with which a method has ended the attempt, and the exception that it raised. The outcome
+    stands even if the job catches the exception. `unsaved` is a checkpoint whose work is committed, but which is not
+    stored yet. `is_committing`: the running commit is the library's.
+    """
+
+    ending: tuple[Outcome, BaseException] | None = None
+    unsaved: RecordData | None = None
+    is_committing = False
+    _claim: Claim | None = None
+
+    def __init__(self, state: AppState, connection: str, run: JobRun) -> None:
+        self._state = state
+        self._run = run
+        self._name = run.reservation.envelope.name
+        self.settings = state.config.connection(connection)
+        self.options = state.records.options_of(self._name) or RecordOptions()
+
+    @property
+    def data(self) -> RecordData:
+        """What is known to be stored."""
+        return RecordData() if self._claim is None else self._claim.data
+
+    def acquire(self) -> Claim:
+        """Claim the record, unless that has happened. Ends the attempt if an earlier one has finished the job."""
+        if self._claim is not None:
+            return self._claim
+        assert self._run.driver is not None
+        try:
+            driver = require_records(self._run.driver, self.settings.name)
+            self._claim = Claim(self._state.records, driver, self._run.reservation)
+            with self._using_store():
+                self._claim.acquire(timeout=self._timeout)
+        except CapabilityMissing as error:
+            self.fail(error)
+        except (MalformedEnvelope, UnrebuildableJob) as error:
+            self.end(outcome_of_rebuilding(error), FailJob(error))
+        except SchemaMissing as error:  # wait for `init-db` as for a deploy, without spending attempts
+            self.end(NewerThanWorker(error), FailJob(error))
+        except ConfigurationError as error:
+            self.end(Raised(error), FailJob(error))
+        if self.data.finished:
+            self.end(Done(), DiscardJob("an earlier attempt finished the job"))
+        return self._claim
+
+    def commit(self, data: RecordData, *, advances: bool = False) -> None:
+        """Commit the session and store `data`: in one transaction if the job is atomic, else in that order."""
+        session, claim, connection = self._state.sessions.existing(), self.acquire(), None
+        if session is not None and self.options.atomic:
+            try:
+                connection = self._state.records.atomic.join(session, self.settings, claim.driver)
+            except CheckpointError as error:
+                self.fail(error)
+        self.is_committing = True
+        try:
+            if session is not None and connection is not None:
+                self._commit_atomically(session, connection, data)
+                return
+            if session is not None:
+                session.commit()
+        finally:
+            self.is_committing = False
+        self.unsaved = data if advances else None
+        self.write(data)
+
+    def write(self, data: RecordData, sleep: Sleep = time.sleep) -> None:
+        """Store `data`, and wait for the store if it is unavailable."""
+        with self._using_store():
+            self.acquire().write(self._next_revision(data), self._retention(data), timeout=self._timeout, sleep=sleep)
+        self.unsaved = None
+
+    def write_after_time_limit(self, data: RecordData) -> None:
+        """Like `write`, when the job's own code has ended."""
+        with self._run.waiting_for_store() as sleep:
+            self.write(data, sleep)
+
+    def finish(self, data: RecordData) -> None:
+        """Mark the record of a job that is not atomic as finished."""
+        self._state.sessions.remove()  # an uncommitted write may hold SQLite's lock
+        if data.has_value:
+            self.write_after_time_limit(data)
+            return
+        with self._using_store(), suppress(RecordUnavailable):  # without a result, the acknowledgement is enough
+            self.acquire().write(self._next_revision(data), self._retention(data), timeout=0)
+
+    def confirm_finished(self) -> bool:
+        """Ask the store whether the job has finished. Raises `RecordUnavailable` during an outage."""
+        return self._claim is not None and self._claim.confirm_finished()
+
+    def yield_job(self) -> None:
+        """End the attempt at its latest checkpoint, except on `sync`, which drops a released job."""
+        if not self.acquire().driver.runs_inline:
+            self.end(Yielded(), ReleaseJob(0, YIELDED))
+
+    def fail(self, error: Exception) -> NoReturn:
+        """Fail the job permanently."""
+        self.end(Unretryable(error), FailJob(error))
+
+    def end(self, outcome: Outcome, exception: BaseException) -> NoReturn:
+        """End the attempt with this outcome, unless it has one already."""
+        self.ending = self.ending or (outcome, exception)
+        raise self.ending[1]
+
+    @property
+    def _timeout(self) -> float:
+        # Once the body has started, giving up repeats work. A worker also waits for one lease to settle a job.
+        return self.settings.retry_after if self._run.has_started else claims.RETRY_FOR
+
+    def _commit_atomically(self, session: Session, connection: sa.Connection, data: RecordData) -> None:
+        revision, seconds = self._next_revision(data), self._retention(data)
+        with self._using_store():
+            is_clean = self.acquire().commit(session, connection, data=revision, seconds=seconds, timeout=self._timeout)
+        if not is_clean and not data.finished:  # the objects that the job holds are stale, so it loads them again
+            self.yield_job()
+
+    def _next_revision(self, data: RecordData) -> RecordData:
+        return replace(
+            data,
+            name=self._name,
+            pushed_at=self._run.reservation.pushed_at,
+            is_sensitive=data.is_sensitive or bool(self._run.job is not None and self._run.job.sensitive),
+            revision=data.revision + 1,
+            attempt=self._run.reservation.attempt,
+            progress=self._run.progress or data.progress,
+        )
+
+    def _retention(self, data: RecordData) -> float:
+        # The result becomes visible with the ack, which a crash can delay by one lease.
+        return (self.options.keep_result or 0) + self.settings.retry_after if data.finished else UNFINISHED_RECORD
+
+    @contextmanager
+    def _using_store(self) -> Iterator[None]:
+        try:
+            yield
+        except JobInterrupted as error:
+            self.end(Interrupted(str(error) or "the worker is stopping"), error)
+        except RecordUnavailable as error:
+            if self._claim is not None and self._claim.is_refused:
+                self.fail(error)
+            if self._run.has_started:  # the attempt counts, as it does when a lease expires
+                self.end(Raised(error), FailJob(error))
+            self.end(Interrupted(str(error)), JobInterrupted(str(error)))

@@ -1,0 +1,111 @@
+"""A job that holds a lock sees its rows as the previous holder left them."""
+
+import pytest
+import sqlalchemy as sa
+
+from flask_jobs import ConcurrencyLimit, Job, ModelNotFound, Skip, WithoutOverlapping
+from tests.integration.records.conftest import EVERYWHERE, SERVERS, add, change_elsewhere, committed, drain, on
+from tests.support.apps import KINDS, Order
+
+PAY = sa.update(Order).values(state="paid")
+
+
+class Before:
+    """Middleware that calls a function before the lock is taken."""
+
+    def __init__(self, function):
+        self._function = function
+
+    def handle(self, job, call_next):
+        self._function(job)
+        call_next()
+
+
+def run(shop, *middleware, handle, **options):
+    """Run a job for a new order behind this middleware. Return its result, or None on `sync`."""
+    members = {"middleware": lambda job: middleware, "handle": handle, **options}
+    members["__init__"] = lambda job, order: setattr(job, "order", order)
+    shop.jobs.dispatch(shop.jobs.register("locked")(type("Locked", (Job,), members))(shop.add_order()))
+    shop.session.rollback()
+    return next(iter(drain(shop.jobs)), None)
+
+
+@on(*EVERYWHERE)
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("lock", [WithoutOverlapping(), ConcurrencyLimit("key", 2)], ids=["lock", "slot"])
+def test_rows_are_read_after_the_lock_and_no_transaction_stays_open(open_store, kind, lock):
+    shop, seen = open_store(kind), []
+    other = shop.add_order("other").id
+
+    def read_and_lose_the_race(job):
+        job.other = shop.session.get(Order, other)  # begins a transaction, and on MariaDB its snapshot
+        change_elsewhere(shop, PAY)
+
+    def handle(job):
+        seen.extend((job.order.state, sa.orm.object_session(job.order).in_transaction(), job.other.state))
+
+    run(shop, Before(read_and_lose_the_race), lock, Before(lambda job: seen.append(job.order.state)), handle=handle)
+
+    assert seen == ["paid", "paid", False, "paid"]
+
+
+def test_a_condition_inside_the_lock_sees_the_previous_holders_work(shop):
+    is_paid = Skip.when(lambda job: job.order.state == "paid")
+
+    result = run(shop, Before(lambda job: change_elsewhere(shop, PAY)), WithoutOverlapping(), is_paid, handle=print)
+
+    result.assert_skipped()
+
+
+@pytest.mark.parametrize("delete_when_missing", [False, True])
+def test_a_row_that_the_previous_holder_deleted_is_missing(shop, delete_when_missing):
+    delete = Before(lambda job: change_elsewhere(shop, sa.delete(Order)))
+
+    result = run(shop, delete, WithoutOverlapping(), handle=print, delete_when_missing=delete_when_missing)
+
+    result.assert_skipped() if delete_when_missing else result.assert_failed_with(ModelNotFound)
+
+
+@on(*SERVERS)
+@pytest.mark.parametrize("commits", [False, True])
+def test_uncommitted_work_of_outer_middleware_stays_in_the_jobs_transaction(open_store, store, commits):
+    options = {"isolation_level": "READ COMMITTED" if store == "postgresql" else "REPEATABLE READ"}
+    shop, seen = open_store(SQLALCHEMY_ENGINE_OPTIONS=options), []
+
+    def audit(job):
+        add(shop, "audit")
+        shop.session.scalars(sa.select(Order)).all()
+        change_elsewhere(shop, PAY.where(Order.id == job.order.id))
+
+    def handle(job):
+        seen.append(job.order.state)
+        shop.session.commit() if commits else shop.session.rollback()
+
+    run(shop, Before(audit), WithoutOverlapping(), handle=handle)
+
+    assert (seen, committed(shop)) == (["paid"], ["paid", "audit"] if commits else ["paid"])
+
+
+@on("postgresql")
+@pytest.mark.parametrize("setting", ["SET LOCAL app.tenant = '7'", "SELECT set_config('app.tenant', '7', true)"])
+def test_transaction_settings_of_outer_middleware_outlast_the_lock(shop, setting):
+    seen = []
+
+    def handle(job):
+        seen.append(shop.session.scalar(sa.text("SELECT current_setting('app.tenant')")))
+
+    run(shop, Before(lambda job: shop.session.execute(sa.text(setting))), WithoutOverlapping(), handle=handle)
+
+    assert seen == ["7"]
+
+
+@on("postgresql")
+def test_a_snapshot_that_must_stay_open_and_hides_a_change_fails_the_attempt(shop):
+    def take_snapshot(job):
+        shop.session.execute(sa.text("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"))
+        shop.session.scalars(sa.select(Order)).all()
+        change_elsewhere(shop, PAY)
+
+    result = run(shop, Before(take_snapshot), WithoutOverlapping(), handle=print)
+
+    assert "could not serialize" in str(result.error)

@@ -1,0 +1,100 @@
+"""A result or a step never makes a job run more often than a plain one when its store fails."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from flask_jobs import ConnectionLost, JobTimeout, StoreError, StoreRefused, current_job
+from flask_jobs.records import claim
+from tests.integration.records.conftest import STORES, drain, on
+from tests.support.apps import note
+
+RECORD_WRITES = ("claim_record", "write_record")
+
+
+@pytest.fixture
+def outage(jobs, monkeypatch):
+    """Makes methods of the driver raise for some seconds. Each failed call takes one second on the worker's clock."""
+    driver, skipped = jobs.driver(), []
+    monkeypatch.setattr(claim, "clock", SimpleNamespace(monotonic=lambda: len(skipped)))
+    monkeypatch.setattr(time, "sleep", lambda seconds: None)
+
+    def begin(seconds, methods=(*RECORD_WRITES, "renew"), error=ConnectionLost):
+        def break_method(name, call):
+            def broken(*arguments, **options):
+                if len(skipped) >= seconds:
+                    return call(*arguments, **options)
+                skipped.append(None)
+                raise error("no reply")
+
+            monkeypatch.setattr(driver, name, broken)
+
+        for name in methods:
+            break_method(name, getattr(driver, name))
+
+    return begin
+
+
+def with_result(send):
+    send()
+
+
+def in_step(send):
+    current_job.step("send", send)
+    current_job.step("after", int)
+
+
+def before_step(send):
+    send()
+    current_job.step("after", int)
+
+
+def after_step(send):
+    current_job.step("before", int)
+    send()
+
+
+def dispatch(jobs, shape, fault, **options):
+    keep_result = 60 if shape is with_result else None
+    task = jobs.task("mail", keep_result=keep_result, backoff=0, **options)(
+        lambda: shape(lambda: note("sent") or fault())
+    )
+    return jobs.dispatch(task())
+
+
+@on(*STORES)
+@pytest.mark.parametrize("shape", [with_result, in_step, before_step, after_step])
+@pytest.mark.parametrize("error", [ConnectionLost, StoreRefused])
+def test_an_outage_shorter_than_a_lease_repeats_nothing(shop, jobs, outage, shape, error):
+    dispatch(jobs, shape, lambda: outage(30, error=error))
+
+    assert ([str(result) for result in drain(jobs)], shop.noted) == (["done"], ["sent"])
+
+
+@on(*STORES)
+@pytest.mark.parametrize("shape", [with_result, in_step, before_step])
+def test_a_longer_outage_uses_the_attempt(shop, jobs, outage, shape):
+    sent = dispatch(jobs, shape, lambda: outage(150), max_attempts=1)
+    drain(jobs)
+
+    assert (jobs.find_job(sent).state, shop.noted) == ("failed", ["sent"])
+
+
+@on(*STORES)
+@pytest.mark.parametrize("shape", [with_result, in_step, before_step])
+@pytest.mark.parametrize("error", [ConnectionLost, StoreRefused])
+def test_a_record_that_an_available_store_rejects_fails_the_job_once(shop, jobs, outage, shape, error):
+    dispatch(jobs, shape, lambda: outage(10**6, RECORD_WRITES, error))
+    (result,) = drain(jobs)
+
+    result.assert_failed_with(StoreError, "rejects the job's record")
+    assert shop.noted == ["sent"]
+
+
+@on(*STORES)
+def test_a_step_is_stored_even_if_the_time_limit_ends_the_wait(shop, jobs, outage):
+    dispatch(jobs, in_step, lambda: outage(1, ["write_record"], JobTimeout), max_attempts=1)
+
+    drain(jobs)[-1].assert_done()
+    assert shop.noted == ["sent"]

@@ -1,0 +1,138 @@
+"""What becomes of a deferred job when its transaction ends without a commit."""
+
+import logging
+from contextlib import suppress
+
+import click
+import pytest
+import sqlalchemy as sa
+from flask import abort
+
+from flask_jobs import StoreRefused, current_job
+from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
+from tests.support.apps import KINDS, Note, Order
+
+
+def dispatch_after_setting(shop, **options):
+    shop.session.execute(sa.text(SETTINGS[shop.engine.dialect.name]))
+    assert shop.jobs.dispatch(Note("mail"), **options).status.value == "deferred"
+
+
+def request(shop, view):
+    """Send a request in an app context of its own, run the stored jobs, and return the status code."""
+    shop.app.testing = False
+    shop.app.post("/")(lambda: (view(), "")[1])
+    with shop.context():
+        status = shop.app.test_client().post("/").status_code
+    drain(shop.jobs)
+    return status
+
+
+def levels(caplog):
+    return [record.levelno for record in caplog.records if record.getMessage().startswith("discarded")]
+
+
+@on(*EVERYWHERE)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_request_that_changed_nothing_stores_its_job(open_store, caplog, kind):
+    shop = open_store(kind)
+
+    assert request(shop, lambda: dispatch_after_setting(shop)) == 200
+    assert (shop.noted, levels(caplog)) == (["mail"], [])
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+@pytest.mark.parametrize("ending", [lambda: 1 / 0, lambda: abort(409), None], ids=["error", "abort", "rollback"])
+def test_a_request_that_fails_discards_its_job_with_a_warning(shop, caplog, has_written, ending):
+    def view():
+        dispatch_after_setting(shop)
+        has_written and add(shop, "lost")
+        (ending or shop.session.rollback)()
+
+    request(shop, view)
+
+    assert (shop.noted, levels(caplog)) == ([], [logging.WARNING])
+
+
+LATER_WORK = {
+    "add": lambda shop: add(shop, "lost"),
+    "change": lambda shop: setattr(shop.session.get(Order, 1), "state", "lost"),
+    "delete": lambda shop: shop.session.delete(shop.session.get(Order, 1)),
+    "update": lambda shop: shop.session.execute(sa.update(Order).values(state="lost")),
+    "open savepoint": lambda shop: (shop.session.begin_nested(), shop.session.execute(sa.delete(Order))),
+    "after_commit": lambda shop: dispatch_after_setting(shop, after_commit=True),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("work", LATER_WORK)
+def test_a_missing_commit_is_an_error_that_names_the_job(open_store, caplog, kind, work):
+    shop = open_store(kind)
+    shop.add_order()
+
+    request(shop, lambda: (dispatch_after_setting(shop), LATER_WORK[work](shop)))
+
+    assert (shop.noted, committed(shop), levels(caplog)) == ([], ["new"], [logging.ERROR])
+    assert "note" in caplog.text
+    assert "Call commit()" in caplog.text
+
+
+@pytest.mark.parametrize("code", [None, 0, 1])
+def test_a_command_stores_its_job_if_it_succeeds(shop, code):
+    @click.command()
+    @click.pass_context
+    def notify(context):
+        context.with_resource(shop.context())
+        dispatch_after_setting(shop)
+        if code is not None:
+            raise SystemExit(code)
+
+    shop.app.test_cli_runner().invoke(notify)
+    drain(shop.jobs)
+
+    assert shop.noted == ([] if code else ["mail"])
+
+
+def test_an_error_handler_can_dispatch(shop):
+    try:
+        abort(500)
+    except Exception:  # the error that the handler reports must not count as a failure of its dispatch
+        with shop.context():
+            dispatch_after_setting(shop)
+    drain(shop.jobs)
+
+    assert shop.noted == ["mail"]
+
+
+ENDINGS = {"return": int, "delete": lambda: current_job.delete(), "raise": lambda: 1 / 0}
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_job_stores_its_follow_up_unless_it_raises(shop, jobs, ending):
+    @jobs.task("first", max_attempts=1)
+    def first():
+        dispatch_after_setting(shop)
+        ENDINGS[ending]()
+
+    jobs.dispatch(first())
+    drain(jobs)
+
+    assert shop.noted == ([] if ending == "raise" else ["mail"])
+
+
+@on("postgresql", "sqlite")
+@pytest.mark.parametrize("connection", ["database", "sync"])
+def test_a_commit_raises_if_the_database_has_rolled_back_the_data_of_a_job(shop, jobs, store, connection):
+    key = shop.add_order().id
+    add(shop, "lost")
+    shop.session.flush()
+    jobs.dispatch(Note("mail"), connection=connection)
+    insert = "INSERT OR ROLLBACK" if store == "sqlite" else "INSERT"
+    with suppress(sa.exc.IntegrityError):
+        shop.session.execute(sa.text(f"{insert} INTO orders (id, state) VALUES ({key}, 'duplicate')"))
+
+    with pytest.raises(StoreRefused, match="rolled back this transaction after IntegrityError"):
+        shop.session.commit()
+    shop.session.rollback()
+
+    assert (drain(jobs), shop.noted) == ([], [])
