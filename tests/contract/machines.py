@@ -156,7 +156,7 @@ class Machine(RuleBasedStateMachine):
         failed = self.ids(failed=True)
         assert self.driver.flush() == len(failed)
         for id_ in failed:
-            self.ended(self.places.pop(id_), "forgotten")
+            self.ended(self.places.pop(id_), "flushed")
 
     def retried(self, old: str, new: str) -> None:
         """A failed job waits again under a new id."""
@@ -175,6 +175,8 @@ class Machine(RuleBasedStateMachine):
 
 class KeysMachine(Machine):
     """Unique keys: never two holders, and never a key without a living job."""
+
+    skipped = 0.0
 
     def __init__(self, stage: Stage) -> None:
         super().__init__(stage)
@@ -232,8 +234,10 @@ class KeysMachine(Machine):
     def give_back_late(self, data):
         assert not self.driver.give_back_key(data.draw(st.sampled_from(self.late)))
 
+    @precondition(lambda self: self.skipped + BOUND + 1.0 < LEASE)  # the model has no expiring leases
     @rule()
     def let_bounds_run_out(self):
+        self.skipped += BOUND + 1.0
         self.stage.advance(BOUND + 1.0)
 
     @precondition(lambda self: self.ids(failed=True))
@@ -278,6 +282,7 @@ class Tally:
     counts: Counter = field(default_factory=Counter)
     cancelled: bool = False
     finished: bool = False
+    is_flushed: bool = False
     due: set[Role] = field(default_factory=set)
 
     def reckon(self):
@@ -287,7 +292,7 @@ class Tally:
         if self.counts["pending"] == 0:
             self.finished = True
             self.due.add(Role.FINALLY)
-            if not self.counts["failed"] and not self.cancelled:
+            if not self.counts["failed"] and not self.cancelled and not self.is_flushed:
                 self.due.add(Role.THEN)
 
 
@@ -306,7 +311,8 @@ class BatchesMachine(Machine):
         tally = self.tallies.get(place.push.envelope.ties.batch)
         if tally is None:  # it was pruned, so nothing counts its failed and retried members
             return
-        was_failed = place.again or how == "forgotten"
+        was_failed = place.again or how in ("forgotten", "flushed")
+        tally.is_flushed |= how == "flushed"
         tally.counts["failed" if was_failed else "pending"] -= 1
         tally.counts[how if how in ("done", "failed") else "skipped"] += 1
         if how == "failed" and not place.again and not tally.plan.allow_failures:
