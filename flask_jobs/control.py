@@ -167,8 +167,8 @@ class Run(Protocol):
     def open_checkpoints(self) -> Checkpoints:
         """Return the steps and cursors of this attempt."""
 
-    def has_checkpoint(self) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, so that the job must not be skipped."""
+    def has_checkpoint(self, *, surely: bool = False) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
 
     def has_yielded(self) -> bool:
         """Whether this attempt continues one that yielded."""
@@ -253,7 +253,7 @@ class JobContext:
     @property
     def is_resumed(self) -> bool:
         """Whether an earlier attempt has passed a checkpoint. Middleware must not skip such a job."""
-        return self.run.has_checkpoint()
+        return self.run.has_checkpoint(surely=True)
 
     @property
     def stopping(self) -> bool:

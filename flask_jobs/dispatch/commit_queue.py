@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ExecutionContext
     from sqlalchemy.orm import Session, SessionTransaction
 
+    from .statements import Effect
     from .write_tracker import WriteTracker
 
 Item = TypeVar("Item")
@@ -37,9 +38,10 @@ class CommitQueue:
     while no transaction is open. `stored` are jobs that were stored within the transaction, `discarded` those whose
     savepoint was rolled back; their handlers are told when the transaction ends. `began_unwatched`: the transaction
     was open before the session was watched, so it may have written through any engine. `has_jobs`: a job was
-    added during this transaction. `is_pinned`: the transaction holds a lock or setting that a commit would end.
-    `streams` are its streamed queries. `has_failed`: its request or job has failed. `aborted_by` is the error with
-    which the database rolled back the data of waiting jobs. `tracker` is that of the job that uses the session.
+    added during this transaction. `statements` are the effects of what it has run, other than from `after_begin`
+    listeners, `streams` its streamed queries, and `error` that of the latest statement that failed. `has_failed`: its
+    request or job has failed. `aborted_by` is the error with which the database rolled back the data of waiting jobs.
+    `tracker` is that of the job that uses the session.
     """
 
     tracker: WriteTracker | None = None
@@ -60,7 +62,8 @@ class CommitQueue:
         self.discarded: list[QueuedItem] = []
         self.began_unwatched = False
         self.has_jobs = False
-        self.is_pinned = False
+        self.statements: set[Effect] = set()
+        self.error: BaseException | None = None
         self.has_failed = False
         self.aborted_by: BaseException | None = None
         self.streams: list[ref[ExecutionContext]] = []
@@ -90,6 +93,11 @@ class CommitQueue:
     def writes(self) -> int:
         """The number of writes that are lost unless the transaction commits."""
         return sum(sum(frame.changed.values()) + frame.expunged for frame in self.frames)
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether the transaction may hold a lock or setting that a commit would end."""
+        return any(effect.pins for effect in self.statements)
 
     @property
     def needs_commit(self) -> bool:
@@ -166,7 +174,7 @@ class CommitQueue:
         if root.is_committed and root.queued:
             self._store_in_outer_transaction(root)
         unreported, discarded, stored = self._unreported(), self.discarded, self.stored
-        reason = self._reason_to_discard(root)
+        reason = self.reason_to_discard()
         self.clear()
         if reason is not None:
             report_discarded(unreported, reason)
@@ -176,15 +184,16 @@ class CommitQueue:
             handler.confirm_stored(items)
         store_after_commit(root.queued)
 
-    def _reason_to_discard(self, root: TransactionFrame) -> Reason | None:
+    def reason_to_discard(self) -> Reason | None:
+        """Say why the jobs of a transaction that has just ended must not be stored, or return None."""
+        root = self.frames[0]
         if root.is_committed:
             return None
         if root.is_rolled_back:
             return Reason.ROLLED_BACK
         if self.has_failed or (sys.exception() is not self._handled_error and _is_failure(sys.exception())):
             return Reason.FAILED
-        # `stored` has jobs if the COMMIT itself failed.
-        return Reason.CLOSED if self.needs_commit or self.stored or self.aborted_by else None
+        return Reason.CLOSED if self.needs_commit or self.stored or self.error is not None else None
 
     def _unreported(self) -> list[QueuedItem]:
         waiting = [queued for frame in self.frames for queued in frame.queued]
@@ -275,8 +284,7 @@ class TransactionFrame:
 
     After a rollback the frame stays, with `is_rolled_back`, until the session has left the transaction.
     `written` includes engines that only ran statements such as ``SET search_path``. `changed` counts the uncommitted
-    writes by engine, and `expunged` the changed objects that left the session unflushed. `error` is that of the latest
-    statement that failed.
+    writes by engine, and `expunged` the changed objects that left the session unflushed.
     """
 
     transaction: SessionTransaction
@@ -284,7 +292,6 @@ class TransactionFrame:
     written: set[sa.Engine] = field(default_factory=set)
     changed: Counter[sa.Engine] = field(default_factory=Counter)
     expunged: int = 0
-    error: BaseException | None = None
     is_committed: bool = False
     is_rolled_back: bool = False
 

@@ -13,6 +13,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, groupby
@@ -20,6 +21,7 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeVar
 
+from .. import log
 from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsLocks, Transactional
 from ..drivers.connections import Connections
 from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefused
@@ -51,6 +53,8 @@ from .sessions import Sessions
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
+
+logger = logging.getLogger(__name__)
 
 REMEMBERED_FOR = 90 * 86_400.0
 """How long a job that was pushed again is remembered, in seconds, so that it is not stored twice."""
@@ -273,6 +277,9 @@ class Dispatcher:
         pushes, cancels = separate(items)
         for cancel in cancels:
             cancel.answer.status = CancelStatus.DISCARDED
+            if reason.is_mistake:
+                message = "Job %s is not cancelled, because %s. Call commit() after cancel()."
+                log.write(logger, logging.ERROR, message, cancel.answer.id, reason.text)
         for group in _by_connection(pushes):
             for push in group:
                 push.answer.status = Status.DISCARDED

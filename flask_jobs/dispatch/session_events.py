@@ -12,7 +12,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Sequence
-from functools import partial
+from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
@@ -66,15 +66,28 @@ def watch_engine(engine: sa.Engine) -> None:
 
 def watch_expunge(session: Session) -> None:
     """Count the unflushed changes that closing the session discards. Safe to repeat."""
-    # close() begins with expunge_all(), and SQLAlchemy has no event for that.
-    if "expunge_all" not in vars(session):
-        vars(session)["expunge_all"] = partial(_expunge_all, weakref.ref(session))
+    _intercept(session, "expunge_all", _before_expunge_all)  # close() begins with it
 
 
 def track(session: Session) -> None:
     """Report the session's open transaction to the running job, if there is one."""
     if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
         watch_expunge(session)
+        _intercept(session, "merge", _before_merge)
+        _intercept(session, "bulk_save_objects", _before_bulk_save)
+
+
+def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:
+    """Call `before` with the arguments of a method that has no event. It returns the positional ones to pass on."""
+    if method in vars(session):
+        return
+    reference = weakref.ref(session)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        session = reference()
+        return getattr(type(session), method)(session, *before(session, *args), **kwargs)
+
+    vars(session)[method] = call
 
 
 def begin_before_savepoint(engine: object) -> None:
@@ -138,25 +151,37 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
-def _expunge_all(reference: weakref.ref[Session]) -> None:
-    session = reference()
-    assert session is not None
+def _before_expunge_all(session: Session) -> tuple[()]:
     queue: CommitQueue = session.info[QUEUE]
     if queue.is_open:
         queue.frames[0].expunged += count_changes(session)
     if queue.tracker is not None:
         queue.tracker.on_expunge(session)
-        # Row locks and writes that were rolled back to a savepoint would look the same, but they pin the transaction.
-        if queue.tracker.is_strict and queue.is_open and not queue.is_pinned:
+        # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
+        if queue.tracker.is_strict and queue.is_open and queue.statements.isdisjoint(statements.BEYOND_READS):
             hidden = filter(statements.has_hidden_write, queue.connections.values())
             queue.frames[0].changed.update(connection.engine for connection in hidden)
-    type(session).expunge_all(session)
+    return ()
+
+
+def _before_merge(session: Session, *args: object) -> tuple[object, ...]:
+    if args and (tracker := session.info[QUEUE].tracker) is not None:
+        tracker.on_merge(args[0])
+    return args
+
+
+def _before_bulk_save(session: Session, *args: Any) -> tuple[object, ...]:
+    if not args or (tracker := session.info[QUEUE].tracker) is None:
+        return args
+    rows = list(args[0])
+    tracker.on_save(rows)
+    return rows, *args[1:]
 
 
 def _before_flush(session: Session, *_: object) -> None:
-    queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is not None and queue.tracker is not None:
-        queue.tracker.on_flush(session)
+    # Of any session, because a job may merge a row into one of its own.
+    if (tracker := current_tracker.get()) is not None and tracker.has_detached_rows:
+        tracker.on_save((*session.dirty, *session.deleted))
 
 
 def _before_commit(session: Session) -> None:
@@ -169,19 +194,19 @@ def _before_commit(session: Session) -> None:
         if tracker.refuse_commit is not None and (queue.needs_commit or count_changes(session)):
             tracker.refuse_commit()
     if is_aborted(queue) and root.queued:
-        queue.aborted_by = root.error
+        queue.aborted_by = queue.error
     if queue.aborted_by is not None:
         raise StoreRefused(
             f"The database rolled back this transaction after {type(queue.aborted_by).__name__}, and jobs are waiting "
             "for its data. Nothing was committed. Call rollback() after the error, or use a savepoint."
         )
     if tracker is not None and is_aborted(queue) and queue.writes:
-        tracker.add(rolled_back(root.error, by_app=False))
+        tracker.add(rolled_back(queue.error, by_app=False))
 
 
 def is_aborted(queue: CommitQueue) -> bool:
     """Whether the transaction is open only to be rolled back, because the app has caught an error."""
-    has_error = queue.is_open and queue.frames[0].error is not None
+    has_error = queue.is_open and queue.error is not None
     return has_error and any(map(statements.is_aborted, queue.connections.values()))
 
 
@@ -199,7 +224,7 @@ def _on_rollback(session: Session) -> None:
         # The job is told of the one object that a flush fails to write.
         unwritten = max(0, count_changes(session) - session._flushing)
         if unwritten or queue.writes or queue.queued():
-            error = queue.frames[0].error or (sys.exception() if session._flushing else None)
+            error = queue.error or (sys.exception() if session._flushing else None)
             queue.tracker.add(rolled_back(error, by_app=True))
     queue.roll_back()
 
@@ -212,9 +237,9 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
         queue.end_savepoint()
         return
     if queue.tracker is not None:
-        root = queue.frames[0]
         queue.tracker.open_sessions.pop(session, None)
-        if root.expunged or (not root.is_committed and not root.is_rolled_back and queue.needs_commit):
+        is_closed = queue.is_open and not queue.frames[0].is_committed
+        if is_closed and (any(queue.frames[0].changed.values()) or (queue.queued() and queue.reason_to_discard())):
             queue.tracker.add(CLOSED)
     queue.end()
 
@@ -238,8 +263,8 @@ def _on_execute(
         if effect.defers:
             queue.frames[-1].written.add(connection.engine)
         # While the session connects, the statement comes from a listener that will run again for the next transaction.
-        if effect.pins and queue.frames[0].transaction.is_active:
-            queue.is_pinned = True
+        if queue.frames[0].transaction.is_active:
+            queue.statements.add(effect)
         if effect.writes:
             if queue.tracker is not None and queue.tracker.refuse_commit is not None:
                 _begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT at once
@@ -266,10 +291,16 @@ def _on_error(failure: ExceptionContext) -> None:
         if not queue.frames:
             continue
         frame = queue.frames[-1]
-        frame.error = error = failure.sqlalchemy_exception or failure.original_exception
+        queue.error = error = failure.sqlalchemy_exception or failure.original_exception
         if context is None or failure.is_disconnect or not isinstance(error, sa.exc.DBAPIError):
             continue
-        if frame.changed[connection.engine] and statements.effect_of(failure.statement or "", context).writes:
+        # The job is told of the statement that failed, but not which of several rows it had written by then.
+        is_single = not context.executemany and len(getattr(context, "compiled_parameters", ())) <= 1
+        if (
+            is_single
+            and frame.changed[connection.engine]
+            and statements.effect_of(failure.statement or "", context).writes
+        ):
             frame.changed[connection.engine] -= 1
         if queue.writes and statements.has_rolled_back(connection, failure.original_exception):
             _lose_writes(queue, connection, error)

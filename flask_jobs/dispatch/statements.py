@@ -23,6 +23,8 @@ class Effect(NamedTuple):
 
 READ, QUERY, STATE, WRITE = Effect(), Effect(True), Effect(True, True), Effect(True, True, True)
 
+BEYOND_READS = frozenset({STATE, WRITE})
+
 _COMMENT_OR_QUOTED = re.compile(r"""--[^\n]*|/\*(?!M?!).*?\*/|'[^']*'|"[^"]*"|`[^`]*`|(\$\w*\$).*?\1""", re.DOTALL)
 
 _FIRST_WORD = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*(?!M?!).*?\*/)*+(ROLLBACK\s+TO\b|\w*)", re.IGNORECASE | re.DOTALL)
@@ -58,7 +60,13 @@ def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
     if isinstance(element, UpdateBase):
         return WRITE
     effect = _effect_of_select(element, statement) if isinstance(element, GenerativeSelect) else _effect_of(statement)
-    return effect._replace(pins=True) if "set_config" in statement or "_xact_lock" in statement else effect
+    return effect._replace(pins=True) if _may_change_state(statement) else effect
+
+
+def _may_change_state(statement: str) -> bool:
+    """Whether the statement calls a function for its effect, such as choosing a tenant or taking an advisory lock."""
+    is_bare_call = "(" in statement and "FROM" not in statement and "from" not in statement.lower()
+    return is_bare_call or "set_config" in statement or "_xact_lock" in statement
 
 
 def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:

@@ -152,13 +152,22 @@ def is_pinned(session: Session) -> bool:
     queue = _queue_of(session)
     is_atomic = queue.tracker is not None and queue.tracker.refuse_commit is not None
     is_explicit = transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction()
-    return is_atomic or is_explicit or queue.is_pinned or queue.began_unwatched or bool(queue.streams)
+    return is_atomic or is_explicit or queue.began_unwatched or bool(queue.streams) or _holds_state(session, queue)
+
+
+def _holds_state(session: Session, queue: CommitQueue) -> bool:
+    """Whether the transaction holds a lock or setting, or the app has asked for its connection to configure it."""
+    for engine, connection in queue.connections.items():
+        defaults = {QUEUE, *engine.get_execution_options(), *getattr(session, "execution_options", ())}
+        if not queue.statements or not defaults.issuperset(connection.get_execution_options()):
+            return True
+    return queue.is_pinned
 
 
 def holds_server_state(session: Session) -> bool:
     """Whether a commit would end row locks or transaction settings of the app. SQLite has neither."""
     queue = _queue_of(session)
-    return queue.is_pinned and any(engine.dialect.name != "sqlite" for engine in queue.connections)
+    return _holds_state(session, queue) and any(engine.dialect.name != "sqlite" for engine in queue.connections)
 
 
 def roll_back_if_aborted(session: Session) -> None:
@@ -167,7 +176,7 @@ def roll_back_if_aborted(session: Session) -> None:
 
     if session.in_transaction() and session_events.is_aborted(queue := _queue_of(session)):
         if queue.tracker is not None and (queue.writes or queue.queued() or count_changes(session)):
-            queue.tracker.add(rolled_back(queue.frames[0].error, by_app=False))
+            queue.tracker.add(rolled_back(queue.error, by_app=False))
         session.rollback()
 
 

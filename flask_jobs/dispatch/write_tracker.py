@@ -6,7 +6,7 @@ every transaction that ends without a commit, whatever ended it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -56,9 +56,11 @@ _OTHER_SESSION = Loss(
 )
 
 _DETACHED = Loss(
-    "the changed rows were detached from the session",
-    "Unless the rows have been deleted, remove close(), remove() and `with app.app_context():`.",
+    "the changed rows were detached from the session and never flushed",
+    CLOSED.advice,
 )
+
+_DELETED = Loss("the row that the job changed or merged has been deleted", "Check that it exists, in the same step.")
 
 _UNCOMMITTED = Loss("the job did not commit them", "Call commit(), use a step, or set atomic=True.")
 
@@ -88,8 +90,9 @@ class WriteTracker:
         self.open_sessions: dict[Session, CommitQueue] = {}
         self._losses: dict[tuple[str, bool], Loss] = {}
         self._detached: dict[object, InstanceState[Any]] = {}
+        self._changed_rows: list[object] = []
         self._prune_at = _MIN_DETACHED
-        self.deleted_rows: list[Reference] = []
+        self.deleted_rows: dict[Reference, object] = {}
 
     def adopt(self, session: Session) -> bool:
         """Track the session's new transaction, if it is the app's session. Other sessions are the job's own concern."""
@@ -103,26 +106,35 @@ class WriteTracker:
         """Record a loss, unless one of its kind is known."""
         self._losses.setdefault((loss.cause, loss.is_rollback), loss)
 
+    @property
+    def has_detached_rows(self) -> bool:
+        """Whether any rows have left a session."""
+        return bool(self._detached)
+
     def on_expunge(self, session: Session) -> None:
-        """Remember the rows that are about to leave the session, because nothing saves a later change to them."""
+        """Remember the rows that are about to leave the session. Their changes are lost unless they return to one."""
         if len(self._detached) >= self._prune_at:
-            self._detached = {key: state for key, state in self._detached.items() if state.modified or _is_alive(state)}
+            self._detached = {
+                key: state for key, state in self._detached.items() if _is_alive(state) or _is_unsaved(state)
+            }
             self._prune_at = max(_MIN_DETACHED, 2 * len(self._detached))
         self._detached.update((state.key, state) for state in session.identity_map.all_states())
+        self._detached.update((state, state) for state in map(_state_of, session.new))
+        self._changed_rows += session.dirty  # an object that is gone cannot tell whether its values have changed
+        if session.deleted:
+            self.add(CLOSED)
 
-    def on_deleted(self, rows: Mapping[Reference, object]) -> None:
-        """Remember the detached objects that stand in for deleted rows."""
-        from sqlalchemy import inspect  # an app without sessions never imports SQLAlchemy
+    def on_merge(self, row: object) -> None:
+        """Notice that a placeholder for a deleted row is being merged, which would insert the row again."""
+        if any(row is deleted for deleted in self.deleted_rows.values()):
+            self.add(_DELETED)
+        elif self._detached and (state := _state_of(row)).key is None:
+            self._detached.pop(state, None)
 
-        self.deleted_rows += rows
-        states: list[InstanceState[Any]] = [inspect(row, raiseerr=True) for row in rows.values()]
-        self._detached.update((state.key, state) for state in states)
-
-    def on_flush(self, session: Session) -> None:
-        """Forget detached rows whose changes the job has merged into the session."""
-        if self._detached:
-            for row in (*session.dirty, *session.deleted):
-                self._detached.pop(session.identity_key(instance=row), None)
+    def on_save(self, rows: Iterable[object]) -> None:
+        """Forget detached rows whose changes these rows are about to write."""
+        for state in map(_state_of, rows if self._detached else ()):
+            self._detached.pop(state.key or state, None)
 
     def find_losses(self, committed: Session | None) -> list[Loss]:
         """Return all losses since `reset`, counting what is left out when only this session is committed."""
@@ -130,22 +142,27 @@ class WriteTracker:
         others = ((session, queue) for session, queue in self.open_sessions.items() if session is not committed)
         if any(queue.needs_commit or count_changes(session) for session, queue in others):
             losses.append(_OTHER_SESSION)
-        if any(state.modified and state.detached for state in self._detached.values()):
+        if any(map(_is_unsaved, self._detached.values())):
             losses.append(_DETACHED)
+        if any(_is_unsaved(_state_of(row)) for row in self.deleted_rows.values()):
+            losses.append(_DELETED)
         return losses
 
     def find_unintended_loss(self) -> Loss | None:
         """Return why work of a job that has returned is missing, other than by its own `rollback()`."""
         session = self._find_session()
-        if session in self.open_sessions and (self.open_sessions[session].writes or count_changes(session)):
-            return _UNCOMMITTED
+        if session in self.open_sessions:
+            queue = self.open_sessions[session]
+            is_open = any(connection.in_transaction() for connection in queue.connections.values())
+            if count_changes(session) or (is_open and any(any(frame.changed.values()) for frame in queue.frames)):
+                return _UNCOMMITTED
         return next((loss for loss in self.find_losses(session) if not loss.is_rollback), None)
 
     def reset(self) -> None:
         """Start again after a checkpoint, or after a rollback to the last one."""
-        self._losses, self.has_committed = {}, False
+        self._losses, self._changed_rows, self.has_committed = {}, [], False
         self._detached = {
-            key: state for key, state in self._detached.items() if _is_alive(state) and not state.modified
+            key: state for key, state in self._detached.items() if _is_alive(state) and not _is_unsaved(state)
         }
 
     def end_transactions(self, *, has_failed: bool) -> None:
@@ -166,3 +183,17 @@ def start_tracking(find_session: Callable[[], Session | None]) -> WriteTracker:
 
 def _is_alive(state: InstanceState[Any]) -> bool:
     return state.object is not None
+
+
+def _is_unsaved(state: InstanceState[Any]) -> bool:
+    """Whether an object outside any session has changes. One that is gone counts if it was assigned to."""
+    if state.session_id is not None or not (state.modified or state.key is None):
+        return False
+    return state.key is None or not _is_alive(state) or any(each.history.has_changes() for each in state.attrs)
+
+
+def _state_of(row: object) -> InstanceState[Any]:
+    from sqlalchemy import inspect  # an app without sessions never imports SQLAlchemy
+
+    state: InstanceState[Any] = inspect(row, raiseerr=True)
+    return state

@@ -35,7 +35,7 @@ from ..serializer.metadata import options_of
 from . import policy, sentry
 from .coroutines import await_result
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, JobRun, Resumption, Timer, never, row_is_gone, untimed
+from .pipeline import GRACE, JobRun, Resumer, Timer, never, row_is_gone, untimed
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -73,7 +73,7 @@ class Executor:
         events: JobEvents,
         reload_rows: Callable[[Envelope], None] = lambda envelope: None,
         track_writes: Callable[[], WriteTracker | None] = lambda: None,
-        resumption: Resumption | None = None,
+        resumption: Resumer | None = None,
         holds_sqlite_lock: Callable[[], bool] = lambda: False,
         find_batch: Callable[[str | None], Batch | None] = lambda batch_id: None,
         services: MiddlewareServices | None = None,

@@ -51,11 +51,11 @@ class Timer(Protocol):
         """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
 
 
-class Resumption(Protocol):
+class Resumer(Protocol):
     """Recognizes and rebuilds jobs that are half finished."""
 
-    def has_checkpoint(self, driver: Driver | None, reservation: Reservation) -> bool:
-        """Whether an earlier attempt has passed a checkpoint."""
+    def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
 
     def decode(self, envelope: Envelope) -> Job:
         """Rebuild the job, with placeholders for rows that have been deleted."""
@@ -85,7 +85,6 @@ class JobRun:
     progress: Progress | None = None
     checkpoints: Checkpoints | None = None
     writes: WriteTracker | None = None
-    _has_checkpoint: bool | None = None
     _deadline = math.inf
     _innermost = ""
     _interruption: JobTimeout | JobInterrupted | None = None
@@ -101,7 +100,7 @@ class JobRun:
         services: MiddlewareServices,
         find_batch: Callable[[str | None], Batch | None],
         reload_rows: Callable[[Envelope], None],
-        resumption: Resumption | None,
+        resumption: Resumer | None,
         new_checkpoints: Callable[[JobRun], Checkpoints] | None,
         app_middleware: Sequence[Middleware],
     ) -> None:
@@ -117,6 +116,7 @@ class JobRun:
         self._find_batch = find_batch
         self._reload_rows = reload_rows
         self._resumption = resumption
+        self._has_checkpoint: dict[bool, bool] = {}
         self._new_checkpoints = new_checkpoints
         self._app_middleware = app_middleware
 
@@ -186,15 +186,15 @@ class JobRun:
             return False
         return not (policy.has_started_before(reservation) or self.has_checkpoint())
 
-    def has_checkpoint(self) -> bool:
-        """Whether an earlier attempt has passed a checkpoint. Raises `JobInterrupted` if the store is unavailable."""
-        if self._has_checkpoint is None:
+    def has_checkpoint(self, *, surely: bool = False) -> bool:
+        """Whether the job may be half done. Raises `JobInterrupted` if the store is unavailable."""
+        if self._resumption is not None and surely not in self._has_checkpoint:
             try:
-                found = self._resumption is not None and self._resumption.has_checkpoint(self._driver, self.reservation)
+                found = self._resumption.has_checkpoint(self._driver, self.reservation, surely=surely)
             except (ConnectionLost, StoreRefused) as error:
                 raise JobInterrupted(f"it is unknown whether it has passed a checkpoint: {error}") from error
-            self._has_checkpoint = found
-        return self._has_checkpoint
+            self._has_checkpoint[surely] = found
+        return self._has_checkpoint.get(surely, False)
 
     def has_yielded(self) -> bool:
         """Whether this attempt continues one that yielded."""
@@ -376,11 +376,15 @@ class JobRun:
         try:
             if not self.has_checkpoint():
                 return skipped
+            is_resumed = self.has_checkpoint(surely=True)
         except JobInterrupted as error:
             return Interrupted(str(error))
         refusal = CheckpointError(
             f"{self._innermost} skipped a job that has passed a checkpoint, which would leave it half done. Release "
             "the job instead, or call call_next() if current_job.is_resumed."
+            if is_resumed
+            else f"{self._innermost} skipped a job that was cut off in its first step, and may be half done. Check "
+            "what that step has done. Retrying the job runs it again, followed by the other steps."
         )
         return self.open_checkpoints().start() or Unretryable(refusal)
 

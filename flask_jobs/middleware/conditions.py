@@ -41,15 +41,15 @@ class Skip:
         try:
             is_met = self._condition(job) if callable(self._condition) else self._condition
         except Exception:  # the app's condition may read a row that a step has deleted
-            if _is_resumed():
+            if _has_checkpoint(surely=False):
                 return False
             raise
-        return is_met and not _is_resumed()
+        return is_met and not _has_checkpoint(surely=True)
 
 
-def _is_resumed() -> bool:
+def _has_checkpoint(*, surely: bool) -> bool:
     run = running.get(None)
-    return run is not None and run.has_checkpoint()
+    return run is not None and run.has_checkpoint(surely=surely)
 
 
 class FailOnException:

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
 _GUARDED = "flask_jobs.atomic"
 
-_AUTOCOMMITS = "the app's engine is in autocommit mode. Turn autocommit off, or remove atomic=True."
-
 
 class AtomicRequirements:
     """Checks the configuration and the transactions of one app's atomic jobs."""
@@ -50,7 +48,10 @@ class AtomicRequirements:
                 'Use a "database" connection without a url, or remove atomic=True.'
             )
         if engine is not None and self._engine_autocommits(engine, connect=connect and driver.durable):
-            raise ConfigurationError(f"{name} is atomic, but {_AUTOCOMMITS}")
+            raise ConfigurationError(
+                f"{name} is atomic, but the app's engine is in autocommit mode. Turn autocommit off, or remove "
+                "atomic=True."
+            )
 
     def find_other_binds(self, cls: type[Job]) -> list[str]:
         """Return the annotated arguments whose rows are in a database that the job's commit cannot cover."""
@@ -78,7 +79,10 @@ class AtomicRequirements:
         if any(autocommits(queue.connections[each]) for each in queue.changed) or (
             connection and autocommits(connection)
         ):
-            raise CheckpointError(f"The job is atomic, but {_AUTOCOMMITS}")
+            raise CheckpointError(
+                "The job is atomic, but its connection is in autocommit mode, so its writes may have been committed. "
+                "Turn autocommit off, or remove atomic=True."
+            )
         self._check_dispatches(session, engine)
         return connection
 

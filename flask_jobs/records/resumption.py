@@ -16,7 +16,7 @@ from .atomic import keep_transaction_open
 if TYPE_CHECKING:
     from ..app_state import AppState
 
-_CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED})
+_CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED, Event.TIMED_OUT})
 
 
 class Resumption:
@@ -25,8 +25,11 @@ class Resumption:
     def __init__(self, state: AppState) -> None:
         self._state = state
 
-    def has_checkpoint(self, driver: Driver | None, reservation: Reservation) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or crashed between its first commit and the record."""
+    def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step.
+
+        An operator who retries a job after such a crash has decided that it is to continue.
+        """
         envelope, records = reservation.envelope, self._state.records
         if not (reservation.history or envelope.retried_from) or not isinstance(driver, KeepsRecords):
             return False
@@ -39,7 +42,8 @@ class Resumption:
             return True
         # Without `keep_result` and `atomic`, only a step or cursor creates the record.
         has_begun = data.name is not None or records.options_of(envelope.name) is None
-        has_crashed = has_begun and any(entry.event in _CRASHES for entry in reservation.history)
+        counts_crashes = has_begun and (not surely or envelope.retried_from is not None)
+        has_crashed = counts_crashes and any(entry.event in _CRASHES for entry in reservation.history)
         return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or has_crashed)
 
     def decode(self, envelope: Envelope) -> Job:
@@ -51,5 +55,5 @@ class Resumption:
         keep_transaction_open(self._state.sessions.current())
         rows, deleted = self._state.serializer.references.load_remaining(wanted)
         if (tracker := current_tracker.get()) is not None:
-            tracker.on_deleted(deleted)
+            tracker.deleted_rows.update(deleted)
         return {**rows, **deleted}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
@@ -82,15 +82,27 @@ class ModelReferences:
     def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but replace what the session has already read of these rows. Unflushed changes are kept."""
         session = self._session()
-        for reference in wanted:
-            if (mapper := _mapper(self._registry.model_named(reference.model).cls)) is not None:
-                row = session.identity_map.get(mapper.identity_key_from_primary_key(reference.identity))
-                if row is not None and (unchanged := sa.inspect(row).unmodified):
-                    session.expire(row, unchanged)
-        rows, missing = self._load(wanted, is_open=session.in_transaction())
+        is_open = session.in_transaction()
+        known = {reference: row for reference in wanted if (row := self._find_in(session, reference)) is not None}
+        for row in known.values():
+            if unchanged := sa.inspect(row, raiseerr=True).unmodified:
+                session.expire(row, unchanged)
+        rows, missing = self._load(wanted, is_open=is_open)
+        # A filter that was turned on meanwhile, such as for soft deletion, hides a row from queries but not from this.
+        for reference in [reference for reference in missing if reference in known]:
+            with suppress(exc.InvalidRequestError), _reading_from_the_primary(session):
+                session.refresh(known[reference])
+                rows[reference] = known[reference]
+                del missing[reference]
+        if not is_open and session.in_transaction():
+            _end_transaction(session)
         if missing:
             raise _not_found(missing)
         return rows
+
+    def _find_in(self, session: Session, reference: Reference) -> Any:
+        mapper = _mapper(self._registry.model_named(reference.model).cls)
+        return mapper and session.identity_map.get(mapper.identity_key_from_primary_key(reference.identity))
 
     def _load(
         self, wanted: Collection[Reference], *, is_open: bool = False

@@ -259,6 +259,38 @@ def merge_row_after_close(app):
     app.session.merge(account)
 
 
+@habit(pending="a b")
+def add_rows_again_after_close(app):
+    account, entry = app.account, app.add("b")
+    with app.session.no_autoflush:
+        account.notes += " a"
+    app.session.close()
+    app.session.add_all([account, entry])
+
+
+@habit(pending="a")
+def save_expunged_row_in_bulk(app):
+    account = app.account
+    app.session.expunge_all()
+    account.notes += " a"
+    app.session.bulk_save_objects(row for row in [account])
+
+
+@habit(independent="a")
+def merge_row_into_second_session(app):
+    account = app.account
+    app.session.close()
+    account.notes += "" if "a" in account.notes.split() else " a"
+    with Session(app.engine) as session, session.begin():
+        session.merge(account)
+
+
+@habit()
+def close_after_assigning_same_value(app):
+    app.account.notes = app.account.notes
+    app.session.close()
+
+
 @habit(lost="a", works=Works.UNLESS_LIBRARY_COMMITS, only="postgresql")
 def close_after_function_call(app):
     app.session.scalar(sa.select(sa.func.add_entry("a")))
@@ -317,6 +349,26 @@ def roll_back_after_flush_of_two_rows(app):
     app.add("a")
     try:
         flush_duplicate(app)
+    except IntegrityError:
+        app.session.rollback()
+    app.add("b")
+
+
+@habit(lost="a", pending="b", works=Works.UNLESS_LIBRARY_COMMITS)
+def roll_back_after_error_in_savepoint(app):
+    app.write("a")
+    try:
+        with app.session.begin_nested():
+            flush_duplicate(app)
+    except IntegrityError:
+        app.session.rollback()
+    app.add("b")
+
+
+@habit(lost="a", pending="b", works=Works.UNLESS_LIBRARY_COMMITS)
+def roll_back_after_bulk_error(app):
+    try:
+        app.session.execute(sa.insert(Account), [{"id": 9, "notes": "a"}, {"id": 2, "notes": ""}])
     except IntegrityError:
         app.session.rollback()
     app.add("b")

@@ -86,17 +86,59 @@ def test_uncommitted_work_of_outer_middleware_stays_in_the_jobs_transaction(open
     assert (seen, committed(shop)) == (["paid"], ["paid", "audit"] if commits else ["paid"])
 
 
+SET_TENANT = "SET LOCAL app.tenant = '7'"
+WAYS_TO_SET_THE_TENANT = {
+    "statement": lambda session: session.execute(sa.text(SET_TENANT)),
+    "function": lambda session: session.execute(sa.select(sa.func.set_config("app.tenant", "7", sa.true()))),
+    "cursor": lambda session: session.connection().connection.cursor().execute(SET_TENANT),
+}
+
+
 @on("postgresql")
-@pytest.mark.parametrize("setting", ["SET LOCAL app.tenant = '7'", "SELECT set_config('app.tenant', '7', true)"])
-def test_transaction_settings_of_outer_middleware_outlast_the_lock(shop, setting):
+@pytest.mark.parametrize("way", WAYS_TO_SET_THE_TENANT)
+def test_transaction_settings_of_outer_middleware_outlast_the_lock(shop, way):
     seen = []
 
     def handle(job):
         seen.append(shop.session.scalar(sa.text("SELECT current_setting('app.tenant')")))
 
-    run(shop, Before(lambda job: shop.session.execute(sa.text(setting))), WithoutOverlapping(), handle=handle)
+    run(shop, Before(lambda job: WAYS_TO_SET_THE_TENANT[way](shop.session)), WithoutOverlapping(), handle=handle)
 
     assert seen == ["7"]
+
+
+def test_connection_options_of_outer_middleware_outlast_the_lock(shop):
+    options, seen = {"schema_translate_map": {None: "main"}}, []
+
+    def choose_tenant(job):
+        shop.session.connection(execution_options=options)
+        shop.session.scalars(sa.select(Order)).all()
+
+    def handle(job):
+        seen.append(shop.session.connection().get_execution_options().get("schema_translate_map"))
+
+    run(shop, Before(choose_tenant), WithoutOverlapping(), handle=handle)
+
+    assert seen == [options["schema_translate_map"]]
+
+
+def test_a_filter_of_outer_middleware_does_not_hide_the_jobs_row(shop):
+    seen = []
+
+    def hide_paid_orders(query):
+        if query.is_select and not query.is_column_load:
+            query.statement = query.statement.options(sa.orm.with_loader_criteria(Order, Order.state != "paid"))
+
+    def pay_and_filter(job):
+        change_elsewhere(shop, PAY)
+        sa.event.listen(shop.session(), "do_orm_execute", hide_paid_orders)
+
+    def handle(job):
+        seen.extend((shop.session().in_transaction(), job.order.state))
+
+    run(shop, Before(pay_and_filter), WithoutOverlapping(), handle=handle, delete_when_missing=True)
+
+    assert seen == [False, "paid"]
 
 
 @on("postgresql")

@@ -6,6 +6,8 @@ from flask_jobs import (
     CheckpointError,
     DiscardJob,
     Job,
+    JobInterrupted,
+    JobTimeout,
     Limit,
     RateLimited,
     ReleaseJob,
@@ -14,6 +16,7 @@ from flask_jobs import (
     WithoutOverlapping,
     current_job,
 )
+from flask_jobs.ids import new_id
 from tests.integration.records.conftest import QUEUED, add, committed, drain, on
 from tests.support.apps import Note, Order, note
 
@@ -187,10 +190,34 @@ def test_a_column_of_a_deleted_row_fails_the_job_with_advice(shop, jobs, erase, 
     assert shop.noted == [f"failed {key}"]
 
 
-def test_a_change_to_a_deleted_row_fails_the_job(jobs, erase):
-    job = erase(lambda order: setattr(order, "state", "lost"))
+@pytest.mark.parametrize("merges", [False, True])
+def test_a_change_to_a_deleted_row_fails_the_job(shop, jobs, erase, merges):
+    job = erase(lambda order: setattr(shop.session.merge(order) if merges else order, "state", "lost"))
 
-    jobs.run(job, resume=True).assert_failed_with(CheckpointError, "detached")
+    jobs.run(job, resume=True).assert_failed_with(CheckpointError, "has been deleted")
+    assert committed(shop) == []
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("crash", [JobInterrupted, JobTimeout])
+def test_a_job_cut_off_in_its_first_step_is_neither_skipped_nor_repeated_until_it_is_retried(shop, jobs, crash):
+    def charge():
+        note("charged")
+        if shop.noted == ["charged"]:
+            raise crash
+
+    @jobs.task("fulfil", middleware=[Skip.when(lambda job: shop.noted)], backoff=0)
+    def fulfil():
+        current_job.step("charge", charge)
+        current_job.step("ship", note, "shipped")
+
+    sent = jobs.dispatch(fulfil())
+    drain(jobs)[-1].assert_failed_with(CheckpointError, "cut off in its first step")
+    assert shop.noted == ["charged"]
+
+    jobs.driver().retry(sent.id, new_id())
+    drain(jobs)
+    assert shop.noted == ["charged", "charged", "shipped"]
 
 
 @pytest.mark.parametrize("atomic", [False, True])

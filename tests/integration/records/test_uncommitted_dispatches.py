@@ -54,12 +54,18 @@ def test_a_request_that_fails_discards_its_job_with_a_warning(shop, caplog, has_
     assert (shop.noted, levels(caplog)) == ([], [logging.WARNING])
 
 
+def insert_duplicate(shop):
+    with suppress(sa.exc.IntegrityError):
+        shop.session.execute(sa.insert(Order), {"id": 1})
+
+
 LATER_WORK = {
     "add": lambda shop: add(shop, "lost"),
     "change": lambda shop: setattr(shop.session.get(Order, 1), "state", "lost"),
     "delete": lambda shop: shop.session.delete(shop.session.get(Order, 1)),
     "update": lambda shop: shop.session.execute(sa.update(Order).values(state="lost")),
     "open savepoint": lambda shop: (shop.session.begin_nested(), shop.session.execute(sa.delete(Order))),
+    "caught error": insert_duplicate,
     "after_commit": lambda shop: dispatch_after_setting(shop, after_commit=True),
 }
 
@@ -75,6 +81,16 @@ def test_a_missing_commit_is_an_error_that_names_the_job(open_store, caplog, kin
     assert (shop.noted, committed(shop), levels(caplog)) == ([], ["new"], [logging.ERROR])
     assert "note" in caplog.text
     assert "Call commit()" in caplog.text
+
+
+def test_a_cancellation_without_a_commit_is_an_error(shop, caplog):
+    sent = shop.jobs.dispatch(Note("mail"))
+
+    request(shop, lambda: (add(shop, "lost"), shop.jobs.cancel(sent)))
+
+    assert shop.noted == ["mail"]
+    assert ("flask_jobs.dispatch.dispatcher", logging.ERROR) in [each[:2] for each in caplog.record_tuples]
+    assert f"Job {sent.id} is not cancelled" in caplog.text
 
 
 @pytest.mark.parametrize("code", [None, 0, 1])
