@@ -243,7 +243,7 @@ class AppState:
             middleware=self.config.middleware,
             cleanup=lambda: self.sessions.remove(),
             reload_rows=self._reload_rows,
-            track_writes=partial(start_tracking, lambda: self.sessions.existing()),
+            track_writes=lambda: start_tracking(self.sessions),
             resumption=self.records.resumption,
             holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
             events=self.events(connection),

@@ -127,7 +127,8 @@ def _on_transaction_create(session: Session, transaction: SessionTransaction) ->
         return
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is None:
-        if not hasattr(type(session), _WATCHED):
+        tracker = current_tracker.get()
+        if not hasattr(type(session), _WATCHED) and not (tracker is not None and tracker.sessions.owns(session)):
             return
         queue = session.info[QUEUE] = CommitQueue()
     if queue.frames or transaction.parent is None:
@@ -157,10 +158,11 @@ def _before_expunge_all(session: Session) -> tuple[()]:
         queue.frames[0].expunged += count_changes(session)
     if queue.tracker is not None:
         queue.tracker.on_expunge(session)
-        # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
-        if queue.tracker.is_strict and queue.is_open and queue.statements.isdisjoint(statements.BEYOND_READS):
-            hidden = filter(statements.has_hidden_write, queue.connections.values())
-            queue.frames[0].changed.update(connection.engine for connection in hidden)
+    # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
+    is_at_stake = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
+    if is_at_stake and queue.is_open and not any(effect.locks for effect in queue.statements):
+        hidden = filter(statements.has_hidden_write, queue.connections.values())
+        queue.frames[0].changed.update(connection.engine for connection in hidden)
     return ()
 
 

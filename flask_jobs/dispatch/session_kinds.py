@@ -119,7 +119,7 @@ class FlaskSQLAlchemySessions(ScopedSessions):
 
 
 # Where Flask-SQLAlchemy-Lite keeps the sessions of an app context, by name.
-_LITE_SESSIONS = "_sqlalchemy_sessions"
+_LITE_SESSIONS, _LITE_ASYNC_SESSIONS = "_sqlalchemy_sessions", "_sqlalchemy_async_sessions"
 
 
 class _Lite(Protocol):
@@ -153,6 +153,11 @@ class LiteSessions(Sessions):
         """Return the default session of the app context, or None if there is none."""
         sessions: Mapping[str, Session] = g.get(_LITE_SESSIONS, {}) if has_app_context() else {}
         return sessions.get("default")
+
+    def owns(self, session: Session) -> bool:
+        """Whether this is `db.session`, or the session behind `db.async_session`."""
+        twin = g.get(_LITE_ASYNC_SESSIONS, {}).get("default") if has_app_context() else None
+        return self.existing() is session or (twin is not None and twin.sync_session is session)
 
     def remove(self) -> None:
         """Close all sessions of the app context, also named ones."""

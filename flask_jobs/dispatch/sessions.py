@@ -33,6 +33,10 @@ class Sessions(ABC):
     def existing(self) -> Session | None:
         """Return the session of the context, or None if there is none. Works without an app context."""
 
+    def owns(self, session: Session) -> bool:
+        """Whether the app reaches this session as its own in the current context."""
+        return self.existing() is session
+
     def to_wait_for(self) -> Session:
         """Return the session whose next commit a job waits for if the context has no session yet."""
         return self.current()

@@ -14,16 +14,22 @@ from sqlalchemy.sql.visitors import iterate
 
 
 class Effect(NamedTuple):
-    """What a statement does. `defers`: later jobs wait for the commit. `pins`: a commit would end a lock or setting."""
+    """What a statement does.
+
+    `defers`: later jobs wait for the commit. `pins`: a commit would end a lock or setting. `locks`: it locks rows.
+    """
 
     defers: bool = False
     pins: bool = False
+    locks: bool = False
     writes: bool = False
 
 
-READ, QUERY, STATE, WRITE = Effect(), Effect(True), Effect(True, True), Effect(True, True, True)
-
-BEYOND_READS = frozenset({STATE, WRITE})
+READ = Effect()
+QUERY = Effect(defers=True)
+STATE = QUERY._replace(pins=True)
+LOCK = STATE._replace(locks=True)
+WRITE = LOCK._replace(writes=True)
 
 _COMMENT_OR_QUOTED = re.compile(r"""--[^\n]*|/\*(?!M?!).*?\*/|'[^']*'|"[^"]*"|`[^`]*`|(\$\w*\$).*?\1""", re.DOTALL)
 
@@ -32,7 +38,8 @@ _FIRST_WORD = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*(?!M?!).*?\*/)*+(ROLLBACK\s+TO
 _EFFECTS = {
     **dict.fromkeys(("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK TO", "BEGIN"), READ),
     **dict.fromkeys(("WITH", "VALUES", "TABLE", "EXPLAIN", "DESCRIBE", "DESC", "SHOW"), QUERY),
-    **dict.fromkeys(("SET", "RESET", "USE", "PRAGMA", "LOCK", "DECLARE", "FETCH", "MOVE", "CLOSE"), STATE),
+    **dict.fromkeys(("SET", "RESET", "USE", "PRAGMA", "DECLARE", "FETCH", "MOVE", "CLOSE"), STATE),
+    "LOCK": LOCK,
 }
 
 _LOCKING = re.compile(
@@ -75,7 +82,7 @@ def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:
         return WRITE
     # SQLite compiles FOR UPDATE to nothing, but code that asks for it is going to write.
     is_locking = select._for_update_arg is not None or (" FOR " in statement and _LOCKING.search(statement))
-    return STATE if is_locking else READ
+    return LOCK if is_locking else READ
 
 
 def _effect_of(text: str) -> Effect:
@@ -85,7 +92,7 @@ def _effect_of(text: str) -> Effect:
     if _WRITING.search(code):
         return WRITE
     effects = (_EFFECTS.get(first_word(part), WRITE) for part in code.split(";") if part.strip())
-    return max(STATE if locks else READ, *effects)
+    return max(LOCK if locks else READ, *effects)
 
 
 def first_word(statement: str) -> str:

@@ -180,11 +180,29 @@ def roll_back_if_aborted(session: Session) -> None:
         session.rollback()
 
 
+def has_only_read(session: Session) -> bool:
+    """Whether the session has a transaction that can end in any way without loss."""
+    if not session.in_transaction() or not session.is_active or is_pinned(session):
+        return False
+    return not has_uncommitted_work(session) and not _queue_of(session).queued()
+
+
+def commit(session: Session) -> None:
+    """Commit, and ignore a lost connection if the transaction has only read."""
+    from sqlalchemy.exc import DBAPIError
+
+    is_expendable = has_only_read(session)
+    try:
+        session.commit()
+    except DBAPIError as error:
+        if not (is_expendable and error.connection_invalidated):
+            raise
+        session.rollback()
+
+
 def end_snapshot(session: Session) -> None:
     """End a transaction that has only read, without expiring any rows. Any other transaction stays open."""
-    if not session.in_transaction() or not session.is_active or is_pinned(session):
-        return
-    if has_uncommitted_work(session) or _queue_of(session).queued():
+    if not has_only_read(session):
         return
     before, session.expire_on_commit = session.expire_on_commit, False
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from .commit_queue import QUEUE, CommitQueue, count_changes
 
@@ -51,8 +51,8 @@ CLOSED = Loss(
 )
 
 _OTHER_SESSION = Loss(
-    "they are in the session of another app context",
-    "Remove `with app.app_context():`; a job has its own context, and its rows belong to that context's session.",
+    "they are in an async session, or in that of another app context",
+    "Write through the job's own `db.session`, which holds its rows, and remove `with app.app_context():`.",
 )
 
 _DETACHED = Loss(
@@ -73,8 +73,18 @@ def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
     return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
 
 
+class AppSessions(Protocol):
+    """What the tracker needs of `Sessions`."""
+
+    def existing(self) -> Session | None:
+        """Return the session of the context, or None if there is none."""
+
+    def owns(self, session: Session) -> bool:
+        """Whether the app reaches this session as its own in the current context."""
+
+
 class WriteTracker:
-    """Collects the losses of one attempt. `find_session` returns the app's session in the current context.
+    """Collects the losses of one attempt. `sessions` are the app's.
 
     `open_sessions` have a transaction. `has_committed`: the job has called `commit()` since `reset`. `is_strict`: a
     loss fails the job, and is worth a query to detect. `refuse_commit` is set while an atomic job runs, and raises
@@ -85,8 +95,8 @@ class WriteTracker:
     has_committed = False
     refuse_commit: Callable[[], None] | None = None
 
-    def __init__(self, find_session: Callable[[], Session | None]) -> None:
-        self._find_session = find_session
+    def __init__(self, sessions: AppSessions) -> None:
+        self.sessions = sessions
         self.open_sessions: dict[Session, CommitQueue] = {}
         self._losses: dict[tuple[str, bool], Loss] = {}
         self._detached: dict[object, InstanceState[Any]] = {}
@@ -97,7 +107,7 @@ class WriteTracker:
     def adopt(self, session: Session) -> bool:
         """Track the session's new transaction, if it is the app's session. Other sessions are the job's own concern."""
         queue: CommitQueue = session.info[QUEUE]
-        if queue.tracker is not self and self._find_session() is not session:
+        if queue.tracker is not self and not self.sessions.owns(session):
             return False
         queue.tracker, self.open_sessions[session] = self, queue
         return True
@@ -150,7 +160,7 @@ class WriteTracker:
 
     def find_unintended_loss(self) -> Loss | None:
         """Return why work of a job that has returned is missing, other than by its own `rollback()`."""
-        session = self._find_session()
+        session = self.sessions.existing()
         if session in self.open_sessions:
             queue = self.open_sessions[session]
             is_open = any(connection.in_transaction() for connection in queue.connections.values())
@@ -174,9 +184,9 @@ class WriteTracker:
                 session.close()
 
 
-def start_tracking(find_session: Callable[[], Session | None]) -> WriteTracker:
+def start_tracking(sessions: AppSessions) -> WriteTracker:
     """Track the app's sessions for the rest of this `contextvars.Context`."""
-    tracker = WriteTracker(find_session)
+    tracker = WriteTracker(sessions)
     current_tracker.set(tracker)
     return tracker
 

@@ -8,7 +8,7 @@ import inspect
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
@@ -85,6 +85,7 @@ class JobRun:
     progress: Progress | None = None
     checkpoints: Checkpoints | None = None
     writes: WriteTracker | None = None
+    _body_error: BaseException | None = None
     _deadline = math.inf
     _innermost = ""
     _interruption: JobTimeout | JobInterrupted | None = None
@@ -145,6 +146,8 @@ class JobRun:
         # A middleware may swallow a timeout or an interruption. The attempt was interrupted all the same.
         if self._interruption is not None and not isinstance(error, JobTimeout | JobInterrupted):
             error = self._interruption
+        if error is None and self.checkpoints is not None and self.checkpoints.is_half_done:
+            error = self._body_error  # nor does swallowing an error complete the job's work
         outcome = self._outcome_of_return() if error is None else self._outcome_of(error)
         if isinstance(outcome, Skipped) and not self.has_started:
             outcome = self._refuse_skip_after_checkpoint(outcome)
@@ -325,8 +328,10 @@ class JobRun:
                 result = self.checkpoints.call_body(lambda: self._await(job.handle()))
             elif (result := job.handle()) is not None:
                 result = self._await(result)
-        except (JobTimeout, JobInterrupted) as error:
-            self._interruption = error
+        except BaseException as error:
+            self._body_error = error
+            if isinstance(error, JobTimeout | JobInterrupted):
+                self._interruption = error
             raise
         if self.checkpoints is not None:
             self.checkpoints.body_returned(result)
@@ -334,7 +339,14 @@ class JobRun:
     def _await(self, result: object) -> object:
         if isinstance(self.job, TaskJob) and not inspect.isawaitable(result):  # a task may return a generator
             return result
-        return await_result(result, max(0.001, self._deadline - clock.monotonic()))
+        awaited = self._await_steps(result) if inspect.isawaitable(result) else result
+        return await_result(awaited, max(0.001, self._deadline - clock.monotonic()))
+
+    async def _await_steps(self, body: Awaitable[object]) -> object:
+        value = await body
+        if self.checkpoints is not None:
+            self.checkpoints.refuse_running_step()
+        return value
 
     def _release_unique_key(self) -> None:
         """Release a unique key that the job holds only until its body starts."""

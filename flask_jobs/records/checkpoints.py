@@ -152,6 +152,16 @@ class Checkpoints:
             self._writes.reset()
         return value
 
+    @property
+    def is_half_done(self) -> bool:
+        """Whether the job would lose atomic work, or leave steps undone, if it ended now."""
+        return not self._data.finished and (self._options.atomic or bool(self._data.steps or self._data.cursors))
+
+    def refuse_running_step(self) -> None:
+        """Fail an async job that returns while a step runs in a task, which is then cancelled."""
+        if self._open_step is not None:
+            self._refuse(f"The job returned while the step {self._open_step!r} was still running. Await the step.")
+
     def body_returned(self, value: object) -> None:
         """Keep the return value until the middleware has returned too."""
         self._returned = value
@@ -256,7 +266,7 @@ class Checkpoints:
         """Store the jobs that only a read has deferred, and free what the claim needs."""
         has_jobs = transactions.queued_for(session, self._state.dispatcher)
         if has_jobs or (is_first and session.in_transaction() and not transactions.holds_server_state(session)):
-            session.commit()  # even a read may hold a SQLite lock, or the connection that the claim needs
+            transactions.commit(session)  # even a read may hold a SQLite lock, or the connection that the claim needs
 
     def _begin_step(self, name: str) -> None:
         self._yield_if_due()

@@ -147,8 +147,8 @@ class Claim:
 
 def roll_back(session: Session | None) -> None:
     """Discard the session's transaction without hiding the error that is being handled."""
-    if session is None:
-        return
+    if session is None or getattr(getattr(session.bind, "dialect", None), "is_async", False):
+        return  # an async session needs its event loop, and is closed with the app context
     try:
         session.rollback()
     except Exception:  # the connection is lost, or a timeout interrupted the session in mid-commit

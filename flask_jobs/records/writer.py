@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from ..control import DiscardJob, FailJob, JobInterrupted, ReleaseJob
+from ..dispatch import transactions
 from ..driver import UNFINISHED_RECORD
 from ..errors import (
     CapabilityMissing,
@@ -96,7 +97,7 @@ class RecordWriter:
                 self._commit_atomically(session, connection, data)
                 return
             if session is not None:
-                session.commit()
+                transactions.commit(session)
         finally:
             self.is_committing = False
         self.unsaved = data if advances else None
@@ -115,7 +116,8 @@ class RecordWriter:
 
     def finish(self, data: RecordData) -> None:
         """Mark the record of a job that is not atomic as finished."""
-        self._state.sessions.remove()  # an uncommitted write may hold SQLite's lock
+        with suppress(Exception):  # the session's connection may be lost, which must not repeat the job
+            self._state.sessions.remove()  # an uncommitted write may hold SQLite's lock
         if data.has_value:
             self.write_after_time_limit(data)
             return

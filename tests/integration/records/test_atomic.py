@@ -8,6 +8,7 @@ from types import NoneType
 import pytest
 import sqlalchemy as sa
 from flask import Flask
+from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 
 from flask_jobs import CheckpointError, ConfigurationError, Job, Jobs, JobTimeout, current_job
 from flask_jobs.envelope import Room
@@ -16,6 +17,7 @@ from flask_jobs.ids import new_id
 from tests.integration.records.conftest import SERVERS, SQL, add, command, committed, drain, on
 from tests.support.apps import KINDS, Note, Order, note
 from tests.support.brokers import own_queues, required_rabbitmq
+from tests.support.databases import POSTGRESQL
 
 
 def take_snapshot(shop):
@@ -222,6 +224,29 @@ def test_a_step_whose_commit_reply_is_lost_continues_with_rows_that_can_be_chang
     drain(jobs)[-1].assert_done()
 
     assert committed(shop) == ["final"]
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("commits", [False, True])
+def test_an_async_session_must_commit_in_a_step_and_cannot_be_atomic(databases, atomic, commits):
+    app, engine = Flask("lite"), {"url": databases.url(POSTGRESQL), "poolclass": sa.NullPool}
+    app.config.update(SQLALCHEMY_ENGINES={"default": engine}, SQLALCHEMY_ASYNC_ENGINES={"default": engine})
+    db, jobs = SQLAlchemyLite(app), Jobs(app)
+
+    async def write():
+        db.async_session.add(Order())
+        await (db.async_session.commit() if commits else db.async_session.flush())
+
+    @jobs.task("credit", atomic=atomic)
+    async def credit():
+        await current_job.step("write", write)
+
+    with app.app_context():
+        Order.__table__.create(db.engine, checkfirst=True)
+        result = jobs.run(credit())
+        stored = db.session.query(Order).count()
+
+    assert (type(result.error), stored) == ((NoneType, 1) if commits and not atomic else (CheckpointError, 0))
 
 
 @pytest.mark.parametrize("jobs_bind", [None, "other"])

@@ -284,6 +284,35 @@ def test_async_steps_resume_and_cannot_overlap(jobs):
     jobs.run(concurrent()).assert_failed_with(CheckpointError, "one at a time")
 
 
+def test_a_step_that_is_left_running_in_a_task_fails_the_job(jobs):
+    @jobs.task("impatient")
+    async def impatient():
+        task = asyncio.ensure_future(current_job.step("slow", asyncio.sleep, 60))
+        await asyncio.sleep(0)
+        return task.done()
+
+    jobs.run(impatient()).assert_failed_with(CheckpointError, "still running")
+
+
+@on(*SQL, "fake")
+@pytest.mark.parametrize("atomic", [False, True])
+def test_middleware_that_swallows_an_error_does_not_complete_the_job(shop, jobs, atomic):
+    class Swallows:
+        def handle(self, job, call_next):
+            with suppress(Exception):
+                call_next()
+
+    @jobs.task("transfer", middleware=[Swallows()], atomic=atomic, max_attempts=1)
+    def transfer():
+        add(shop, "debit") if atomic else current_job.step("debit", add, shop, "debit")
+        raise ConnectionError
+
+    jobs.chain([transfer(), Note("next")])
+    (result,) = drain(jobs)
+
+    result.assert_failed_with(ConnectionError)
+
+
 @pytest.mark.parametrize("resume", [False, True])
 def test_a_decorator_decides_whether_its_async_function_is_awaited(jobs, resume):
     @jobs.task("blocking", keep_result=60)

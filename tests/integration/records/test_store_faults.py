@@ -4,11 +4,12 @@ import time
 from types import SimpleNamespace
 
 import pytest
+import sqlalchemy as sa
 
 from flask_jobs import ConnectionLost, JobTimeout, StoreError, StoreRefused, current_job
 from flask_jobs.records import claim
-from tests.integration.records.conftest import STORES, drain, on
-from tests.support.apps import note
+from tests.integration.records.conftest import SERVERS, STORES, drain, on
+from tests.support.apps import Order, note
 
 RECORD_WRITES = ("claim_record", "write_record")
 
@@ -98,3 +99,15 @@ def test_a_step_is_stored_even_if_the_time_limit_ends_the_wait(shop, jobs, outag
 
     drain(jobs)[-1].assert_done()
     assert shop.noted == ["sent"]
+
+
+@on(*SERVERS)
+@pytest.mark.parametrize("shape", [with_result, in_step, before_step, after_step])
+def test_losing_the_connection_of_a_read_repeats_nothing(shop, jobs, shape):
+    def read_and_disconnect():
+        shop.session.scalars(sa.select(Order)).all()
+        shop.session.connection().connection.dbapi_connection.close()
+
+    dispatch(jobs, shape, read_and_disconnect)
+
+    assert ([str(result) for result in drain(jobs)], shop.noted) == (["done"], ["sent"])

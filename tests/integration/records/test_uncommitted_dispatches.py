@@ -83,6 +83,13 @@ def test_a_missing_commit_is_an_error_that_names_the_job(open_store, caplog, kin
     assert "Call commit()" in caplog.text
 
 
+@on("postgresql")
+def test_a_write_inside_a_function_needs_a_commit_too(shop, caplog):
+    request(shop, lambda: (dispatch_after_setting(shop), shop.session.execute(sa.text("SELECT lo_create(0)"))))
+
+    assert (shop.noted, levels(caplog)) == ([], [logging.ERROR])
+
+
 def test_a_cancellation_without_a_commit_is_an_error(shop, caplog):
     sent = shop.jobs.dispatch(Note("mail"))
 
