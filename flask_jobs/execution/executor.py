@@ -35,7 +35,8 @@ from ..serializer.metadata import options_of
 from . import policy, sentry
 from .coroutines import await_result
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, JobRun, Resumer, Timer, never, row_is_gone, untimed
+from .pipeline import GRACE, JobRun, Timer, never, untimed
+from .skipping import Resumer, row_is_gone
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -173,9 +174,7 @@ class Executor:
             return getattr(outcome, "error", None)
         overrides = options_of(reservation.envelope)
         try:
-            reason = None if reservation.envelope.ties is None else run.reason_to_skip()
-            if overrides and run.has_expired(overrides.get("expires_at"), now):
-                reason = "it expired before it started"
+            reason = run.skip_rules.find_reason(overrides.get("expires_at"), now)
         except (ConnectionLost, StoreRefused, JobInterrupted) as error:
             run.end(Interrupted(f"it is unknown whether its batch was cancelled or it has expired: {error}"))
             return error

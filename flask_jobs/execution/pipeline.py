@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from .. import clock, log
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob
-from ..driver import Driver, HoldsKeys, RunsBatches
+from ..driver import Driver, HoldsKeys
 from ..envelope import Envelope, Event, Progress, Reservation
-from ..errors import CheckpointError, ConfigurationError, ConnectionLost, ModelNotFound, StoreRefused
+from ..errors import ConfigurationError, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..redaction import Redactor, redact
@@ -25,9 +25,9 @@ from ..registry.options import JobOptions
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
 from ..ticks import time_zone
-from . import policy
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
+from .skipping import Resumer, SkipRules, row_is_gone
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -49,16 +49,6 @@ class Timer(Protocol):
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
-
-
-class Resumer(Protocol):
-    """Recognizes and rebuilds jobs that are half finished."""
-
-    def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
-
-    def decode(self, envelope: Envelope) -> Job:
-        """Rebuild the job, with placeholders for rows that have been deleted."""
 
 
 def untimed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
@@ -116,8 +106,7 @@ class JobRun:
         self._scoreboard = scoreboard
         self._find_batch = find_batch
         self._reload_rows = reload_rows
-        self._resumption = resumption
-        self._has_checkpoint: dict[bool, bool] = {}
+        self.skip_rules = SkipRules(reservation, driver, resumption)
         self._new_checkpoints = new_checkpoints
         self._app_middleware = app_middleware
 
@@ -168,41 +157,13 @@ class JobRun:
             case Skipped():
                 self._scoreboard.job_done(skipped=True)
 
-    def reason_to_skip(self) -> str | None:
-        """Why the job ends without running: its batch was cancelled before the first attempt. None: it runs."""
-        envelope = self.reservation.envelope
-        ties = envelope.ties
-        if ties is None or ties.batch is None or ties.is_callback or not isinstance(self._driver, RunsBatches):
-            return None
-        if envelope.retried_from is not None or policy.has_started_before(self.reservation):
-            # An operator who retries a job wants it to run, and the job's own failure may have cancelled the batch.
-            # A job that has started before is finished.
-            return None
-        batch = self._driver.batch(ties.batch)
-        is_cancelled = batch is not None and batch.cancelled_at is not None and not self.has_checkpoint()
-        return f"its batch {ties.batch} was cancelled" if is_cancelled else None
-
-    def has_expired(self, expires_at: object, now: float) -> bool:
-        """Whether `expires_at` has passed without the job ever starting. An operator's retry never expires."""
-        reservation = self.reservation
-        if not isinstance(expires_at, int | float) or now <= expires_at or reservation.envelope.retried_from:
-            return False
-        return not (policy.has_started_before(reservation) or self.has_checkpoint())
-
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether the job may be half done. Raises `JobInterrupted` if the store is unavailable."""
-        if self._resumption is not None and surely not in self._has_checkpoint:
-            try:
-                found = self._resumption.has_checkpoint(self._driver, self.reservation, surely=surely)
-            except (ConnectionLost, StoreRefused) as error:
-                raise JobInterrupted(f"it is unknown whether it has passed a checkpoint: {error}") from error
-            self._has_checkpoint[surely] = found
-        return self._has_checkpoint.get(surely, False)
+        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+        return self.skip_rules.has_checkpoint(surely=surely)
 
     def has_yielded(self) -> bool:
         """Whether this attempt continues one that yielded."""
-        has_yielded = policy.has_yielded(self.reservation)
-        return self.has_checkpoint() if has_yielded is None else has_yielded
+        return self.skip_rules.has_yielded()
 
     def reload_rows(self) -> None:
         """Read the job's rows again, and expire all others. A row that is gone ends the job as at its start."""
@@ -386,19 +347,10 @@ class JobRun:
 
     def _refuse_skip_after_checkpoint(self, skipped: Skipped) -> Outcome:
         try:
-            if not self.has_checkpoint():
-                return skipped
-            is_resumed = self.has_checkpoint(surely=True)
+            objection = self.skip_rules.find_objection(self._innermost)
         except JobInterrupted as error:
             return Interrupted(str(error))
-        refusal = CheckpointError(
-            f"{self._innermost} skipped a job that has passed a checkpoint, which would leave it half done. Release "
-            "the job instead, or call call_next() if current_job.is_resumed."
-            if is_resumed
-            else f"{self._innermost} skipped a job that was cut off in its first step, and may be half done. Check "
-            "what that step has done. Retrying the job runs it again, followed by the other steps."
-        )
-        return self.open_checkpoints().start() or Unretryable(refusal)
+        return skipped if objection is None else self.open_checkpoints().start() or Unretryable(objection)
 
     def _end_transactions(self, writes: WriteTracker, outcome: Outcome) -> Outcome:
         """Report what the job has left uncommitted, and store jobs that wait for a commit they do not need."""
@@ -452,11 +404,6 @@ class JobRun:
                 return Raised(error)
             case _:
                 return Raised(error)
-
-
-def row_is_gone(error: ModelNotFound) -> str:
-    """Return the reason for skipping a job with `delete_when_missing`."""
-    return f"a referenced row no longer exists: {redact(str(error))}"
 
 
 def _may_have_booked(reservation: Reservation) -> bool:

@@ -79,7 +79,7 @@ def test_no_statement_scans_a_table_on_postgresql(engine, driver, client, rows):
 def test_no_statement_scans_a_table_on_mariadb(engine, app_engine, driver, rows):
     driver.push([job(due=After(60.0)) for _ in range(rows)])
     analyze(engine)
-    # MySQL plans each statement anew, and rightly scans a table that is still empty.
+    # MySQL plans each statement again, and rightly scans a table that is still empty.
     fill(driver, 1_000, 1_000)
     with app_engine.begin() as connection:
         connection.exec_driver_sql(

@@ -92,7 +92,7 @@ class Kind:
     keeps_result: bool = False
 
     @property
-    def library_commits(self):
+    def has_checkpoints(self):
         return self.body not in (commit, forget_commit, roll_back)
 
     def runs_on(self, setup):

@@ -98,7 +98,7 @@ def must_succeed(habit, kind):
     return {
         Works.EVERYWHERE: True,
         Works.UNLESS_ATOMIC: not kind.is_atomic,
-        Works.UNLESS_LIBRARY_COMMITS: not kind.library_commits,
+        Works.UNLESS_LIBRARY_COMMITS: not kind.has_checkpoints,
         Works.NOWHERE: False,
     }[habit.works]
 
@@ -108,7 +108,7 @@ def find_promised(habit, kind):
     promised, pending = labels(habit.committed, habit.independent), labels(habit.pending, kind.effects)
     if kind.is_locked:
         promised.add("previous_holder")
-    if kind.library_commits:
+    if kind.has_checkpoints:
         return promised | pending | labels(habit.lost)
     has_only_read = pending == mails(pending) and not habit.lost
     if kind.body is kinds.commit or (kind.body is kinds.forget_commit and has_only_read):

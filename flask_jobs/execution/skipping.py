@@ -1,0 +1,82 @@
+"""Decides whether a job may end without running. One that is half done may not."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from ..control import JobInterrupted
+from ..driver import Driver, RunsBatches
+from ..envelope import Envelope, Reservation
+from ..errors import CheckpointError, ConnectionLost, ModelNotFound, StoreRefused
+from ..job import Job
+from ..redaction import redact
+from . import policy
+
+
+class Resumer(Protocol):
+    """Recognizes and rebuilds jobs that are half done."""
+
+    def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+
+    def decode(self, envelope: Envelope) -> Job:
+        """Rebuild the job, with placeholders for rows that have been deleted."""
+
+
+class SkipRules:
+    """What earlier attempts mean for this one. The methods raise `JobInterrupted` if the record is unavailable."""
+
+    def __init__(self, reservation: Reservation, driver: Driver | None, resumer: Resumer | None) -> None:
+        self._reservation = reservation
+        self._driver = driver
+        self._resumer = resumer
+        self._has_checkpoint: dict[bool, bool] = {}
+
+    def find_reason(self, expires_at: object, now: float) -> str | None:
+        """Say why the job is skipped before it is rebuilt: it has expired, or its batch was cancelled."""
+        if isinstance(expires_at, int | float) and now > expires_at and self._is_new() and not self.has_checkpoint():
+            return "it expired before it started"
+        ties = self._reservation.envelope.ties
+        if ties is None or ties.batch is None or ties.is_callback or not isinstance(self._driver, RunsBatches):
+            return None
+        batch = self._driver.batch(ties.batch) if self._is_new() else None
+        is_cancelled = batch is not None and batch.cancelled_at is not None and not self.has_checkpoint()
+        return f"its batch {ties.batch} was cancelled" if is_cancelled else None
+
+    def find_objection(self, middleware: str) -> CheckpointError | None:
+        """Return the error with which the job fails instead of being skipped by this middleware, or None."""
+        if not self.has_checkpoint():
+            return None
+        if self.has_checkpoint(surely=True):
+            return CheckpointError(
+                f"{middleware} skipped a job that has passed a checkpoint, which would leave it half done. Release the "
+                "job instead, or call call_next() if current_job.is_resumed."
+            )
+        return CheckpointError(
+            f"{middleware} skipped a job that was cut off in its first step, and may be half done. Check what that "
+            "step has done. Retrying the job runs it again, followed by the other steps."
+        )
+
+    def has_checkpoint(self, *, surely: bool = False) -> bool:
+        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+        if self._resumer is not None and surely not in self._has_checkpoint:
+            try:
+                found = self._resumer.has_checkpoint(self._driver, self._reservation, surely=surely)
+            except (ConnectionLost, StoreRefused) as error:
+                raise JobInterrupted(f"it is unknown whether it has passed a checkpoint: {error}") from error
+            self._has_checkpoint[surely] = found
+        return self._has_checkpoint.get(surely, False)
+
+    def has_yielded(self) -> bool:
+        """Whether this attempt continues one that yielded."""
+        has_yielded = policy.has_yielded(self._reservation)
+        return self.has_checkpoint() if has_yielded is None else has_yielded
+
+    def _is_new(self) -> bool:
+        # An operator who retries a job wants it to run, and the job's own failure may have cancelled its batch.
+        return self._reservation.envelope.retried_from is None and not policy.has_started_before(self._reservation)
+
+
+def row_is_gone(error: ModelNotFound) -> str:
+    """Return the reason for skipping a job with `delete_when_missing`."""
+    return f"a referenced row no longer exists: {redact(str(error))}"
