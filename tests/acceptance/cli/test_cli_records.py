@@ -55,7 +55,7 @@ def test_a_worker_without_supervisor_counts_its_attempts_too(shop: Any) -> None:
 
 
 def test_finished_jobs_are_listed_the_latest_first_and_page_by_page(shop: Any) -> None:
-    ids = [shop.dispatch(shop.module.Note(str(number)), queue="mail") for number in range(3)]
+    ids = [shop.dispatch(shop.module.Sleep(0.01), queue="mail") for _ in range(3)]  # the clock counts milliseconds
     shop.dispatch(shop.module.Note("x"))
     shop.work("--queue", "mail,default")
 
