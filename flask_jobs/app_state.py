@@ -13,15 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
-from flask import (
-    Flask,
-    appcontext_pushed,
-    current_app,
-    got_request_exception,
-    has_app_context,
-    has_request_context,
-    request_started,
-)
+from flask import Flask, appcontext_pushed, current_app, has_app_context, has_request_context, request_started
 from flask.ctx import AppContext
 from flask.globals import app_ctx
 
@@ -32,7 +24,7 @@ from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
 from .dispatch.session_discovery import sessions_of, watch_from_first_context
 from .dispatch.sessions import NoSessions, Sessions
-from .dispatch.transactions import mark_failed
+from .dispatch.transactions import watch_request_errors
 from .dispatch.workflows import WorkflowDispatcher
 from .dispatch.write_tracker import start_tracking
 from .driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
@@ -427,10 +419,6 @@ def _apply_base_url(app: Flask, **_: object) -> None:
         _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)
 
 
-def _on_request_exception(app: Flask, **_: object) -> None:
-    mark_failed(app.extensions[EXTENSION].sessions.existing())
-
-
 def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
     """Create the app's state, and watch the app's sessions as soon as they can be found."""
     if EXTENSION in app.extensions:
@@ -439,7 +427,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         )
     state = AppState(app, registry, session, factories)
     app.extensions[EXTENSION] = state
-    got_request_exception.connect(_on_request_exception, app)
+    watch_request_errors(app, lambda: state.sessions.existing())
     if state.config.base_url is not None:
         appcontext_pushed.connect(_apply_base_url, app)
 

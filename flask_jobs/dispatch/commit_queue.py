@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ..errors import PushFailed
 
@@ -41,7 +41,8 @@ class CommitQueue:
     added during this transaction. `statements` are the effects of what it has run, other than from `after_begin`
     listeners, `streams` its streamed queries, and `error` that of the latest statement that failed. `has_failed`: its
     request or job has failed. `aborted_by` is the error with which the database rolled back the data of waiting jobs.
-    `tracker` is that of the job that uses the session.
+    `last_write` has the execution context of a write that may turn out to match no row. `tracker` is that of
+    the job that uses the session.
     """
 
     tracker: WriteTracker | None = None
@@ -67,6 +68,7 @@ class CommitQueue:
         self.has_failed = False
         self.aborted_by: BaseException | None = None
         self.streams: list[ref[ExecutionContext]] = []
+        self.last_write: tuple[sa.Engine, Any] | None = None
         self._handled_error: BaseException | None = None
 
     @property
@@ -87,12 +89,19 @@ class CommitQueue:
     @property
     def changed(self) -> set[sa.Engine]:
         """The engines through which the transaction is known to have changed data."""
+        self.check_last_write()
         return {engine for frame in self.frames for engine in frame.changed} if self.is_open else set()
 
     @property
     def writes(self) -> int:
         """The number of writes that are lost unless the transaction commits."""
-        return sum(sum(frame.changed.values()) + frame.expunged for frame in self.frames)
+        return self.executed_writes + sum(frame.expunged for frame in self.frames)
+
+    @property
+    def executed_writes(self) -> int:
+        """The number of those writes that have reached the database."""
+        self.check_last_write()
+        return sum(frame.changed.total() for frame in self.frames)
 
     @property
     def is_pinned(self) -> bool:
@@ -103,6 +112,12 @@ class CommitQueue:
     def needs_commit(self) -> bool:
         """Whether the transaction may have written, or has a job that asked to wait for its commit."""
         return self.began_unwatched or self.writes > 0 or any(job.needs_commit for job in self.queued())
+
+    def check_last_write(self) -> None:
+        """Stop counting the latest write if it matched no row. An event after each statement would cost far more."""
+        last, self.last_write = self.last_write, None
+        if last is not None and last[1].rowcount == 0:
+            self.frames[-1].changed -= Counter([last[0]])
 
     def queued(self) -> list[QueuedItem]:
         """Return the jobs that wait and can still be committed, in order."""
@@ -119,6 +134,7 @@ class CommitQueue:
         """Open a frame for a transaction or savepoint that begins."""
         if transaction.parent is None and self.frames:
             self.end()  # another listener raised, so the end of the last transaction was not reported
+        self.check_last_write()
         self.frames.append(TransactionFrame(transaction))
 
     def begin_unwatched(self, innermost: SessionTransaction | None) -> None:
@@ -136,12 +152,13 @@ class CommitQueue:
         frame.is_rolled_back = True
         frame.written.clear()
         frame.changed.clear()
-        frame.expunged = 0
+        frame.expunged, self.last_write = 0, None
         self.discarded += frame.queued
         frame.queued = []
 
     def end_savepoint(self) -> None:
         """Close the innermost frame: its jobs move to the frame around it, or are discarded."""
+        self.check_last_write()
         frame, outer = self.frames.pop(), self.frames[-1]
         (outer.queued if frame.is_committed else self.discarded).extend(frame.queued)
         # A savepoint that was neither released nor rolled back ends with its transaction, which loses its writes.

@@ -1,13 +1,12 @@
 """Keeps the commit queues of SQLAlchemy sessions up to date, by listening to events of SQLAlchemy.
 
-They say which transactions and savepoints are open, and through which engines they have written.
+They say which transactions and savepoints are open. `statement_events` has the listeners for statements.
 
 All listeners are functions of this module and keep no state, so watching never keeps a session or an app in memory.
 """
 
 from __future__ import annotations
 
-import sqlite3
 import sys
 import threading
 import weakref
@@ -16,12 +15,12 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
-from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
 from ..errors import StoreRefused
 from . import statements
 from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes
+from .statement_events import begin_on_sqlite, on_error, on_execute, queues_on
 from .write_tracker import CLOSED, current_tracker, rolled_back
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
@@ -59,8 +58,8 @@ def watch_engine(engine: sa.Engine) -> None:
         if _WATCHED in vars(engine.dialect):
             return
         for name in ("do_execute", "do_executemany", "do_execute_no_params"):
-            event.listen(engine, name, _on_execute)
-        event.listen(engine, "handle_error", _on_error, insert=True)
+            event.listen(engine, name, on_execute)
+        event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
 
 
@@ -147,7 +146,7 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     if queue.has_jobs:
         listen_to_commit(connection, queue.queued())
     # Several sessions may have joined one connection. A write on the connection then counts for all of them.
-    if others := _queues_on(connection):
+    if others := queues_on(connection):
         others = tuple(other for other in others if other.frames and other is not queue)
     connection.execution_options(**{QUEUE: (*others, queue)})
 
@@ -241,81 +240,9 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
     if queue.tracker is not None:
         queue.tracker.open_sessions.pop(session, None)
         is_closed = queue.is_open and not queue.frames[0].is_committed
-        if is_closed and (any(queue.frames[0].changed.values()) or (queue.queued() and queue.reason_to_discard())):
+        if is_closed and (queue.executed_writes or (queue.queued() and queue.reason_to_discard())):
             queue.tracker.add(CLOSED)
     queue.end()
-
-
-def _queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
-    queues: tuple[CommitQueue, ...] = connection.get_execution_options().get(QUEUE, ())
-    return queues
-
-
-def _on_execute(
-    cursor: object, statement: str, parameters: object, context: ExecutionContext | None, *_: object
-) -> None:
-    if context is None:
-        return
-    connection = context.root_connection
-    queues = [queue for queue in _queues_on(connection) if queue.frames]
-    if not queues:
-        return
-    effect, options = statements.effect_of(statement, context), context.execution_options
-    for queue in queues:
-        if effect.defers:
-            queue.frames[-1].written.add(connection.engine)
-        # While the session connects, the statement comes from a listener that will run again for the next transaction.
-        if queue.frames[0].transaction.is_active:
-            queue.statements.add(effect)
-        if effect.writes:
-            if queue.tracker is not None and queue.tracker.refuse_commit is not None:
-                _begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT at once
-            _count_write(queue, connection, statement)
-        elif options.get("stream_results") or options.get("yield_per"):
-            queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
-
-
-def _count_write(queue: CommitQueue, connection: sa.Connection, statement: str) -> None:
-    if statements.first_word(statement) == "ROLLBACK":
-        _lose_writes(queue, connection, None)
-        return
-    queue.frames[-1].changed[connection.engine] += 1
-    if statements.commits_itself(statement, connection):
-        for frame in queue.frames:
-            frame.changed[connection.engine] = 0
-
-
-def _on_error(failure: ExceptionContext) -> None:
-    connection, context = failure.connection, failure.execution_context
-    if connection is None:
-        return
-    for queue in _queues_on(connection):
-        if not queue.frames:
-            continue
-        frame = queue.frames[-1]
-        queue.error = error = failure.sqlalchemy_exception or failure.original_exception
-        if context is None or failure.is_disconnect or not isinstance(error, sa.exc.DBAPIError):
-            continue
-        # The job is told of the statement that failed, but not which of several rows it had written by then.
-        is_single = not context.executemany and len(getattr(context, "compiled_parameters", ())) <= 1
-        if (
-            is_single
-            and frame.changed[connection.engine]
-            and statements.effect_of(failure.statement or "", context).writes
-        ):
-            frame.changed[connection.engine] -= 1
-        if queue.writes and statements.has_rolled_back(connection, failure.original_exception):
-            _lose_writes(queue, connection, error)
-
-
-def _lose_writes(queue: CommitQueue, connection: sa.Connection, error: BaseException | None) -> None:
-    """Record a rollback that SQLAlchemy does not know of."""
-    if not sum(frame.changed.pop(connection.engine, 0) for frame in queue.frames):
-        return
-    if queue.queued():
-        queue.aborted_by = error
-    if queue.tracker is not None:
-        queue.tracker.add(rolled_back(error, by_app=error is None))
 
 
 def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
@@ -337,7 +264,7 @@ def _listen_once(connection: sa.Connection, name: str, listener: Callable[..., N
 
 
 def _on_connection_commit(connection: sa.Connection) -> None:
-    for queue in _queues_on(connection):
+    for queue in queues_on(connection):
         # During the session's own commit its transaction is no longer active. If the transaction is active, other code
         # commits a connection that the session has joined, and the session's jobs go on waiting.
         if queue.frames and not queue.frames[0].transaction.is_active:
@@ -355,19 +282,10 @@ def _store_or_roll_back(queue: CommitQueue, connection: sa.Connection) -> None:
 
 
 def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:
-    for queue in _queues_on(connection):
+    for queue in queues_on(connection):
         queue.store_within(connection)
 
 
 def _begin_before_savepoint(cursor: object, statement: str, *_: object) -> None:
     if statement.startswith("SAVEPOINT"):
-        _begin_on_sqlite(cursor)
-
-
-def _begin_on_sqlite(cursor: object) -> None:
-    if not isinstance(cursor, sqlite3.Cursor):
-        return
-    connection = cursor.connection
-    legacy = getattr(connection, "autocommit", -1) == -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
-    if legacy and connection.isolation_level is not None and not connection.in_transaction:
-        connection.execute(f"BEGIN {connection.isolation_level}")
+        begin_on_sqlite(cursor)

@@ -52,6 +52,10 @@ _WRITING = re.compile(
     r"\bINTO\b(?!\s*@)|(?:[()]|\b(?:EXPLAIN|ANALYZE|VERBOSE)\b)\s*(?:INSERT|UPDATE|DELETE)\s+(?!\()", re.IGNORECASE
 )
 
+_RETURNING = re.compile("RETURNING", re.IGNORECASE)
+
+_SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
+
 _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE"})
 
 # Errors with which InnoDB rolls back the transaction: a snapshot conflict, a full lock table, a deadlock.
@@ -99,6 +103,18 @@ def first_word(statement: str) -> str:
     """Return the keyword that a statement begins with, in capitals."""
     found = _FIRST_WORD.match(statement)
     return " ".join(found[1].upper().split()) if found else ""
+
+
+def reports_row_count(statement: str) -> bool:
+    """Whether a row count of 0 proves that this write has changed nothing. With RETURNING, SQLite counts too late."""
+    return first_word(statement) in ("INSERT", "UPDATE", "DELETE") and _RETURNING.search(statement) is None
+
+
+def is_bulk(statement: str, context: ExecutionContext) -> bool:
+    """Whether this write has several sets of parameters, or inserts several rows."""
+    if context.executemany or len(getattr(context, "compiled_parameters", ())) > 1:
+        return True
+    return first_word(statement) == "INSERT" and _SEVERAL_ROWS.search(statement) is not None
 
 
 def commits_itself(statement: str, connection: sa.Connection) -> bool:

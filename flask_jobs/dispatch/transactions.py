@@ -23,7 +23,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from flask import after_this_request, has_request_context
+from flask import Flask, after_this_request, got_request_exception, has_request_context
 
 from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, count_changes
 from .write_tracker import rolled_back
@@ -81,16 +81,26 @@ def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item],
 
 
 def _check_response(queue: CommitQueue, response: Response) -> Response:
-    # abort() and errors with a handler reach neither teardown functions nor signals.
     queue.has_failed |= queue.has_jobs and response.status_code >= 400
     return response
 
 
-def mark_failed(session: Session | None) -> None:
-    """Discard the waiting jobs unless the transaction commits, because the request has raised an exception."""
-    queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
-    if queue is not None and queue.frames:
-        queue.has_failed = True
+def watch_request_errors(app: Flask, find_session: Callable[[], Session | None]) -> None:
+    """Discard the waiting jobs of a request that raises, unless it commits."""
+    handle_user_exception = app.handle_user_exception
+
+    def mark_failed(*_: object, **__: object) -> None:
+        queue: CommitQueue | None = None if (session := find_session()) is None else session.info.get(QUEUE)
+        if queue is not None:
+            queue.has_failed |= queue.has_jobs
+
+    def handle(error: Exception) -> object:
+        mark_failed()
+        return handle_user_exception(error)
+
+    # Flask sends no signal for an exception that has a handler, and the handler may respond with a redirect.
+    vars(app)["handle_user_exception"] = handle
+    got_request_exception.connect(mark_failed, app)
 
 
 def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[Item]:

@@ -89,6 +89,7 @@ class WriteTracker:
     `open_sessions` have a transaction. `has_committed`: the job has called `commit()` since `reset`. `is_strict`: a
     loss fails the job, and is worth a query to detect. `refuse_commit` is set while an atomic job runs, and raises
     unless the commit is the library's. `deleted_rows` are those that a resumed job has had to do without.
+    `updated_tables` had an explicit UPDATE, with which the job may have saved its changes to detached rows.
     """
 
     is_strict = False
@@ -101,6 +102,7 @@ class WriteTracker:
         self._losses: dict[tuple[str, bool], Loss] = {}
         self._detached: dict[object, InstanceState[Any]] = {}
         self._changed_rows: list[object] = []
+        self.updated_tables: set[str] = set()
         self._prune_at = _MIN_DETACHED
         self.deleted_rows: dict[Reference, object] = {}
 
@@ -152,7 +154,11 @@ class WriteTracker:
         others = ((session, queue) for session, queue in self.open_sessions.items() if session is not committed)
         if any(queue.needs_commit or count_changes(session) for session, queue in others):
             losses.append(_OTHER_SESSION)
-        if any(map(_is_unsaved, self._detached.values())):
+        unsaved = filter(_is_unsaved, self._detached.values())
+        if any(
+            state.key is None or self.updated_tables.isdisjoint(table.name for table in state.mapper.tables)
+            for state in unsaved
+        ):
             losses.append(_DETACHED)
         if any(_is_unsaved(_state_of(row)) for row in self.deleted_rows.values()):
             losses.append(_DELETED)
@@ -164,13 +170,13 @@ class WriteTracker:
         if session in self.open_sessions:
             queue = self.open_sessions[session]
             is_open = any(connection.in_transaction() for connection in queue.connections.values())
-            if count_changes(session) or (is_open and any(any(frame.changed.values()) for frame in queue.frames)):
+            if count_changes(session) or (is_open and queue.executed_writes):
                 return _UNCOMMITTED
         return next((loss for loss in self.find_losses(session) if not loss.is_rollback), None)
 
     def reset(self) -> None:
         """Start again after a checkpoint, or after a rollback to the last one."""
-        self._losses, self._changed_rows, self.has_committed = {}, [], False
+        self._losses, self._changed_rows, self.updated_tables, self.has_committed = {}, [], set(), False
         self._detached = {
             key: state for key, state in self._detached.items() if _is_alive(state) and not _is_unsaved(state)
         }

@@ -125,6 +125,20 @@ def read_part_of_stream(app):
         next(rows)
 
 
+@habit()
+def update_and_delete_no_rows(app):
+    assert not app.session.query(Account).filter_by(id=99).update({"notes": "a"})
+    with app.session.begin_nested():
+        app.execute("DELETE FROM entries WHERE id < 0")
+
+
+@habit(pending="a")
+def roll_back_after_matching_no_rows(app):
+    if not app.session.execute(sa.update(Account).filter_by(id=99).values(notes="b")).rowcount:
+        app.session.rollback()
+    app.add("a")
+
+
 # Writes
 
 
@@ -276,6 +290,14 @@ def save_expunged_row_in_bulk(app):
     app.session.bulk_save_objects(row for row in [account])
 
 
+@habit(pending="a")
+def update_closed_row_explicitly(app):
+    account = app.account
+    app.session.close()
+    account.notes += " a"
+    app.session.query(Account).filter_by(id=1).update({"notes": account.notes})
+
+
 @habit(independent="a")
 def merge_row_into_second_session(app):
     account = app.account
@@ -372,6 +394,14 @@ def roll_back_after_bulk_error(app):
     except IntegrityError:
         app.session.rollback()
     app.add("b")
+
+
+@habit(lost="a", works=Works.UNLESS_LIBRARY_COMMITS)
+def roll_back_after_error_in_values_list(app):
+    try:
+        app.execute("INSERT INTO accounts (id, notes) VALUES (9, 'a'), (2, '')")
+    except IntegrityError:
+        app.session.rollback()
 
 
 @habit(pending="a")

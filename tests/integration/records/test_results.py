@@ -11,7 +11,7 @@ import pytest
 
 from flask_jobs import InvalidArgument, Job, NoResult, UnserializableJob, current_job
 from flask_jobs.ids import new_id
-from tests.integration.records.conftest import EVERYWHERE, QUEUED, STORES, add, command, committed, drain, on
+from tests.integration.records.conftest import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Note, Order
 from tests.support.leftovers import keys_left, tables_left
 
@@ -372,3 +372,12 @@ def test_a_job_that_returns_without_committing_is_reported(shop, jobs, caplog, h
     jobs.run(forgetful()).assert_done()
 
     assert "(forgetful) returned, but changes or jobs were lost" in caplog.text
+
+
+@on(*SQL)
+def test_a_write_that_matches_no_row_needs_no_commit(shop, jobs, caplog):
+    purge = jobs.task("purge")(lambda: shop.session.query(Order).delete() and shop.session.commit())
+
+    jobs.run(purge()).assert_done()
+
+    assert "lost" not in caplog.text

@@ -6,7 +6,7 @@ from contextlib import suppress
 import click
 import pytest
 import sqlalchemy as sa
-from flask import abort
+from flask import abort, redirect
 
 from flask_jobs import StoreRefused, current_job
 from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
@@ -18,14 +18,14 @@ def dispatch_after_setting(shop, **options):
     assert shop.jobs.dispatch(Note("mail"), **options).status.value == "deferred"
 
 
-def request(shop, view):
+def request(shop, view, *, status=200):
     """Send a request in an app context of its own, run the stored jobs, and return the status code."""
     shop.app.testing = False
-    shop.app.post("/")(lambda: (view(), "")[1])
+    shop.app.post("/")(lambda: (view(), ("", status))[1])
     with shop.context():
-        status = shop.app.test_client().post("/").status_code
+        response = shop.app.test_client().post("/")
     drain(shop.jobs)
-    return status
+    return response.status_code
 
 
 def levels(caplog):
@@ -42,8 +42,14 @@ def test_a_request_that_changed_nothing_stores_its_job(open_store, caplog, kind)
 
 
 @pytest.mark.parametrize("has_written", [False, True])
-@pytest.mark.parametrize("ending", [lambda: 1 / 0, lambda: abort(409), None], ids=["error", "abort", "rollback"])
+@pytest.mark.parametrize(
+    "ending",
+    [lambda: 1 / 0, lambda: abort(409), lambda: abort(403), None],
+    ids=["error", "abort", "redirect", "rollback"],
+)
 def test_a_request_that_fails_discards_its_job_with_a_warning(shop, caplog, has_written, ending):
+    shop.app.register_error_handler(403, lambda error: redirect("/login"))
+
     def view():
         dispatch_after_setting(shop)
         has_written and add(shop, "lost")
@@ -57,6 +63,12 @@ def test_a_request_that_fails_discards_its_job_with_a_warning(shop, caplog, has_
 def insert_duplicate(shop):
     with suppress(sa.exc.IntegrityError):
         shop.session.execute(sa.insert(Order), {"id": 1})
+
+
+def test_a_response_with_an_error_status_discards_the_job(shop, caplog):
+    request(shop, lambda: dispatch_after_setting(shop), status=422)
+
+    assert (shop.noted, levels(caplog)) == ([], [logging.WARNING])
 
 
 LATER_WORK = {

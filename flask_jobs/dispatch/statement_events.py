@@ -1,0 +1,106 @@
+"""Records in the commit queues of a connection what each statement has written, and what an error has undone."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+import weakref
+
+import sqlalchemy as sa
+from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
+
+from . import statements
+from .commit_queue import QUEUE, CommitQueue
+from .write_tracker import rolled_back
+
+_UPDATED_TABLE = re.compile(r"""^\s*UPDATE\s+(?:\S+\.)?["`]?(\w+)""", re.IGNORECASE)
+
+
+def queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
+    """Return the queues of the sessions that use this connection."""
+    queues: tuple[CommitQueue, ...] = connection.get_execution_options().get(QUEUE, ())
+    return queues
+
+
+def on_execute(
+    cursor: object, statement: str, parameters: object, context: ExecutionContext | None, *_: object
+) -> None:
+    """Classify a statement that is about to run."""
+    if context is None:
+        return
+    connection = context.root_connection
+    queues = [queue for queue in queues_on(connection) if queue.frames]
+    if not queues:
+        return
+    effect, options = statements.effect_of(statement, context), context.execution_options
+    for queue in queues:
+        if effect.defers:
+            queue.frames[-1].written.add(connection.engine)
+        # While the session connects, the statement comes from a listener that will run again for the next transaction.
+        if queue.frames[0].transaction.is_active:
+            queue.statements.add(effect)
+        if effect.writes:
+            if queue.tracker is not None and queue.tracker.refuse_commit is not None:
+                begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT at once
+            _count_write(queue, context, statement)
+        elif options.get("stream_results") or options.get("yield_per"):
+            queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
+
+
+def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) -> None:
+    connection, root = context.root_connection, queue.frames[0]
+    queue.check_last_write()
+    if statements.first_word(statement) == "ROLLBACK":
+        _lose_writes(queue, connection, None)
+        return
+    if queue.tracker is not None and queue.tracker.has_detached_rows and not root.transaction.session._flushing:
+        queue.tracker.updated_tables.update(_UPDATED_TABLE.findall(statement[:200]))
+    queue.frames[-1].changed[connection.engine] += 1
+    if statements.commits_itself(statement, connection):
+        for frame in queue.frames:
+            frame.changed[connection.engine] = 0
+    elif not context.executemany and statements.reports_row_count(statement):
+        queue.last_write = connection.engine, context
+
+
+def on_error(failure: ExceptionContext) -> None:
+    """Stop counting a write that failed, and notice if the database has rolled back the earlier ones."""
+    connection, context = failure.connection, failure.execution_context
+    if connection is None:
+        return
+    for queue in queues_on(connection):
+        if not queue.frames:
+            continue
+        frame = queue.frames[-1]
+        queue.error = error = failure.sqlalchemy_exception or failure.original_exception
+        if context is None or failure.is_disconnect or not isinstance(error, sa.exc.DBAPIError):
+            continue
+        if queue.last_write is not None and queue.last_write[1] is context:
+            queue.last_write = None
+        # The job is told of the statement that failed, but not of the other rows in a bulk write.
+        statement = failure.statement or ""
+        is_single = statements.effect_of(statement, context).writes and not statements.is_bulk(statement, context)
+        if is_single and frame.changed[connection.engine]:
+            frame.changed[connection.engine] -= 1
+        if queue.writes and statements.has_rolled_back(connection, failure.original_exception):
+            _lose_writes(queue, connection, error)
+
+
+def _lose_writes(queue: CommitQueue, connection: sa.Connection, error: BaseException | None) -> None:
+    """Record a rollback that SQLAlchemy does not know of."""
+    if not sum(frame.changed.pop(connection.engine, 0) for frame in queue.frames):
+        return
+    if queue.queued():
+        queue.aborted_by = error
+    if queue.tracker is not None:
+        queue.tracker.add(rolled_back(error, by_app=error is None))
+
+
+def begin_on_sqlite(cursor: object) -> None:
+    """Send the BEGIN that sqlite3 postpones until the first INSERT, UPDATE or DELETE."""
+    if not isinstance(cursor, sqlite3.Cursor):
+        return
+    connection = cursor.connection
+    legacy = getattr(connection, "autocommit", -1) == -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
+    if legacy and connection.isolation_level is not None and not connection.in_transaction:
+        connection.execute(f"BEGIN {connection.isolation_level}")
