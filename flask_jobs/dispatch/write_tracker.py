@@ -42,7 +42,7 @@ class Loss:
         return isinstance(self.error, OperationalError)
 
     def __str__(self) -> str:
-        return f"changes or jobs were lost, because {self.cause}. {self.advice}"
+        return f"changes or jobs may have been lost, because {self.cause}. {self.advice}"
 
 
 CLOSED = Loss(

@@ -70,6 +70,7 @@ class Checkpoints:
         self._open_step: str | None = None
         self._unawaited: dict[str, list[object]] = {}
         self._has_advanced = False
+        self._has_committed = False
         self._returned: object = _NOT_RETURNED
         self.steps_run: list[str] = []
 
@@ -204,6 +205,14 @@ class Checkpoints:
         elif isinstance(outcome, TimedOut) and record.unsaved is not None:
             record.write_after_time_limit(record.unsaved)  # its work is committed, so it must not be repeated
             record.yield_job()
+        elif self._has_only_committed_itself():
+            roll_back(self._state.sessions.existing())  # an uncommitted write may hold SQLite's lock
+            record.write_after_time_limit(replace(self._data, has_committed=True))
+
+    def _has_only_committed_itself(self) -> bool:
+        """Whether the first step or page has committed work that the record does not show yet."""
+        has_committed = self._has_committed or (bool(self._used_names) and self._writes.has_committed)
+        return has_committed and not (self.is_half_done or self._data.has_committed)
 
     def _expect_await(self, name: str, step: Coroutine[Any, Any, Any], *inner: object) -> Coroutine[Any, Any, Any]:
         self._unawaited[name] = [step, *inner]
@@ -366,6 +375,7 @@ class Checkpoints:
         try:
             yield
         except BaseException:
+            self._has_committed |= self._writes.has_committed
             for session in {self._state.sessions.existing(), *self._writes.open_sessions}:
                 roll_back(session)
             self._writes.reset()

@@ -28,7 +28,7 @@ class Resumption:
     def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
         """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step.
 
-        An operator who retries a job after such a crash has decided that it is to continue.
+        An operator who retries a job in that state has decided that it is to continue.
         """
         envelope, records = reservation.envelope, self._state.records
         if not (reservation.history or envelope.retried_from) or not isinstance(driver, KeepsRecords):
@@ -42,9 +42,9 @@ class Resumption:
             return True
         # Without `keep_result` and `atomic`, only a step or cursor creates the record.
         has_begun = data.name is not None or records.options_of(envelope.name) is None
-        counts_crashes = has_begun and (not surely or envelope.retried_from is not None)
-        has_crashed = counts_crashes and any(entry.event in _CRASHES for entry in reservation.history)
-        return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or has_crashed)
+        has_crashed = has_begun and any(entry.event in _CRASHES for entry in reservation.history)
+        may_have = (has_crashed or data.has_committed) and (not surely or envelope.retried_from is not None)
+        return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have)
 
     def decode(self, envelope: Envelope) -> Job:
         """Rebuild the job with `load_rows`."""

@@ -30,7 +30,8 @@ class RecordData:
     """The content of a record, with its values still encoded. `revision` counts the writes.
 
     `is_sensitive`: the job has `sensitive` fields, so operators must not see the values. `blocking` names the steps
-    whose function wraps a coroutine function, but returned a plain value.
+    whose function wraps a coroutine function, but returned a plain value. `has_committed`: a step or page called
+    `commit()` itself, and the attempt then ended before its first checkpoint.
     """
 
     name: str | None = None
@@ -45,6 +46,7 @@ class RecordData:
     has_value: bool = False
     value: JSON = None
     blocking: Sequence[str] = ()
+    has_committed: bool = False
 
     def belongs_to(self, job: Reservation | StoredJob) -> bool:
         """False if an earlier job with the same id left this record."""

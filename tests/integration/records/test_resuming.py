@@ -144,6 +144,24 @@ def test_a_retry_that_has_passed_no_checkpoint_is_still_skipped(shop, jobs, keep
     drain(jobs)[-1].assert_skipped()
 
 
+@on(*QUEUED)
+def test_a_first_page_that_commits_and_then_raises_is_not_dropped(shop, jobs):
+    jobs.limiter("imports", lambda job: Limit.per_day(1).rolling())
+
+    @jobs.task("import", middleware=[RateLimited("imports", drop=True)], backoff=0)
+    def import_rows():
+        current_job.cursor("rows", start=0)
+        add(shop, "first")
+        shop.session.commit()
+        add(shop, "second")
+        shop.session.flush()
+        raise ConnectionError
+
+    jobs.dispatch(import_rows())
+
+    assert drain(jobs)[-1].delay > 3_600
+
+
 @pytest.fixture
 def erase(shop, jobs):
     """Builds a job whose first step deletes the job's order, and whose second calls a function with the order."""
@@ -199,10 +217,12 @@ def test_a_change_to_a_deleted_row_fails_the_job(shop, jobs, erase, merges):
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize("crash", [JobInterrupted, JobTimeout])
+@pytest.mark.parametrize("crash", [JobInterrupted, JobTimeout, ConnectionError])
 def test_a_job_cut_off_in_its_first_step_is_neither_skipped_nor_repeated_until_it_is_retried(shop, jobs, crash):
     def charge():
         note("charged")
+        add(shop, "paid")
+        shop.session.commit()
         if shop.noted == ["charged"]:
             raise crash
 
