@@ -191,7 +191,7 @@ def _before_commit(session: Session) -> None:
         return
     root, tracker = queue.frames[0], queue.tracker
     if tracker is not None:
-        tracker.has_committed = True
+        tracker.has_committed |= bool(queue.changed or session.new or session.deleted or session.dirty)
         if tracker.refuse_commit is not None and (queue.needs_commit or count_changes(session)):
             tracker.refuse_commit()
     if is_aborted(queue) and root.queued:

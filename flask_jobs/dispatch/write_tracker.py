@@ -86,7 +86,7 @@ class AppSessions(Protocol):
 class WriteTracker:
     """Collects the losses of one attempt. `sessions` are the app's.
 
-    `open_sessions` have a transaction. `has_committed`: the job has called `commit()` since `reset`. `is_strict`: a
+    `open_sessions` have a transaction. `has_committed`: the job has committed changes since `reset`. `is_strict`: a
     loss fails the job, and is worth a query to detect. `refuse_commit` is set while an atomic job runs, and raises
     unless the commit is the library's. `deleted_rows` are those that a resumed job has had to do without.
     `updated_tables` had an explicit UPDATE, with which the job may have saved its changes to detached rows.

@@ -53,13 +53,14 @@ class SkipRules:
                 "job instead, or call call_next() if current_job.is_resumed."
             )
         return CheckpointError(
-            f"{middleware} skipped a job that was cut off in its first step, and may be half done. Check what that "
-            "step has done. Retrying the job runs it again, followed by the other steps."
+            f"{middleware} skipped a job that was cut off in its first step, and may be half done. Check what it "
+            "has done. Retrying the job runs that step again, followed by the others."
         )
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
         """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
-        if self._resumer is not None and surely not in self._has_checkpoint:
+        is_first_delivery = not self._reservation.history and self._reservation.envelope.retried_from is None
+        if self._resumer is not None and not is_first_delivery and surely not in self._has_checkpoint:
             try:
                 found = self._resumer.has_checkpoint(self._driver, self._reservation, surely=surely)
             except (ConnectionLost, StoreRefused) as error:

@@ -71,6 +71,7 @@ class Checkpoints:
         self._unawaited: dict[str, list[object]] = {}
         self._has_advanced = False
         self._has_committed = False
+        self._page_error: BaseException | None = None
         self._returned: object = _NOT_RETURNED
         self.steps_run: list[str] = []
 
@@ -125,7 +126,7 @@ class Checkpoints:
 
         def commit(value: object) -> None:
             before = self._data.cursors
-            with self._rolling_back():
+            with self._rolling_back(is_page=True):
                 self._refuse_unawaited()
                 self._refuse_if(rules.find_open_stream(self._state.sessions.existing(), name))
                 self._flush(what)
@@ -201,6 +202,7 @@ class Checkpoints:
             return
         if isinstance(outcome, Done) and self._returned is not _NOT_RETURNED:
             self._refuse_unawaited()
+            self._refuse_lost_page()
             record.finish(self._finished_with(self._returned))
         elif isinstance(outcome, TimedOut) and record.unsaved is not None:
             record.write_after_time_limit(record.unsaved)  # its work is committed, so it must not be repeated
@@ -210,7 +212,7 @@ class Checkpoints:
             record.write_after_time_limit(replace(self._data, has_committed=True))
 
     def _has_only_committed_itself(self) -> bool:
-        """Whether the first step or page has committed work that the record does not show yet."""
+        """Whether the job has committed work that its record, without any checkpoint, does not show."""
         has_committed = self._has_committed or (bool(self._used_names) and self._writes.has_committed)
         return has_committed and not (self.is_half_done or self._data.has_committed)
 
@@ -269,6 +271,7 @@ class Checkpoints:
         if self._data.name is None and self._options.keep_result is not None and not self._options.atomic:
             self._record.write(self._data)  # tells the next attempt that a step may have committed
         if self._open_step is None:
+            self._has_committed |= self._writes.has_committed
             self._writes.reset()
 
     def _end_read_transaction(self, session: Session, *, is_first: bool) -> None:
@@ -337,6 +340,7 @@ class Checkpoints:
     def _session_for_checkpoint(self) -> Session | None:
         if self._record.ending is not None:
             raise self._record.ending[1]
+        self._refuse_lost_page()
         session = self._state.sessions.existing()
         self._refuse_if(rules.find_obstacle(session, self._atomic_session))
         return session
@@ -371,15 +375,22 @@ class Checkpoints:
             self._record.fail(error)
 
     @contextmanager
-    def _rolling_back(self) -> Iterator[None]:
+    def _rolling_back(self, *, is_page: bool = False) -> Iterator[None]:
         try:
             yield
-        except BaseException:
+        except BaseException as error:
             self._has_committed |= self._writes.has_committed
             for session in {self._state.sessions.existing(), *self._writes.open_sessions}:
                 roll_back(session)
+            # A job may give up a step. If it gives up a page, its next checkpoint would move the cursor past that work.
+            has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)
+            self._page_error = error if has_lost_page else None
             self._writes.reset()
             raise
+
+    def _refuse_lost_page(self) -> None:
+        if self._page_error is not None:
+            self._record.end(Raised(self._page_error), FailJob(self._page_error))
 
     def _log_late_error(self, error: BaseException | None) -> None:
         if error is not None:

@@ -31,7 +31,7 @@ class Resumption:
         An operator who retries a job in that state has decided that it is to continue.
         """
         envelope, records = reservation.envelope, self._state.records
-        if not (reservation.history or envelope.retried_from) or not isinstance(driver, KeepsRecords):
+        if not isinstance(driver, KeepsRecords):
             return False
         record = driver.find_record(envelope.id)
         if record is None or record.job_id != envelope.id:

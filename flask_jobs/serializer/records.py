@@ -30,7 +30,7 @@ class RecordData:
     """The content of a record, with its values still encoded. `revision` counts the writes.
 
     `is_sensitive`: the job has `sensitive` fields, so operators must not see the values. `blocking` names the steps
-    whose function wraps a coroutine function, but returned a plain value. `has_committed`: a step or page called
+    whose function wraps a coroutine function, but returned a plain value. `has_committed`: the job called
     `commit()` itself, and the attempt then ended before its first checkpoint.
     """
 

@@ -162,6 +162,20 @@ def test_a_first_page_that_commits_and_then_raises_is_not_dropped(shop, jobs):
     assert drain(jobs)[-1].delay > 3_600
 
 
+@pytest.mark.parametrize("commits", [False, True])
+def test_only_a_commit_before_the_first_step_keeps_its_retry_from_being_skipped(shop, jobs, commits):
+    @jobs.task("fulfil", middleware=[Skip.when(lambda job: shop.noted)], backoff=0)
+    def fulfil(order):
+        order.state = "processing"
+        shop.session.commit() if commits else shop.session.rollback()
+        current_job.step("mail", lambda: note("tried") or 1 / 0)
+
+    jobs.dispatch(fulfil(shop.add_order()))
+    result = drain(jobs)[-1]
+
+    result.assert_failed_with(CheckpointError) if commits else result.assert_skipped()
+
+
 @pytest.fixture
 def erase(shop, jobs):
     """Builds a job whose first step deletes the job's order, and whose second calls a function with the order."""
@@ -205,6 +219,17 @@ def test_a_column_of_a_deleted_row_fails_the_job_with_advice(shop, jobs, erase, 
 
     result.assert_failed()
     assert f"resumed without its deleted rows (order#{key})" in result.error.__notes__[0]
+    assert shop.noted == [f"failed {key}"]
+
+
+@on(*QUEUED)
+def test_failed_is_called_after_the_first_attempt_has_deleted_its_row(shop, jobs, erase):
+    job = erase(lambda order: 1 / 0, max_attempts=1)
+    key = job.order.id
+    jobs.dispatch(job)
+
+    drain(jobs)
+
     assert shop.noted == [f"failed {key}"]
 
 

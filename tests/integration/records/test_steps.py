@@ -40,7 +40,7 @@ from tests.integration.records.conftest import (
     drain,
     on,
 )
-from tests.support.apps import Note
+from tests.support.apps import Note, Order
 
 
 @pytest.fixture
@@ -282,6 +282,26 @@ def test_async_steps_resume_and_cannot_overlap(jobs):
 
     assert result.value == result.steps == ["a", "b"]
     jobs.run(concurrent()).assert_failed_with(CheckpointError, "one at a time")
+
+
+@on(*SQL, "fake")
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("pages", [[["a", None], ["b"]], [["b"], ["a", None]], [[None], ["b"]]], ids=str)
+def test_a_caught_error_of_a_cursor_fails_the_attempt_if_other_rows_were_lost(shop, jobs, atomic, pages):
+    key = shop.add_order("seed").id
+
+    @jobs.task("import", atomic=atomic, max_attempts=1)
+    def import_rows():
+        cursor = current_job.cursor("pages", start=0)
+        for number, page in enumerate(pages, 1):
+            shop.session.add_all(Order(state=state) if state else Order(id=key) for state in page)
+            with suppress(sa.exc.IntegrityError):
+                cursor.commit(number)
+
+    jobs.dispatch(import_rows())
+    result = jobs.work_one()
+
+    result.assert_done() if [None] in pages else result.assert_failed_with(sa.exc.IntegrityError)
 
 
 def test_a_step_that_is_left_running_in_a_task_fails_the_job(jobs):
