@@ -9,6 +9,7 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextvars import Context, copy_context
 from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
@@ -76,6 +77,7 @@ class JobRun:
     checkpoints: Checkpoints | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None
+    _outer_context: Context | None = None
     _deadline = math.inf
     _innermost = ""
     _interruption: JobTimeout | JobInterrupted | None = None
@@ -167,8 +169,13 @@ class JobRun:
 
     def reload_rows(self) -> None:
         """Read the job's rows again, and expire all others. A row that is gone ends the job as at its start."""
+        reload, context = partial(self._reload_rows, self.reservation.envelope), self._outer_context
+        if context is not None and self.writes is not None:
+            find_session = self.writes.sessions.existing
+            if find_session() is not context.run(find_session):  # middleware has pushed an app context
+                reload = partial(context.run, reload)
         try:
-            self._reload_rows(self.reservation.envelope)
+            reload()
         except ModelNotFound as error:
             if not self.has_checkpoint():
                 raise DiscardJob(row_is_gone(error)) if error.quietly else FailJob(error) from error
@@ -260,6 +267,7 @@ class JobRun:
         if type(job).middleware is Job.middleware and not self._app_middleware:
             self._call_body()
         else:
+            self._outer_context = copy_context()
             self._call_layer((*self._app_middleware, *job.middleware()), 0)
 
     def _call_layer(self, layers: Sequence[Middleware], index: int) -> None:

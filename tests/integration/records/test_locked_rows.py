@@ -49,6 +49,21 @@ def test_rows_are_read_after_the_lock_and_no_transaction_stays_open(open_store, 
     assert seen == ["paid", "paid", False, "paid"]
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_rows_are_reloaded_inside_middleware_that_pushes_an_app_context(open_store, kind):
+    shop, seen = open_store(kind), []
+
+    class InAppContext:
+        def handle(self, job, call_next):
+            change_elsewhere(shop, PAY)
+            with shop.context():
+                call_next()
+
+    run(shop, InAppContext(), WithoutOverlapping(), handle=lambda job: seen.append(job.order.state))
+
+    assert seen == ["paid"]
+
+
 def test_a_condition_inside_the_lock_sees_the_previous_holders_work(shop):
     is_paid = Skip.when(lambda job: job.order.state == "paid")
 
