@@ -39,6 +39,8 @@ class Shop:
 
 @pytest.fixture
 def shop(kind: str, server_of_kind: ServerProcess) -> Iterator[Shop]:
+    if not server_of_kind.answers():  # an earlier test may have stopped it
+        server_of_kind.start()
     if kind == "redis":
         url = str(server_of_kind.url)
     else:
