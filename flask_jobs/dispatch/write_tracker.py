@@ -90,8 +90,10 @@ class WriteTracker:
     loss fails the job, and is worth a query to detect. `refuse_commit` is set while an atomic job runs, and raises
     unless the commit is the library's. `deleted_rows` are those that a resumed job has had to do without.
     `updated_tables` had an explicit UPDATE, with which the job may have saved its changes to detached rows.
+    `is_used`: a session has had a transaction.
     """
 
+    is_used = False
     is_strict = False
     has_committed = False
     refuse_commit: Callable[[], None] | None = None
@@ -111,7 +113,7 @@ class WriteTracker:
         queue: CommitQueue = session.info[QUEUE]
         if queue.tracker is not self and not self.sessions.owns(session):
             return False
-        queue.tracker, self.open_sessions[session] = self, queue
+        queue.tracker, self.open_sessions[session], self.is_used = self, queue, True
         return True
 
     def add(self, loss: Loss) -> None:

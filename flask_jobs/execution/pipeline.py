@@ -142,7 +142,7 @@ class JobRun:
         outcome = self._outcome_of_return() if error is None else self._outcome_of(error)
         if isinstance(outcome, Skipped) and not self.has_started:
             outcome = self._refuse_skip_after_checkpoint(outcome)
-        if self.writes is not None:
+        if self.writes is not None and self.writes.is_used:
             outcome = self._end_transactions(self.writes, outcome)
         self.end(outcome if self.checkpoints is None else self.checkpoints.conclude(outcome))
         if error is not None and isinstance(self.outcome, Raised | TimedOut):
