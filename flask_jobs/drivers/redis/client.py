@@ -1,7 +1,7 @@
 """Sends commands to Redis, and converts errors of redis-py into errors of this library.
 
 Commands use the client's own connections, but redis-py never repeats them. So it is known whether the server may have
-carried out a command, and no push or pop happens twice.
+carried out a command, and no pop happens twice.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import inspect
 import re
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NoReturn
 
 import redis
@@ -47,7 +48,7 @@ _NAMES_COMMANDS = _parameters["command_name"].default is inspect.Parameter.empty
 
 _EXPLANATIONS = {
     "OOM": "the server has reached its maxmemory; workers keep running and free memory",
-    "READONLY": "the server is a read-only replica; the next command looks for the primary",
+    "READONLY": "the server is a read-only replica; point the URL at the primary",
     "MISCONF": "the server cannot save to its disk",
     "NOREPLICAS": "the server has too few replicas to accept writes",
     "MOVED": "the server is a node of a Cluster; use redis+cluster:// in the URL, or pass a RedisCluster as client",
@@ -93,6 +94,10 @@ class UnknownScript(Exception):
     """The server does not know the script's hash. Nothing was done."""
 
 
+class _ReadOnly(StoreRefused):
+    """The server is a replica. Nothing was written."""
+
+
 class Server:
     """Runs commands on the server that holds the keys of one connection. Safe to use from several threads."""
 
@@ -126,6 +131,8 @@ class Server:
 
         Raises `ConnectionLost`, which says whether the server may have carried out the command, or `StoreRefused`.
         """
+        with suppress(_ReadOnly):  # after a failover, a new connection leads to the new primary
+            return self._run(command, _at_once)
         return self._run(command, _at_once)
 
     def run_blocking(self, *command: Part, seconds: float, stopping: Callable[[], bool]) -> Any:
@@ -161,6 +168,10 @@ class Server:
     def close(self) -> None:
         """Close the connections, unless they are the caller's."""
         self._topology.close()
+
+    def close_idle(self) -> None:
+        """Close the connections that no thread is using, unless they are the caller's."""
+        self._topology.close(in_use=False)
 
     def _run_once(self, command: tuple[Part, ...], is_answered: Callable[[Any], bool]) -> Any:
         pool, connection = self._checkout()
@@ -223,7 +234,8 @@ class Server:
                 "connection's prefix with TYPE, and delete it.",
                 stored=Stored.UNKNOWN,
             ) from error
-        raise StoreRefused(f"Redis refused: {_EXPLANATIONS.get(code, _line(error))}. Nothing was written.") from error
+        refusal = _ReadOnly if code == "READONLY" else StoreRefused
+        raise refusal(f"Redis refused: {_EXPLANATIONS.get(code, _line(error))}. Nothing was written.") from error
 
 
 def _at_once(connection: Any) -> bool:

@@ -204,6 +204,10 @@ class RedisDriver(
         """Close the connections, unless the client was passed in."""
         self._server.close()
 
+    def close_idle(self) -> None:
+        """Close the connections that no thread is using, unless the client was passed in."""
+        self._server.close_idle()
+
     def _advance_stopped_partitions(self) -> None:
         """Look now and then for partitions that wait although their first job has gone, and let them go on."""
         if time.monotonic() < self._look_for_stopped_at:

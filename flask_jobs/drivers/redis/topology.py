@@ -38,8 +38,8 @@ class Topology(Protocol):
     def rediscover(self) -> None:
         """Look for the server again before the next command."""
 
-    def close(self) -> None:
-        """Close the connections, unless they are the caller's."""
+    def close(self, *, in_use: bool = True) -> None:
+        """Close the idle connections and those `in_use`, unless they are the caller's."""
 
 
 class QuickPool(redis.ConnectionPool):
@@ -97,10 +97,10 @@ class PoolTopology:
         if "inuse_connections" in inspect.signature(self._pool.disconnect).parameters:
             self._pool.disconnect(inuse_connections=False)
 
-    def close(self) -> None:
+    def close(self, *, in_use: bool = True) -> None:
         """Close the connections, unless they are the caller's. They open again with the next command."""
         if self._is_owned:
-            self._pool.disconnect()
+            self._pool.disconnect(inuse_connections=in_use)
 
 
 class ClusterTopology:
@@ -128,11 +128,18 @@ class ClusterTopology:
         """Ask the Cluster for the node again before the next command."""
         self._is_outdated = True
 
-    def close(self) -> None:
+    def close(self, *, in_use: bool = True) -> None:
         """Close the connections, unless they are the caller's."""
-        if self._is_owned and self._client is not None:
-            self._client.close()
+        client = self._client
+        if not self._is_owned or client is None:
+            return
+        if in_use:
+            client.close()
             self._client = None
+            return
+        for node in client.get_nodes():  # type: ignore[no-untyped-call]  # redis-py leaves it untyped
+            if node.redis_connection is not None:
+                node.redis_connection.connection_pool.disconnect(inuse_connections=False)
 
 
 def find_topology(url: str, key: str) -> Topology:

@@ -94,10 +94,8 @@ def test_the_address_leads_to_a_promoted_replica(own_server, open_driver, tmp_pa
         replica.client().replicaof("NO", "ONE")
         own_server.client().replicaof("127.0.0.1", replica.port)
         proxy.target = replica.port
-        # The open connection still leads to the old primary, which has become a replica.
-        with pytest.raises((StoreRefused, ConnectionLost)):
-            driver.settle([Ack(held)])
 
+        # The open connection still leads to the old primary, which has become a replica.
         assert driver.settle([Ack(held)]).stale == ()
         assert pop_one(driver).envelope.id == ids[1]
         driver.close()

@@ -62,13 +62,13 @@ def asked(answer):
         (exceptions.ResponseError("ERR something new"), "something new"),
     ],
 )
-def test_a_refusal_says_what_is_wrong_and_is_not_repeated(answer, told):
+def test_a_refusal_says_what_is_wrong_and_is_repeated_only_after_a_failover(answer, told):
     server, pool = asked(answer)
 
     with pytest.raises(StoreRefused, match=told):
         server.run("EVALSHA", "x")
 
-    assert len(pool.sent) == 1
+    assert len(pool.sent) == (2 if told == "replica" else 1)
 
 
 @pytest.mark.parametrize(
