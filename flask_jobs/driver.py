@@ -114,6 +114,9 @@ class Driver(ABC):
     def close(self) -> None:
         """Close the connections that the driver opened itself. They reopen on next use."""
 
+    def close_idle(self) -> None:
+        """Like `close`, but safe while other threads use the driver. Called when the app's engine is disposed."""
+
 
 class Renewable(Driver):
     """Renews leases, so that a job may run longer than one lease."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+import weakref
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager
 
@@ -24,7 +25,8 @@ Replacement = Callable[[ConnectionSettings, Subject], Driver | None]
 class Connections:
     """Finds the driver of a connection by name. Creates each driver on first use.
 
-    A forked process creates its own drivers, because two processes must not share a socket or file handle.
+    A forked process creates its own drivers, because two processes must not share a socket or file handle. The
+    built-in drivers are closed when their app is garbage collected.
 
     `make` creates a driver, and gives it `Surroundings.answer_within` where `has_limit` says that the driver keeps it.
     """
@@ -39,6 +41,7 @@ class Connections:
         self._make = make
         self._has_limit = has_limit
         self._drivers: dict[str | tuple[str, float], Driver] = {}
+        self._finalizers: list[weakref.finalize[[Driver, int], Connections]] = []
         self._replacements: list[Replacement] = []
         self._lock = threading.RLock()
         self._process = os.getpid()
@@ -92,6 +95,13 @@ class Connections:
             for driver in self._drivers.values():
                 closing.callback(driver.close)
             self._drivers = {}
+            while self._finalizers:
+                self._finalizers.pop().detach()
+
+    def close_idle(self) -> None:
+        """Close the connections that no thread is using. A worker in this process is not disturbed."""
+        for driver in list(self._drivers.values()) if self._process == os.getpid() else ():
+            driver.close_idle()
 
     def _replacement(self, settings: ConnectionSettings, subject: Subject) -> Driver | None:
         for replacement in reversed(self._replacements):
@@ -108,4 +118,13 @@ class Connections:
                 self._process = os.getpid()
             if key not in self._drivers:
                 self._drivers[key] = self._make(settings, answer_within)
+                # A finalizer keeps its driver alive, and other drivers may refer to the app.
+                if self._has_limit(settings):
+                    self._finalizers.append(weakref.finalize(self, _close, self._drivers[key], self._process))
+                    self._finalizers[-1].atexit = False
             return self._drivers[key]
+
+
+def _close(driver: Driver, process: int) -> None:
+    if process == os.getpid():
+        driver.close()

@@ -56,9 +56,10 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
                 'only be stored by the drivers "database" and "redis".'
             )
     assert isinstance(driver, Intake)
+    declared_queues = surroundings.queues  # a reference to all of `surroundings` would keep the app alive
     driver.use_broker(
         transport,
-        queues=lambda: {settings.queue, *surroundings.queues()},
+        queues=lambda: {settings.queue, *declared_queues()},
         remember_ids=store.remember_ids,
         consumer=surroundings.consumer,
         used_queues=surroundings.used_queues,

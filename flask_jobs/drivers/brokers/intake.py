@@ -419,6 +419,12 @@ class Intake(StoreDriver):
         self._transport.close()
         super().close()
 
+    def close_idle(self) -> None:
+        """Close the connections to the broker and to the store that no thread is using."""
+        self._receiver.close_idle()
+        self._transport.close_idle()
+        super().close_idle()
+
 
 D = TypeVar("D", bound=Driver)
 

@@ -167,6 +167,10 @@ class RabbitMq(Transport):
         self.give_back()
         self._publisher.close()
 
+    def close_idle(self) -> None:
+        """Close the connection that publishes, once it has its confirmations."""
+        self._publisher.close()
+
     @contextmanager
     def _receiving(self) -> Iterator[None]:
         with _translating(), self._receiver.closing_after_errors():

@@ -148,6 +148,13 @@ class Receiver:
             thread.join(_PATIENCE)
         self._late = None
 
+    def close_idle(self) -> None:
+        """Let the thread close its connection, unless a worker is waiting for messages."""
+        with self._changed:
+            if self._thread is not None and not self._waits:
+                self._give_back_at = 0.0
+                self._collect_soon()
+
     def _add(self, request: _Request) -> _Request:
         """Add the request, or join it to the same one of another thread that has not begun."""
         with self._changed:

@@ -188,6 +188,11 @@ class Sqs(Transport):
             self._is_closed = True
         self.collect()
         self.give_back()
+        self.close_idle()
+
+    def close_idle(self) -> None:
+        """Close the HTTP connections that are kept alive. Running requests continue."""
+        self._client.api.close()
 
     def _request(self, queue: str, most: int, *, seconds: int) -> list[Parcel]:
         found = self._client.find(queue)

@@ -121,3 +121,7 @@ class Transport(ABC):
     @abstractmethod
     def close(self) -> None:
         """Close the connections."""
+
+    @abstractmethod
+    def close_idle(self) -> None:
+        """Close the connections that neither send nor receive now."""

@@ -163,6 +163,10 @@ class DatabaseBase(Driver):
 
     def close(self) -> None:
         """Close the driver's own connections."""
+        self.close_idle()
+
+    def close_idle(self) -> None:
+        """Close those of the driver's own connections that no thread is using."""
         self._connection_cache.return_idle()
         if self._owns_engine:
             self.engine.dispose()
