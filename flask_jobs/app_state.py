@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import sys
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
@@ -20,6 +21,7 @@ from flask.globals import app_ctx
 from . import config, drivers, log
 from .config import ConnectionSettings
 from .dispatch.builder import NamedConnection
+from .dispatch.commit_queue import is_in_transaction
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
 from .dispatch.session_discovery import sessions_of, watch_from_first_context
@@ -27,7 +29,16 @@ from .dispatch.sessions import NoSessions, Sessions
 from .dispatch.transactions import watch_request_errors
 from .dispatch.workflows import WorkflowDispatcher
 from .dispatch.write_tracker import start_tracking
-from .driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
+from .driver import (
+    Clearable,
+    Driver,
+    Inspectable,
+    KeepsSchedules,
+    Pausable,
+    RunsBatches,
+    StoresFailedJobs,
+    Transactional,
+)
 from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
 from .envelope import Envelope, Reservation, Settled
@@ -67,6 +78,7 @@ EXTENSION = "flask_jobs"
 _in_job = ContextVar("flask_jobs.in_job", default=False)
 
 D = TypeVar("D", bound=Driver)
+T = TypeVar("T")
 
 # What a connection cannot do if its driver lacks the capability.
 _PURPOSES: Mapping[type[Driver], str] = {
@@ -112,6 +124,7 @@ class AppState:
             sessions=lambda: self.sessions,
             events=self.events,
             check=self.check_job,
+            find_test_connection=self.find_test_connection,
         )
         self.records = AppRecords(self)
         self.workflows = WorkflowDispatcher(self.dispatcher, self.events)
@@ -295,6 +308,23 @@ class AppState:
             finally:
                 self.sessions.remove()
 
+    def find_test_connection(self, driver: Driver) -> sa.Connection | None:
+        """Return the connection of a rollback fixture, if the driver can store jobs in its transaction."""
+        if not self.app.testing or not isinstance(driver, Transactional):
+            return None
+        return next((each for each in self._test_connections() if driver.shares(each.engine)), None)
+
+    def _test_connections(self) -> list[sa.Connection]:
+        with self._context():
+            return list(filter(is_in_transaction, self.sessions.bound_connections()))
+
+    def set_session_aside(self) -> AbstractContextManager[None]:
+        """Set the caller's session aside for a job that runs inline."""
+        # In a rollback fixture the job's writes lie within the savepoint of the caller, and would be undone with it.
+        if self.sessions.existing() is not None and self._test_connections():
+            self.sessions.end_snapshot()
+        return self.sessions.set_aside()
+
     def check_job(self, job: Job, connection: NamedConnection) -> None:
         """Raise if a worker of this connection could not run the job."""
         cls = type(job)
@@ -342,12 +372,15 @@ class AppState:
             instance_path=Path(self.app.instance_path),
             run=partial(self._run_inline, settings.name),
             testing=self.app.testing,
-            context=self._context,
+            context=_call_weakly(self._context, default=nullcontext()),
             connection=connection,
-            consumer=partial(self._consumer, settings.name),
-            queues=lambda: {cls.queue for cls in self.registry.jobs().values() if isinstance(cls.queue, str)},
+            consumer=partial(_call_weakly(self._consumer, default=None), settings.name),
+            queues=_call_weakly(self._declared_queues, default=set()),
             used_queues=self._used_queues.setdefault(settings.name, set()),
         )
+
+    def _declared_queues(self) -> set[str]:
+        return {cls.queue for cls in self.registry.jobs().values() if isinstance(cls.queue, str)}
 
     def _consumer(self, connection: str, queue: str) -> Consumer | None:
         task = self.registry.consumers.find(queue, connection, self.config.default)
@@ -401,11 +434,17 @@ class AppState:
     def _run_inline(
         self, connection: str, driver: Driver, reservation: Reservation
     ) -> tuple[Settled, Exception | None]:
-        with self.sessions.set_aside():
+        with self.set_session_aside():
             executor, events = self.inline_executor(connection), self.events(connection)
             return run_inline(
                 reservation, driver=driver, executor=executor, events=events, fallback_timer=self._no_timer
             )
+
+
+def _call_weakly(method: Callable[..., T], *, default: T) -> Callable[..., T]:
+    """Wrap a method that a driver keeps, so that the driver does not keep the app alive."""
+    reference = weakref.WeakMethod(method)
+    return lambda *args: default if (alive := reference()) is None else alive(*args)
 
 
 def _bind_urls(context: AppContext, base_url: str) -> None:
@@ -433,6 +472,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
 
     def begin() -> None:
         state.begin_before_savepoints()
+        state.sessions.on_dispose(state.connections.close_idle)
         exclude_tables_from_autogenerate()  # Flask-Migrate may have been imported since `Jobs()`
 
     def log_warnings(sender: Flask, **_: object) -> None:

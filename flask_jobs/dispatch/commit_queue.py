@@ -42,7 +42,8 @@ class CommitQueue:
     listeners, `streams` its streamed queries, and `error` that of the latest statement that failed. `has_failed`: its
     request or job has failed. `aborted_by` is the error with which the database rolled back the data of waiting jobs.
     `last_write` has the execution context of a write that may turn out to match no row. `tracker` is that of
-    the job that uses the session.
+    the job that uses the session, and `context` identifies the app context in which it connected. `hidden_writes` are
+    the connections that had written by the time of `close()`, although no statement showed it.
     """
 
     tracker: WriteTracker | None = None
@@ -59,9 +60,11 @@ class CommitQueue:
         """Return to the state before the first transaction."""
         self.frames: list[TransactionFrame] = []
         self.connections: dict[sa.Engine, sa.Connection] = {}
+        self.hidden_writes: list[sa.Connection] = []
         self.stored: list[QueuedItem] = []
         self.discarded: list[QueuedItem] = []
         self.began_unwatched = False
+        self.context: int | None = None
         self.has_jobs = False
         self.statements: set[Effect] = set()
         self.error: BaseException | None = None
@@ -230,8 +233,7 @@ class CommitQueue:
         if self.began_unwatched:
             return
         for connection in self.connections.values():
-            is_joined = not connection.closed and connection.in_transaction()
-            if is_joined and (set(root.changed) or root.written) <= {connection.engine}:
+            if is_in_transaction(connection) and (set(root.changed) or root.written) <= {connection.engine}:
                 try:
                     self._store(connection, root, is_joined=True)
                 except BaseException:
@@ -311,6 +313,11 @@ class TransactionFrame:
     expunged: int = 0
     is_committed: bool = False
     is_rolled_back: bool = False
+
+
+def is_in_transaction(connection: sa.Connection) -> bool:
+    """Whether the connection has a transaction. After the session's has ended, that is one which the session joined."""
+    return not connection.closed and connection.in_transaction()
 
 
 def count_changes(session: Session) -> int:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
 from types import MappingProxyType
@@ -46,6 +47,7 @@ from .pusher import (
     unique_key_of,
 )
 from .recovery import Failure, add_lost, combine_failures, is_in_log, log_for_recovery
+from .resending import retry_once
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
 from .session_discovery import named_session
 from .sessions import Sessions
@@ -76,11 +78,12 @@ class Dispatcher:
         sessions: Callable[[], Sessions],
         events: Callable[[str], JobEvents],
         check: Callable[[Job, NamedConnection], None],
+        find_test_connection: Callable[[Driver], sa.Connection | None],
     ) -> None:
         self._sessions = sessions
         self._events = events
         self.builder = EnvelopeBuilder(connections, serializer, check)
-        self.pusher = Pusher(events)
+        self.pusher = Pusher(events, find_test_connection)
 
     def dispatch(self, job: Job, options: Options) -> Dispatched:
         """Push the job, at once or with the commit of the current transaction."""
@@ -363,7 +366,7 @@ class Dispatcher:
                 holder = answered_pushes(other.package)[0].envelope.id
         # A stored holder may start before the commit, and then would not see this transaction's changes.
         if holder is None and not key.until_processing and isinstance(push.connection.driver, HoldsKeys):
-            holder = push.connection.driver.holder(key.digest)
+            holder = retry_once(partial(push.connection.driver.holder, key.digest))[0]
         return None if holder in cancelled else holder
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from ..driver import Driver, HoldsKeys, Inspectable, RunsBatches, RunsChains, RunsInline, Transactional
 from ..envelope import After, Key
@@ -14,6 +15,7 @@ from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
 from ..pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from .builder import NamedConnection
+from .resending import send
 from .results import Dispatched, Status
 
 if TYPE_CHECKING:
@@ -21,10 +23,16 @@ if TYPE_CHECKING:
 
 
 class Pusher:
-    """Pushes jobs to their drivers. `events` returns the events of a connection, by its name."""
+    """Pushes jobs to their drivers. `events` returns the events of a connection, by its name.
 
-    def __init__(self, events: Callable[[str], JobEvents]) -> None:
+    `find_test_connection` returns the connection of a rollback fixture, if a driver can store jobs through it.
+    """
+
+    def __init__(
+        self, events: Callable[[str], JobEvents], find_test_connection: Callable[[Driver], sa.Connection | None]
+    ) -> None:
         self._events = events
+        self._find_test_connection = find_test_connection
 
     def push(self, pending: Sequence[PendingPush]) -> None:
         """Push to one driver, in order. If the driver raises, the jobs before that are stored and reported."""
@@ -33,7 +41,7 @@ class Pusher:
         done = 0
         try:
             for group in _by_type(pending):
-                self._push_group(driver, group)
+                self._push_group(pending[0].connection, group)
                 done += len(group)
                 self.report_stored(group, status)
         except Exception as error:
@@ -134,22 +142,24 @@ class Pusher:
                 envelopes, reason="the id belongs to a cancelled job"
             )
 
-    def _push_group(self, driver: Driver, pending: Sequence[PendingPush]) -> None:
+    def _push_group(self, connection: NamedConnection, pending: Sequence[PendingPush]) -> None:
         """Push packages of one type: single jobs all at once, chains and batches one by one."""
+        driver = connection.driver
+        if (test_connection := self._find_test_connection(driver)) is not None:
+            self.push_within(test_connection, pending, is_joined=True)
+            return
         pushes = [push.package for push in pending if isinstance(push.package, Push)]
         if pushes:
-            for single, push, answer in zip(pending, pushes, driver.push(pushes), strict=True):
+            for single, push, answer in zip(pending, pushes, send(connection, driver.push, pushes), strict=True):
                 if answer.stored:
                     single.stored = (push,)
                 else:
                     self.record_answers(single, (push,), (answer,))
             return
         for workflow in pending:
-            match workflow.package, driver:
-                case ChainPush() as chain, RunsChains():
-                    self.record_answers(workflow, chain.links[:1], [driver.push_chain(chain)])
-                case BatchPush() as batch, RunsBatches():
-                    self.record_answers(workflow, batch.members, driver.push_batch(batch))
+            answered = answered_pushes(workflow.package)
+            answers = send(connection, partial(_push_workflow, driver, workflow.package), answered)
+            self.record_answers(workflow, answered, answers)
 
 
 @dataclass(slots=True, eq=False)
@@ -230,6 +240,12 @@ def unique_key_of(package: Package) -> Key | None:
     """Return the unique key that the package takes. None for a batch: its members take keys one by one."""
     ties = None if isinstance(package, BatchPush) else answered_pushes(package)[0].envelope.ties
     return None if ties is None else ties.key
+
+
+def _push_workflow(driver: Driver, package: Package, _: Sequence[Push]) -> list[Pushed]:
+    if isinstance(package, ChainPush):
+        return [cast("RunsChains", driver).push_chain(package)]
+    return cast("RunsBatches", driver).push_batch(cast("BatchPush", package))
 
 
 def _by_type(pending: Sequence[PendingPush]) -> Iterable[Sequence[PendingPush]]:

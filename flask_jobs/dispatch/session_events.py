@@ -2,7 +2,7 @@
 
 They say which transactions and savepoints are open. `statement_events` has the listeners for statements.
 
-All listeners are functions of this module and keep no state, so watching never keeps a session or an app in memory.
+All listeners are functions of this module and keep only weak references, so watching keeps no session or app alive.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 import sqlalchemy as sa
@@ -19,8 +20,8 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionm
 
 from ..errors import StoreRefused
 from . import statements
-from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes
-from .statement_events import begin_on_sqlite, on_error, on_execute, queues_on
+from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, is_in_transaction
+from .statement_events import begin_on_sqlite, context_id, on_error, on_execute, queues_on
 from .write_tracker import CLOSED, current_tracker, rolled_back
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
@@ -31,6 +32,8 @@ _WATCHED = "_flask_jobs_watched"
 _BEGINS = "_flask_jobs_begins"
 
 _installing = threading.Lock()
+
+_extensions: list[weakref.ref[Any]] = []
 
 
 def watch(target: SessionSource) -> None:
@@ -51,6 +54,13 @@ def watch(target: SessionSource) -> None:
         setattr(target, _WATCHED, True)
 
 
+def watch_extension(extension: object) -> None:
+    """Watch the sessions of any `scoped_session` that is assigned to the extension's `session`. Safe to repeat."""
+    with _installing:
+        if all(each() is not extension for each in _extensions):
+            _extensions[:] = [*(each for each in _extensions if each() is not None), weakref.ref(extension)]
+
+
 def watch_engine(engine: sa.Engine) -> None:
     """Watch the statements of watched sessions on this engine. Safe to repeat; otherwise done at the first use."""
     # On the dialect: listeners on the engine or its connections would slow down each of their steps.
@@ -61,6 +71,21 @@ def watch_engine(engine: sa.Engine) -> None:
             event.listen(engine, name, on_execute)
         event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
+
+
+def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
+    """Call a bound method, while its object lives, whenever the engine is disposed."""
+    reference = weakref.WeakMethod(method)
+
+    def call(_: sa.Engine) -> None:
+        if (alive := reference()) is not None:
+            alive()
+
+    # The flag makes each connection look for listeners at each step. This event is sent without it.
+    had_events = "_has_events" in vars(engine)
+    event.listen(engine, "engine_disposed", call)
+    if not had_events:
+        vars(engine).pop("_has_events", None)
 
 
 def watch_expunge(session: Session) -> None:
@@ -126,13 +151,23 @@ def _on_transaction_create(session: Session, transaction: SessionTransaction) ->
         return
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is None:
-        tracker = current_tracker.get()
-        if not hasattr(type(session), _WATCHED) and not (tracker is not None and tracker.sessions.owns(session)):
+        if not hasattr(type(session), _WATCHED) and not _is_app_session(session):
             return
         queue = session.info[QUEUE] = CommitQueue()
     if queue.frames or transaction.parent is None:
         queue.begin(transaction)
         track(session)
+
+
+def _is_app_session(session: Session) -> bool:
+    if (tracker := current_tracker.get()) is not None:
+        return tracker.sessions.owns(session)
+    for extension in tuple(_extensions):
+        scoped = getattr(extension(), "session", None)
+        with suppress(RuntimeError):  # its scope needs an app context
+            if isinstance(scoped, scoped_session) and scoped.registry.has() and scoped() is session:
+                return True
+    return False
 
 
 def _on_connection_begin(session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
@@ -145,7 +180,7 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     queue.connections[engine] = connection
     if queue.has_jobs:
         listen_to_commit(connection, queue.queued())
-    # Several sessions may have joined one connection. A write on the connection then counts for all of them.
+    queue.context = context_id()
     if others := queues_on(connection):
         others = tuple(other for other in others if other.frames and other is not queue)
     connection.execution_options(**{QUEUE: (*others, queue)})
@@ -160,8 +195,7 @@ def _before_expunge_all(session: Session) -> tuple[()]:
     # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
     is_at_stake = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
     if is_at_stake and queue.is_open and not any(effect.locks for effect in queue.statements):
-        hidden = filter(statements.has_hidden_write, queue.connections.values())
-        queue.frames[0].changed.update(connection.engine for connection in hidden)
+        queue.hidden_writes = list(filter(statements.has_hidden_write, queue.connections.values()))
     return ()
 
 
@@ -237,6 +271,9 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
     if transaction.nested:
         queue.end_savepoint()
         return
+    for connection in queue.hidden_writes:
+        if not is_in_transaction(connection):  # else the write may be one of the outer transaction
+            queue.frames[0].changed[connection.engine] += 1
     if queue.tracker is not None:
         queue.tracker.open_sessions.pop(session, None)
         is_closed = queue.is_open and not queue.frames[0].is_committed

@@ -11,7 +11,7 @@ from flask import g, has_app_context
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from ..errors import ConfigurationError, InvalidArgument
-from .session_events import SessionSource
+from .session_events import SessionSource, watch_extension
 from .sessions import HOW_TO_GIVE_ONE, Sessions
 
 
@@ -19,7 +19,11 @@ class ScopedSessions(Sessions):
     """Sessions of a `scoped_session`, with any scope."""
 
     def __init__(self, scoped: scoped_session[Session]) -> None:
-        self._scoped = scoped
+        self._initial = scoped
+
+    @property
+    def _scoped(self) -> scoped_session[Session]:
+        return self._initial
 
     def current(self) -> Session:
         """Return the session of the scope. Creates it if there is none."""
@@ -57,6 +61,13 @@ class ScopedSessions(Sessions):
         engine = self.engine() if isinstance(factory, sessionmaker) else None
         return () if engine is None else (engine,)
 
+    def bound_connections(self) -> list[sa.Connection]:
+        """Return the connections that the sessions are bound to."""
+        session = self.existing() or self._scoped.session_factory()
+        # Flask-SQLAlchemy's own session class ignores `bind`.
+        default = session.get_bind() if isinstance(session.bind, sa.Connection) else None
+        return _connections_in(default, getattr(self._scoped.session_factory, "kw", {}))
+
     def factories(self) -> Sequence[SessionSource]:
         """Return the `scoped_session`."""
         return (self._scoped,)
@@ -92,30 +103,49 @@ class _FlaskSQLAlchemy(Protocol):
     def session(self) -> scoped_session[Session]: ...
 
     @property
-    def engines(self) -> Mapping[str | None, sa.Engine]: ...
+    def engines(self) -> Mapping[str | None, sa.Engine | sa.Connection]: ...
 
 
 class FlaskSQLAlchemySessions(ScopedSessions):
-    """Sessions of Flask-SQLAlchemy: one for each app context, unless the app chose another scope."""
+    """Sessions of Flask-SQLAlchemy: one for each app context, unless the app chose another scope.
+
+    A test fixture may replace `db.session`, or put a connection in `db.engines`, so neither is cached.
+    """
 
     def __init__(self, extension: _FlaskSQLAlchemy) -> None:
         super().__init__(extension.session)
         self._extension = extension
+        watch_extension(extension)
+
+    @property
+    def _scoped(self) -> scoped_session[Session]:
+        scoped = self._extension.session
+        return scoped if issubclass(type(scoped), scoped_session) else self._initial  # not a mock
 
     def engine(self) -> sa.Engine | None:
         """Return the current app's engine without a bind key. Needs an app context."""
-        return self._extension.engines.get(None)
+        return self.binds().get(None)
 
     def binds(self) -> Mapping[Any, sa.Engine]:
         """Return the current app's engines by bind key. Needs an app context."""
-        return self._extension.engines
+        return {key: bind.engine for key, bind in self._extension.engines.items()}
+
+    def bound_connections(self) -> list[sa.Connection]:
+        """Also return the connections that replace the current app's engines. Needs an app context."""
+        replacements = [bind for bind in self._extension.engines.values() if isinstance(bind, sa.Connection)]
+        return replacements or super().bound_connections()
 
     def engines(self) -> Sequence[sa.Engine]:
         """Return all engines of the current app. Needs an app context."""
         return tuple(self.binds().values())
 
     def _is_in_scope(self) -> bool:
-        return has_app_context()
+        if not has_app_context():
+            try:
+                self._scoped.registry.has()
+            except RuntimeError:  # the scope is the app context, and not the thread
+                return False
+        return True
 
 
 # Where Flask-SQLAlchemy-Lite keeps the sessions of an app context, by name.
@@ -191,9 +221,21 @@ class LiteSessions(Sessions):
         """Return all engines of the current app. Needs an app context."""
         return tuple(self.binds().values())
 
+    def bound_connections(self) -> list[sa.Connection]:
+        """Return the connections that the sessions are bound to, or those of `db.test_isolation()`."""
+        options = self._extension.sessionmaker.kw
+        # `test_isolation()` sets this option, and patches each engine to return one connection.
+        patched = [each for each in self.engines() if "join_transaction_mode" in options and "connect" in vars(each)]
+        return [engine.connect() for engine in patched] or _connections_in(options.get("bind"), options)
+
     def factories(self) -> Sequence[SessionSource]:
         """Return the current app's session factory. Needs an app context."""
         return (self._extension.sessionmaker,)
+
+
+def _connections_in(default: object, options: Mapping[str, Any]) -> list[sa.Connection]:
+    """Return the connections among a session's default bind and the `binds` in its factory's options."""
+    return [bind for bind in (default, *(options.get("binds") or {}).values()) if isinstance(bind, sa.Connection)]
 
 
 SessionOption = scoped_session[Session] | sessionmaker[Session]

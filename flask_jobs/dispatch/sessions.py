@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -61,6 +61,10 @@ class Sessions(ABC):
     def engines(self) -> Sequence[sa.Engine]:
         """Return the engines that are known before a session is used."""
 
+    def bound_connections(self) -> list[sa.Connection]:
+        """Return the connections that all sessions share, as they do in a rollback fixture. Needs an app context."""
+        return []
+
     @abstractmethod
     def factories(self) -> Sequence[SessionSource]:
         """Return the factories of the sessions."""
@@ -91,6 +95,13 @@ class Sessions(ABC):
             session_events.watch(factory)
         for engine in self.engines():
             session_events.watch_engine(engine)
+
+    def on_dispose(self, method: Callable[[], None]) -> None:
+        """Call a bound method, while its object lives, whenever an engine is disposed. Needs an app context."""
+        from . import session_events
+
+        for engine in self.engines():
+            session_events.on_dispose(engine, method)
 
 
 class NoSessions(Sessions):

@@ -7,6 +7,7 @@ import sqlite3
 import weakref
 
 import sqlalchemy as sa
+from flask import g, has_app_context
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
 from . import statements
@@ -22,6 +23,11 @@ def queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
     return queues
 
 
+def context_id() -> int | None:
+    """Identify the current app context, if there is one."""
+    return id(vars(g)) if has_app_context() else None
+
+
 def on_execute(
     cursor: object, statement: str, parameters: object, context: ExecutionContext | None, *_: object
 ) -> None:
@@ -32,6 +38,9 @@ def on_execute(
     queues = [queue for queue in queues_on(connection) if queue.frames]
     if not queues:
         return
+    if len(queues) > 1:
+        # A statement does not name its session. It counts for all that have joined the connection in this context.
+        queues = [queue for queue in queues if queue.context == context_id()] or queues
     effect, options = statements.effect_of(statement, context), context.execution_options
     for queue in queues:
         if effect.defers:

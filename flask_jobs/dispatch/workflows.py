@@ -10,11 +10,12 @@ from ..errors import CapabilityMissing, InvalidArgument
 from ..events import JobEvents
 from ..ids import new_id
 from ..job import Job, require_job
-from ..pushes import BatchPush, Role
+from ..pushes import BatchPush, Push, Pushed, Role
 from . import results
 from .builder import NamedConnection
 from .dispatcher import Dispatcher
 from .pusher import PendingPush, new_answer, run_if_inline
+from .resending import send
 from .results import Dispatched, Options, Status
 
 
@@ -92,11 +93,14 @@ class WorkflowDispatcher:
         pending = PendingPush(connection, package, new_answer(connection, package))
         current = running.get(None)
         by = None if current is None else current.reservation.envelope.id
-        answers = _require_batches(connection).add_to_batch(batch_id, members, by=by)
-        if answers is None:
+
+        def add(pushes: Sequence[Push]) -> list[Pushed]:
+            if (answers := _require_batches(connection).add_to_batch(batch_id, pushes, by=by)) is not None:
+                return answers
             raise InvalidArgument(f"Nothing can be added to the batch {batch_id}: it has finished, or does not exist.")
+
         pusher = self._dispatcher.pusher
-        pusher.record_answers(pending, members, answers)
+        pusher.record_answers(pending, members, send(connection, add, members))
         pusher.report_stored([pending], Status.PUSHED)
         run_if_inline([pending])
         return len(pending.stored)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -35,6 +36,8 @@ from ..validation import count, when
 from ..validation import seconds as as_seconds
 from ..worker.leases import LeaseRenewer
 from ..worker.settings import safety_margin
+
+logger = logging.getLogger(__name__)
 
 __tracebackhide__ = True  # pytest shows the failed assertion in the test, and not the code here
 
@@ -142,7 +145,7 @@ def run_attempt(
     Ctrl-C interrupts the job, which loses no attempt, and is raised again.
     """
     defaults = _worker_defaults(state.connections.settings(connection), driver)
-    with state.sessions.set_aside(), SignalTimer() as timer:
+    with state.set_session_aside(), SignalTimer() as timer:
         executor = executor or _executor_for(state, driver, connection)
         worker = InlineWorker(driver, executor, state.events(connection), timer=timer, defaults=defaults)
         attempt = worker.runner.attempt(held_job)
@@ -191,6 +194,9 @@ def work_one(state: AppState, queues: Sequence[str], connection: str | None) -> 
     for reclaimed in popped.reclaimed:
         state.events(settings.name).lease_expired(reclaimed, retry_after=settings.retry_after)
     if not popped.reservations:
+        if state.find_test_connection(driver) is not None:
+            message = "work_one() cannot see jobs in the transaction of a rollback fixture. Use jobs_fake.drain()."
+            log.write(logger, logging.WARNING, message)
         return None
     with LeaseRenewer(driver, is_wanted=_is_renewed(settings, driver), retry_after=settings.retry_after) as leases:
         (held_job,) = leases.hold(popped.reservations, sent=sent)

@@ -86,3 +86,7 @@ def test_postgresql_falls_back_to_cursors_only_without_the_internals_of_psycopg(
         assert driver.size("default") == Sizes()
 
     assert bool(cursors) is not has_internals
+
+
+def test_watching_for_dispose_does_not_make_each_connection_send_events(jobs_shop):
+    assert jobs_shop.engine._has_events is False

@@ -13,7 +13,7 @@ class Quiet(Job):
 
 @pytest.fixture
 def shop(tmp_path, proxy, prefix):
-    connections = {"redis": {"url": proxy.url, "prefix": prefix}}
+    connections = {"redis": {"url": proxy.url, "prefix": prefix, "remember_ids": 10}}  # too short for a resend
     shop = Shop("flask_sqlalchemy", tmp_path, JOBS_DEFAULT="redis", JOBS_CONNECTIONS=connections)
     shop.jobs.register("quiet")(Quiet)
     with shop.context():

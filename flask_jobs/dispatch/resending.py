@@ -1,0 +1,53 @@
+"""Repeats a request once if its connection was lost, as happens to idle connections and after a failover."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+from .. import clock
+from ..errors import ConnectionLost, Stored, StoreError
+from ..pushes import Push, Pushed
+from .builder import NamedConnection
+
+T = TypeVar("T")
+
+# A connection attempt that takes this many seconds to fail has timed out, and so would the next one.
+_CONNECT_FAILS_WITHIN = 1.0
+
+# A resend may wait for a connection and for the reply. The store must remember the id for at least that long.
+_MAX_RESEND_SECONDS = 30.0
+
+
+def send(
+    connection: NamedConnection, push: Callable[[Sequence[Push]], list[Pushed]], pushes: Sequence[Push]
+) -> list[Pushed]:
+    """Call `push`, and again after a lost connection. The store's memory of ids makes that idempotent."""
+    if connection.driver.runs_inline or connection.settings.remember_ids < _MAX_RESEND_SECONDS:
+        return push(pushes)
+    results, was_repeated = retry_once(partial(push, pushes))
+    if not was_repeated:
+        return results
+    # If the store knows a new id, the first attempt has stored the job.
+    return [
+        Pushed(result.id) if each.has_new_id and result.holder is None else result
+        for each, result in zip(pushes, results, strict=False)
+    ]
+
+
+def retry_once(request: Callable[[], T]) -> tuple[T, bool]:
+    """Return the result of an idempotent request, and whether it had to be repeated."""
+    started = clock.monotonic()
+    try:
+        return request(), False
+    except ConnectionLost as error:
+        may_have_run = error.stored is Stored.UNKNOWN
+        if not may_have_run and clock.monotonic() - started > _CONNECT_FAILS_WITHIN:
+            raise
+        try:
+            return request(), True
+        except StoreError:
+            if not may_have_run:
+                raise
+        raise  # the second error might claim that nothing is stored

@@ -1,0 +1,255 @@
+"""Jobs in tests whose fixture wraps each test in a transaction, and rolls it back."""
+
+import logging
+from contextlib import ExitStack, contextmanager
+from unittest import mock
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import scoped_session, sessionmaker
+
+from flask_jobs import current_job
+from tests.support.apps import Note, Order, Ship
+from tests.support.databases import MARIADB, POSTGRESQL
+
+SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
+
+
+@contextmanager
+def outer_transaction(shop):
+    with shop.engine.connect() as connection:
+        connection.begin()
+        yield connection
+
+
+@contextmanager
+def replace_session(shop, **options):
+    db = shop.app.extensions["sqlalchemy"]
+    with outer_transaction(shop) as connection:
+        replacement = scoped_session(sessionmaker(connection, **options))
+        with mock.patch.object(db, "session", replacement):
+            yield
+            db.session.remove()
+
+
+def replace_session_with_savepoints(shop):
+    return replace_session(shop, join_transaction_mode="create_savepoint")
+
+
+@contextmanager
+def replace_engine(shop, *, savepoint=False):
+    with shop.context():
+        engines = shop.app.extensions["sqlalchemy"].engines
+    with outer_transaction(shop) as connection, mock.patch.dict(engines, {None: connection}):
+        if savepoint:
+            connection.begin_nested()
+        yield
+
+
+def replace_engine_with_savepoints(shop):
+    return replace_engine(shop, savepoint=True)
+
+
+@contextmanager
+def configure_session(shop):
+    with outer_transaction(shop) as connection:
+        shop.session.configure(bind=connection, join_transaction_mode="create_savepoint")
+        yield
+        shop.session.remove()
+
+
+@contextmanager
+def lite_isolation(shop):
+    db = shop.app.extensions["sqlalchemy"]
+    with db.test_isolation():
+        # Since SQLAlchemy 2.1, a session that connects through the patched engine commits the outer transaction.
+        if not sa.__version__.startswith("2.0."):
+            with shop.context():
+                db.sessionmaker.configure(bind=db.engine.connect())
+        yield
+
+
+FIXTURES = {
+    replace_session: "flask_sqlalchemy",
+    replace_session_with_savepoints: "flask_sqlalchemy",
+    replace_engine: "flask_sqlalchemy",
+    replace_engine_with_savepoints: "flask_sqlalchemy",
+    configure_session: "scoped_session",
+    lite_isolation: "flask_sqlalchemy_lite",
+}
+
+
+@pytest.fixture(params=["sqlite", *(pytest.param(server, marks=pytest.mark.slow) for server in SERVERS)])
+def url(request):
+    if request.param == "sqlite":
+        return None
+    return request.getfixturevalue("databases").url(SERVERS[request.param]).render_as_string(False)
+
+
+@pytest.fixture(params=FIXTURES, ids=lambda fixture: fixture.__name__)
+def shop(request, open_shop, url, caplog):
+    """A shop in a rollback fixture and an app context. Afterwards, no row, job or error may remain."""
+    shop = open_shop(FIXTURES[request.param], url=url, TESTING=True)
+
+    def pay(order):
+        order.state = "paid"
+        shop.jobs.dispatch(Ship(order))
+
+    shop.tasks = {
+        "plain": shop.jobs.task("plain")(lambda order: (pay(order), shop.session.commit())),
+        "step": shop.jobs.task("step")(lambda order: current_job.step("pay", pay, order)),
+        "ordered": shop.jobs.task("ordered", partition_key=lambda: "one")(lambda: None),
+        "atomic": shop.jobs.task("atomic", atomic=True)(lambda order: pay(order)),
+    }
+    shop.app.post("/")(lambda: shop.view() or "")
+    with shop.context():
+        shop.driver().prepare()
+    with request.param(shop), shop.context():
+        yield shop
+
+    assert not [record for record in caplog.get_records("call") if record.levelno >= logging.ERROR]
+    with shop.engine.connect() as connection:
+        for table in ("orders", "flask_jobs", "flask_jobs_batches"):
+            assert connection.scalar(sa.text(f"SELECT count(*) FROM {table}")) == 0
+
+
+def state_of(shop, order_id):
+    return shop.session.scalar(sa.select(Order.state).filter_by(id=order_id))
+
+
+def count_stored(shop):
+    return shop.session.scalar(sa.text("SELECT count(*) FROM flask_jobs"))
+
+
+def request(shop, view):
+    """Send a request that has an app context of its own."""
+    shop.view = view
+    with shop.context():
+        assert shop.app.test_client().post("/").status_code == 200
+
+
+@pytest.mark.parametrize("kind", ["plain", "step", "atomic"])
+@pytest.mark.parametrize("runner", ["drain", "run", "sync"])
+def test_a_job_sees_the_rows_of_the_test_and_keeps_its_writes(shop, kind, runner):
+    order = shop.add_order()
+    order_id, job = order.id, shop.tasks[kind](order)
+
+    with shop.jobs.fake(connection="database") as queue:
+        if runner == "run":
+            shop.jobs.run(job).assert_done()
+        else:
+            shop.jobs.dispatch(job, connection="sync" if runner == "sync" else None)
+        for result in queue.drain():
+            result.assert_done()
+    shop.session.close()
+
+    queue.assert_pushed_once(Ship, lambda job: job.order.state == "paid")
+    assert state_of(shop, order_id) == "paid"
+    assert shop.noted == ["ship paid"]
+
+
+def test_a_dispatch_after_a_read_is_not_deferred_by_the_commits_of_other_sessions(shop):
+    order = shop.add_order()
+
+    with shop.jobs.fake() as queue:
+        shop.jobs.dispatch(shop.tasks["plain"](order))
+        state_of(shop, order.id)
+        queue.drain()
+        request(shop, lambda: shop.add_order() and None)
+        state_of(shop, 1)
+        shop.jobs.dispatch(Note("after a read"))
+
+    queue.assert_pushed_once(Note)
+
+
+def test_a_view_that_has_only_read_needs_no_commit(shop):
+    shop.add_order()
+
+    def view():
+        shop.session.execute(sa.text("SELECT 1"))
+        if shop.engine.name == "postgresql":
+            shop.session.execute(sa.text("SET LOCAL search_path = public"))
+        shop.jobs.dispatch(Note("read"))
+
+    with shop.jobs.fake() as queue:
+        request(shop, view)
+
+    queue.assert_pushed_once(Note)
+
+
+def test_a_job_waits_for_the_commit_of_the_session(shop):
+    with shop.jobs.fake() as queue:
+        shop.session.add(Order())
+        shop.jobs.dispatch(Note("with the order"))
+        queue.assert_nothing_pushed()
+        shop.session.commit()
+
+    queue.assert_pushed_after_commit(Note)
+
+
+def test_stored_jobs_are_rolled_back_with_the_test(shop):
+    shop.jobs.dispatch(Note("before any write"))
+    shop.session.add(Order())
+    shop.jobs.dispatch(shop.tasks["ordered"]())
+    shop.session.commit()
+    shop.jobs.dispatch(Note("after a write"), after_commit=False)
+    shop.jobs.dispatch_many([Note("one"), Note("two")])
+    shop.jobs.chain([Note("first"), Note("second")])
+    shop.jobs.batch([Note("member")])
+
+    assert count_stored(shop) == 7
+
+
+def test_work_one_says_why_it_finds_no_job(shop, caplog):
+    shop.jobs.dispatch(Note("uncommitted"))
+
+    assert shop.jobs.work_one() is None
+    assert "rollback fixture" in caplog.text
+
+
+def test_the_original_session_is_used_again_after_the_fixture(open_shop):
+    shop = open_shop(TESTING=True)
+    with replace_session(shop), shop.context():
+        shop.jobs.run(Ship(shop.add_order("rolled back"))).assert_done()
+
+    with shop.context():
+        shop.jobs.dispatch(Ship(shop.add_order("committed")))
+        shop.jobs.work_one().assert_done()
+
+    assert shop.noted == ["ship rolled back", "ship committed"]
+
+
+def test_a_thread_local_session_works_outside_an_app_context(open_shop):
+    shop = open_shop(TESTING=True)
+    with ExitStack() as stack:
+        stack.enter_context(replace_session_with_savepoints(shop))
+        with shop.context():
+            queue = stack.enter_context(shop.jobs.fake())
+        order = shop.add_order()
+        state_of(shop, order.id)
+        with shop.context():
+            shop.jobs.dispatch(Ship(order))
+            queue.assert_pushed(Ship)
+        other = shop.add_order("still attached")
+
+        queue.drain()[0].assert_done()
+
+        assert other.state == "still attached"
+
+
+def test_a_mocked_session_does_not_break_a_dispatch(open_shop):
+    shop = open_shop(TESTING=True)
+
+    with shop.context(), mock.patch.object(shop.app.extensions["sqlalchemy"], "session"), shop.jobs.fake() as queue:
+        shop.jobs.dispatch(Note("mocked"))
+
+    queue.assert_pushed_once(Note)
+
+
+def test_outside_of_tests_an_immediate_dispatch_is_independent_of_the_outer_transaction(open_shop):
+    shop = open_shop()
+
+    with replace_session(shop), shop.context():
+        shop.jobs.dispatch(Note("independent"), after_commit=False)
+
+    assert shop.stored() == ["note"]
