@@ -70,7 +70,7 @@ if TYPE_CHECKING:
         worker_stopping,
     )
     from .extension import Jobs
-    from .job import Job, Middleware, Task
+    from .job import Job, Middleware, Task, TaskOptions
     from .middleware.conditions import FailOnException, Skip
     from .middleware.locks import ConcurrencyLimit, WithoutOverlapping
     from .middleware.rate_limited import RateLimited
@@ -128,6 +128,7 @@ __all__ = [
     "StoreError",
     "StoreRefused",
     "Task",
+    "TaskOptions",
     "ThrottlesExceptions",
     "UnknownJob",
     "UnrebuildableJob",

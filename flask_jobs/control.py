@@ -15,6 +15,7 @@ from werkzeug.local import LocalProxy
 
 from .envelope import Progress, Reservation
 from .errors import ConfigurationError, InvalidArgument, JobsError, NoCurrentJob
+from .job import Duration
 from .redaction import redact
 from .registry.limits import Limit
 from .store import Store
@@ -36,7 +37,7 @@ class ReleaseJob(BaseException):
     """
 
     def __init__(
-        self, delay: float = 0, reason: str = "released by the job", *, spend_attempt: bool | None = None
+        self, delay: Duration = 0, reason: str = "released by the job", *, spend_attempt: bool | None = None
     ) -> None:
         super().__init__(reason)
         self.delay = seconds(delay, what="delay")
@@ -278,7 +279,7 @@ class JobContext:
         """Return a cursor at the position that an earlier attempt committed under this name, or at `start`."""
         return self.run.open_checkpoints().cursor(name, start)
 
-    def release(self, delay: float = 0) -> NoReturn:
+    def release(self, delay: Duration = 0) -> NoReturn:
         """Stop and release the job to run again in `delay` seconds. This uses an attempt."""
         raise ReleaseJob(delay)
 

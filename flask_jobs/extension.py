@@ -6,23 +6,25 @@ import what they need; the rest is imported when the first app is connected.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from datetime import datetime, timedelta, tzinfo
+from datetime import datetime, tzinfo
 from functools import cache
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from blinker import ANY, Signal
-from flask import Blueprint, Flask
+from flask import Blueprint, Flask, has_request_context
 
+from .control import running
 from .dashboard.access import Authorize
 from .dispatch.listeners import Listeners
 from .dispatch.results import Cancellation, Dispatched, Options
-from .driver import Driver, RunsChains
+from .driver import Clearable, Inspectable, Pausable, RunsChains, StoresFailedJobs
 from .drivers import DriverFactory, checked
 from .errors import StoreError
-from .job import Job, Task
+from .job import ConsumerOptions, Duration, Job, Task, TaskOptions
 from .migrations import exclude_tables_from_autogenerate
 from .pushes import Role
 from .records.info import JobInfo, Returns
@@ -41,6 +43,10 @@ if TYPE_CHECKING:
     from .dispatch.results import Batch
     from .testing.fake import FakeQueue
     from .testing.run import Result
+
+    class StoreDriver(Inspectable, Clearable, Pausable, StoresFailedJobs):
+        """What the drivers of all built-in stores implement."""
+
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -83,7 +89,9 @@ class Jobs:
         """Give a job class the stable name under which its jobs are stored; `aliases` are its earlier names."""
         return self.registry.register(name, aliases=aliases)
 
-    def task(self, name: str, *, aliases: Sequence[str] = (), **options: Any) -> Callable[[Callable[P, R]], Task[P, R]]:
+    def task(
+        self, name: str, *, aliases: Sequence[str] = (), **options: Unpack[TaskOptions]
+    ) -> Callable[[Callable[P, R]], Task[P, R]]:
         """Register a function as a job under this name. `options` are those of a `Job`, such as ``max_attempts=1``."""
         return self.registry.task(name, aliases=aliases, **options)
 
@@ -133,10 +141,10 @@ class Jobs:
         self,
         cron: str | None = None,
         *,
-        every: float | timedelta | None = None,
+        every: Duration | None = None,
         timezone: str | tzinfo | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
-        grace: float | timedelta | None = None,
+        grace: Duration | None = None,
         name: str | None = None,
     ) -> Callable[[S], S]: ...
 
@@ -146,10 +154,10 @@ class Jobs:
         cron: str | None = None,
         *,
         job: Job | type[Job] | Task[..., Any],
-        every: float | timedelta | None = None,
+        every: Duration | None = None,
         timezone: str | tzinfo | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
-        grace: float | timedelta | None = None,
+        grace: Duration | None = None,
         name: str | None = None,
     ) -> None: ...
 
@@ -158,10 +166,10 @@ class Jobs:
         cron: str | None = None,
         *,
         job: Job | type[Job] | Task[..., Any] | None = None,
-        every: float | timedelta | None = None,
+        every: Duration | None = None,
         timezone: str | tzinfo | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
-        grace: float | timedelta | None = None,
+        grace: Duration | None = None,
         name: str | None = None,
     ) -> Callable[[S], S] | None:
         """Dispatch a job periodically, on a cron expression or at an interval (`every`).
@@ -169,22 +177,32 @@ class Jobs:
         Use it as a decorator above ``@jobs.register`` or ``@jobs.task``, or call it with a `job`. Each time (tick)
         dispatches one job. `missed` says which ticks fire later if no worker ran, and `grace` how late they may fire.
         `timezone` is JOBS_TIMEZONE by default, and `name` the name of the job.
+
+        Declare schedules at import time or in the app factory. A new schedule in a view or a job issues a warning.
         """
         add = self.registry.schedules.declare(
             cron, every=every, timezone=timezone, missed=missed, grace=grace, name=name
         )
         if job is not None:
-            add(job)
+            if add(job):
+                _warn_unless_starting()
             return None
 
         def decorate(target: S) -> S:
-            add(target)
+            if add(target):
+                _warn_unless_starting()
             return target
 
         return decorate
 
     def listen(
-        self, signal: Signal, name: str, *, sender: object = ANY, aliases: Sequence[str] = (), **options: Any
+        self,
+        signal: Signal,
+        name: str,
+        *,
+        sender: object = ANY,
+        aliases: Sequence[str] = (),
+        **options: Unpack[TaskOptions],
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
         """Register a signal receiver that runs as a job under this name.
 
@@ -195,7 +213,7 @@ class Jobs:
         return self._listeners.listen(signal, name, sender=sender, aliases=aliases, options=options)
 
     def consumer(
-        self, queue: str, *, connection: str | None = None, name: str | None = None, **options: Any
+        self, queue: str, *, connection: str | None = None, name: str | None = None, **options: Unpack[ConsumerOptions]
     ) -> Callable[[Callable[[Message], R]], Task[[Message], R]]:
         """Create a job for each message that another service sends to a broker queue.
 
@@ -226,15 +244,15 @@ class Jobs:
         *,
         queue: str | None = None,
         connection: str | None = None,
-        delay: float | timedelta | datetime | None = None,
+        delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         front: bool = False,
         id: str | UUID | None = None,  # noqa: A002  # the word that users look for
         session: Session | scoped_session[Any] | None = None,
         max_attempts: int | None = None,
-        timeout: float | timedelta | None = None,
-        backoff: float | Sequence[float] | None = None,
-        expires: float | timedelta | datetime | None = None,
+        timeout: Duration | None = None,
+        backoff: Duration | Sequence[Duration] | None = None,
+        expires: Duration | datetime | None = None,
     ) -> Dispatched:
         """Store a job for a worker to run.
 
@@ -259,14 +277,14 @@ class Jobs:
         *,
         queue: str | None = None,
         connection: str | None = None,
-        delay: float | timedelta | datetime | None = None,
+        delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         front: bool = False,
         session: Session | scoped_session[Any] | None = None,
         max_attempts: int | None = None,
-        timeout: float | timedelta | None = None,
-        backoff: float | Sequence[float] | None = None,
-        expires: float | timedelta | datetime | None = None,
+        timeout: Duration | None = None,
+        backoff: Duration | Sequence[Duration] | None = None,
+        expires: Duration | datetime | None = None,
     ) -> list[Dispatched]:
         """Store many jobs together, in order and in few round trips; the options apply to each of them."""
         overrides = options_of_dispatch(max_attempts, timeout, backoff)
@@ -329,7 +347,7 @@ class Jobs:
         catch: Job | None = None,
         queue: str | None = None,
         connection: str | None = None,
-        delay: float | timedelta | datetime | None = None,
+        delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Dispatched:
@@ -354,7 +372,7 @@ class Jobs:
         name: str = "",
         queue: str | None = None,
         connection: str | None = None,
-        delay: float | timedelta | datetime | None = None,
+        delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Batch:
@@ -375,13 +393,13 @@ class Jobs:
         id: str | UUID | Dispatched,
         *,
         of: AsyncJobOf[R],
-        wait: float | timedelta = 0,
+        wait: Duration = 0,
         connection: str | None = None,
     ) -> JobInfo[R] | None: ...
 
     @overload
     def find_job(
-        self, id: str | UUID | Dispatched, *, of: JobOf[R], wait: float | timedelta = 0, connection: str | None = None
+        self, id: str | UUID | Dispatched, *, of: JobOf[R], wait: Duration = 0, connection: str | None = None
     ) -> JobInfo[R] | None: ...
 
     @overload
@@ -390,7 +408,7 @@ class Jobs:
         id: str | UUID | Dispatched,
         *,
         of: None = None,
-        wait: float | timedelta = 0,
+        wait: Duration = 0,
         connection: str | None = None,
     ) -> JobInfo[Any] | None: ...
 
@@ -399,7 +417,7 @@ class Jobs:
         id: str | UUID | Dispatched,  # noqa: A002  # as in `dispatch`
         *,
         of: JobOf[Any] | None = None,
-        wait: float | timedelta = 0,
+        wait: Duration = 0,
         connection: str | None = None,
     ) -> JobInfo[Any] | None:
         """Return a job's state, progress, error and result. None if the id is unknown or malformed.
@@ -527,9 +545,12 @@ class Jobs:
 
         return create_blueprint(lambda: self.state, authorize, back_url)
 
-    def driver(self, connection: str | None = None) -> Driver:
-        """Return the driver of a connection of the current app; None means the default connection."""
-        return self.state.connections.driver(connection)
+    def driver(self, connection: str | None = None) -> StoreDriver:
+        """Return the driver of a connection of the current app; None means the default connection.
+
+        The type is that of a built-in store. The `sync` driver and custom drivers may implement only `Driver`.
+        """
+        return cast("StoreDriver", self.state.connections.driver(connection))
 
     def close(self) -> None:
         """Close the connections that the current app's drivers have opened. Idempotent; they reopen on next use."""
@@ -544,6 +565,16 @@ class Jobs:
         from .app_state import state_if_any
 
         return state_if_any(app, self.registry)
+
+
+def _warn_unless_starting() -> None:
+    if has_request_context() or running.get(None) is not None:
+        warnings.warn(
+            "jobs.schedule() was called in a view or a job. Schedules are not stored, so other processes never see "
+            "this one. Declare it at import time, or keep such schedules in a table: see flask_jobs.next_tick().",
+            RuntimeWarning,
+            stacklevel=3,
+        )
 
 
 @cache

@@ -6,10 +6,10 @@ import dataclasses
 import datetime as dt
 import inspect
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypedDict, TypeVar
 
 from .errors import InvalidArgument, UnrebuildableJob
 from .introspection import signature_of
@@ -17,12 +17,15 @@ from .redaction import sensitive_names
 from .task_calls import VARIADIC, Parameters, warn_if_discarded
 
 P = ParamSpec("P")
-R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 T = TypeVar("T")
 
-Backoff = float | Sequence[float] | Callable[[int], float] | None
+Duration = float | dt.timedelta
+"""A length of time, as the public API takes it: seconds or a timedelta."""
 
-Deadline = dt.datetime | dt.timedelta | Callable[[], "dt.datetime | dt.timedelta"] | None
+Backoff = Duration | Sequence[Duration] | Callable[[int], Duration] | None
+
+Deadline = Duration | dt.datetime | Callable[[], Duration | dt.datetime | None] | None
 
 TASK_HOOKS = ("middleware", "failed", "tags")
 """Methods of `Job` that a task sets through options."""
@@ -67,8 +70,9 @@ class Job:
     `max_attempts`.
     """
 
-    timeout: float | None = None
-    """Time limit of one attempt in seconds; 0 means no limit, None the worker's limit."""
+    # Any admits a timedelta, while code that reads the value as a number still type-checks.
+    timeout: float | Any | None = None
+    """Time limit of one attempt, in seconds or as a timedelta; 0 means no limit, None the worker's limit."""
 
     fail_on_timeout: bool = False
     """Whether a timeout fails the job without a retry."""
@@ -95,7 +99,7 @@ class Job:
     """Whether at most one job with this name and `unique_id()` is stored on a connection at a time: until it has ended
     (True), or until its body starts."""
 
-    unique_for: float | dt.timedelta | None = None
+    unique_for: Duration | None = None
     """Seconds after the dispatch until the unique key expires; None: no such limit."""
 
     partition_stops: bool = False
@@ -105,13 +109,13 @@ class Job:
     """Whether the job is skipped if a database row that it refers to no longer exists; None: the model's setting."""
 
     # These three have no value here, which a dataclass field of the same name would inherit as its default.
-    keep_result: ClassVar[float | dt.timedelta | None]
+    keep_result: ClassVar[Duration | None]
     """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. Default: not kept."""
 
     atomic: ClassVar[bool]
     """Whether the library commits the job's session exactly once, with the jobs it dispatches. Off by default."""
 
-    expires: ClassVar[float | dt.timedelta | dt.datetime | None]
+    expires: ClassVar[Duration | dt.datetime | None]
     """Skip the job unless it starts within this many seconds of its due time, or by this aware datetime."""
 
     version: int = 1
@@ -157,6 +161,43 @@ class Job:
         return ()
 
 
+class ConsumerOptions(TypedDict, total=False):
+    """The `TaskOptions` without `queue` and `connection`, which are parameters of `Jobs.consumer`."""
+
+    max_attempts: int
+    max_exceptions: int | None
+    backoff: Duration | Sequence[Duration] | Callable[..., Duration] | None
+    retry_until: Duration | dt.datetime | Callable[..., Duration | dt.datetime | None] | None
+    timeout: Duration | None
+    fail_on_timeout: bool
+    prefetch: int | None
+    max_releases: int | None
+    max_interruptions: int | None
+    after_commit: bool | None
+    unique: bool | Literal["until_finished", "until_processing"]
+    unique_for: Duration | None
+    partition_stops: bool
+    delete_when_missing: bool | None
+    keep_result: Duration | None
+    atomic: bool
+    expires: Duration | dt.datetime | None
+    version: int
+    sensitive: Iterable[str] | None
+    unique_id: Callable[..., str | int | uuid.UUID] | None
+    partition_key: Callable[..., str | int | uuid.UUID | None] | None
+    display_name: Callable[..., str] | None
+    middleware: Sequence[Middleware] | Callable[..., Iterable[Middleware]] | None
+    failed: Callable[..., object] | None
+    tags: Sequence[str] | Callable[..., Iterable[str]] | None
+
+
+class TaskOptions(ConsumerOptions, total=False):
+    """The keyword arguments of `Jobs.task`, for annotating shared options. `Job` describes each of them."""
+
+    queue: str | None
+    connection: str | None
+
+
 class TaskJob(Job):
     """A job that calls a function. Its stored fields are the arguments of the call.
 
@@ -170,7 +211,7 @@ class TaskJob(Job):
     parameters: ClassVar[Parameters]
 
     def __init__(self, arguments: Mapping[str, object]) -> None:
-        self.arguments = dict(arguments)
+        self.arguments: dict[str, Any] = dict(arguments)
 
     def handle(self) -> object:
         """Call the function with the stored arguments."""
@@ -181,10 +222,10 @@ class TaskJob(Job):
         return self.parameters.call(function, self.arguments)
 
 
-class Task(Generic[P, R]):
+class Task(Generic[P, R_co]):
     """A function that can be dispatched. Calling the task returns a job; `call` runs the function directly."""
 
-    def __init__(self, function: Callable[P, R], job: type[TaskJob]) -> None:
+    def __init__(self, function: Callable[P, R_co], job: type[TaskJob]) -> None:
         self.call = function
         self.job = job
         self.__name__ = getattr(function, "__name__", job.__name__)
@@ -325,6 +366,13 @@ def checked_middleware(value: object, *, what: str) -> tuple[Middleware, ...]:
     raise InvalidArgument(
         f"{what} must be a list of instances with a handle(job, call_next) method, such as [RateLimited('emails')]."
     )
+
+
+def find_async_middleware(layers: object) -> Iterator[str]:
+    """Yield a message for each middleware in a list that would fail every job because it is asynchronous."""
+    for layer in layers if isinstance(layers, list | tuple) else ():
+        if inspect.iscoroutinefunction(layer.handle) or inspect.isasyncgenfunction(layer.handle):
+            yield f"{type(layer).__name__}.handle() is async. Write it with def: it also wraps async jobs."
 
 
 def fields_of(job: Job) -> dict[str, object]:

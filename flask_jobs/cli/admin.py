@@ -16,6 +16,7 @@ from ..operations.jobs.browsing import group_new_failures
 from ..operations.jobs.fields import job_class, load_model, make_job
 from ..operations.records.audit_log import Action, record_action
 from ..operations.records.remote_control import broadcast_restart
+from ..registry.options import read_option
 from ..worker import stopping
 from . import parameters
 from .fields import read_fields
@@ -63,7 +64,7 @@ def dispatch(
     cls = job_class(state.registry, name)
     load = partial(load_model, state.registry, lambda: state.sessions.current())
     job = make_job(cls, name, read_fields(pairs, json_fields, load))
-    target = CommandTarget.of(connection or job.connection)
+    target = CommandTarget.of(connection or read_option(job, "connection"))
     # A command commits no transaction, so a job that waits for a commit would never be pushed.
     target.warn_of_misspelling(queue)
     options = Options(queue, target.name, delay, after_commit=False, id=job_id)

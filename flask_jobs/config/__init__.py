@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher
 from typing import Any, Literal
@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from ..errors import ConfigurationError, InvalidArgument
 from ..introspection import signature_of
-from ..job import Middleware, checked_middleware
+from ..job import Middleware, checked_middleware, find_async_middleware
 from ..ticks import UTC, time_zone
 from ..validation import count, did_you_mean, queue_name, seconds
 from .normalize import DriverKeys, normalize
@@ -36,6 +36,22 @@ KEYS = (
     "JOBS_TRACE",
     "JOBS_TRACE_URL",
 )
+
+# Keys that users of other libraries try, after "JOBS_" or "JOBS_DEFAULT_". Generic words may be the app's own keys.
+_GUESSES = {
+    "REDIS REDIS_URL REDIS_URI": "Set JOBS_CONNECTIONS['redis']['url'], and JOBS_DEFAULT = 'redis'.",
+    "DATABASE_URL DATABASE_URI DB_URL DB_URI": "Set JOBS_CONNECTIONS['database']['url'].",
+    "BROKER BROKER_URL AMQP_URL RABBITMQ_URL": "Add the URL to JOBS_CONNECTIONS, and select it with JOBS_DEFAULT.",
+    "BACKEND DRIVER CONNECTION": "Select a connection with JOBS_DEFAULT.",
+    "EAGER ALWAYS_EAGER TASK_ALWAYS_EAGER SYNC": "Set JOBS_DEFAULT = 'sync'.",
+    "TIMEOUT TIME_LIMIT JOB_TIMEOUT": "Use the job option timeout, or `flask jobs work --timeout`.",
+    "MAX_RETRIES RETRIES MAX_ATTEMPTS TRIES": "Use the job option max_attempts, or `flask jobs work --tries`.",
+    "BACKOFF RETRY_BACKOFF RETRY_DELAY": "Use the job option backoff, or `flask jobs work --backoff`.",
+    "RESULT_BACKEND RESULT_TTL RESULT_EXPIRES KEEP_RESULT": "Use the job option keep_result.",
+    "CONCURRENCY WORKERS PROCESSES THREADS": "Use `flask jobs work --processes` or `--threads`.",
+    "QUEUES": "Use `flask jobs work --queue`.",
+    "SECRET_KEY": "Jobs are signed with SECRET_KEY.",
+}
 
 LATE_AFTER = 300.0
 
@@ -123,6 +139,7 @@ class Config:
     - `version`: the app's name for its present code.
     - `trace`: whether the trace of an attempt is linked to that of the dispatch, or a part of it; None: no traces.
     - `trace_url`: the address of a trace, with ``{trace}`` in place of its id.
+    - `guessed`: a warning for each key that looks like a setting but is none.
     """
 
     default: str
@@ -140,6 +157,7 @@ class Config:
     trace: Literal["link", "parent"] | None = "link"
     trace_url: str | None = None
     middleware: tuple[Middleware, ...] = ()
+    guessed: tuple[str, ...] = ()
 
     def queue_is_late_after(self, queue: str) -> float:
         """Return for how many seconds a job of this queue may be due before the queue is late."""
@@ -151,7 +169,7 @@ class Config:
 
     def warnings(self) -> list[str]:
         """Return a message for each setting that works, but is probably a mistake."""
-        return [
+        return list(self.guessed) + [
             f"The connection {name!r} has a relative SQLite path, which resolves to {path} here. A process started in "
             f"another directory uses a different store. Use an absolute path: sqlite:///{path.as_posix()}"
             for name, settings in self.connections.items()
@@ -186,7 +204,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         sign=_flag(source.get("JOBS_SIGN", True), "JOBS_SIGN"),
         max_payload=_checked(count, source.get("JOBS_MAX_PAYLOAD", 1_048_576), "JOBS_MAX_PAYLOAD"),
         base_url=_base_url(source.get("JOBS_BASE_URL")),
-        middleware=_checked(checked_middleware, source.get("JOBS_MIDDLEWARE", ()), "JOBS_MIDDLEWARE"),
+        middleware=_middleware(source.get("JOBS_MIDDLEWARE", ())),
         store=_store(source.get("JOBS_STORE"), connections),
         releases_spend=_flag(source.get("JOBS_RELEASES_SPEND_ATTEMPTS", False), "JOBS_RELEASES_SPEND_ATTEMPTS"),
         maintenance=_maintenance(source.get("JOBS_MAINTENANCE", False)),
@@ -196,7 +214,27 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         version=_version(source.get("JOBS_VERSION")),
         trace=_trace(source.get("JOBS_TRACE", "link")),
         trace_url=_trace_url(source.get("JOBS_TRACE_URL")),
+        guessed=tuple(_find_guessed(source, default)),
     )
+
+
+def _middleware(value: object) -> tuple[Middleware, ...]:
+    middleware: tuple[Middleware, ...] = _checked(checked_middleware, value, "JOBS_MIDDLEWARE")
+    for problem in find_async_middleware(middleware):
+        raise ConfigurationError(f"JOBS_MIDDLEWARE: {problem}")
+    return middleware
+
+
+def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:
+    """Yield a warning for each key that looks like a setting, unless the app passes its value on to a connection."""
+    advice = {key.upper(): f"Set JOBS_CONNECTIONS[{default!r}][{key!r}]." for key in COMMON}
+    advice |= {name: text for names, text in _GUESSES.items() for name in names.split()}
+    connections = source.get("JOBS_CONNECTIONS", {}).values()
+    for key, value in source.items():
+        name = key.removeprefix("JOBS_").removeprefix("DEFAULT_")
+        used = (given.get(name.lower(), given.get("url")) for given in connections)
+        if name in advice and value not in (None, default, *used):
+            yield f"{key} is not a setting of flask_jobs. {advice[name]}"
 
 
 def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str | None:

@@ -19,6 +19,7 @@ from ..errors import JobsError
 from ..introspection import signature_of
 from ..job import Job, TaskJob, fields_of
 from ..operations.jobs.fields import FieldText, converted
+from ..registry.options import read_option
 from ..serializer.codec import JSON
 
 _MAX_BODY = 4_000
@@ -48,7 +49,7 @@ def dispatch_command(bound: BoundConnection, envelope: Envelope) -> str | None:
     if None in texts.values() or not _stores_its_arguments(job):
         return None
     words = ["flask", "jobs", "dispatch", envelope.name, "--queue", envelope.queue]
-    if bound.name != (job.connection or bound.state.connections.settings(None).name):
+    if bound.name != (read_option(job, "connection") or bound.state.connections.settings(None).name):
         words += ["--connection", bound.name]
     return shlex.join([*words, *(word for field, text in texts.items() for word in ("--field", f"{field}={text}"))])
 

@@ -16,7 +16,16 @@ from ..errors import CapabilityMissing, InvalidArgument
 from ..ids import derived_id, new_id
 from ..job import Job, require_body, require_job
 from ..pushes import BatchPush, ChainPush, Push, Role
-from ..registry.options import Checker, class_expiry, deadline, expiry, partition_of, record_options, unique_key_of
+from ..registry.options import (
+    Checker,
+    class_expiry,
+    deadline,
+    expiry,
+    partition_of,
+    read_option,
+    record_options,
+    unique_key_of,
+)
 from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
 from ..serializer.serializer import Serializer
 from ..validation import job_id, queue_name, when
@@ -69,7 +78,7 @@ class EnvelopeBuilder:
 
         `subject` says what the driver is needed for, if not for this job alone.
         """
-        name = job.connection if job is not None and options.connection is None else options.connection
+        name = read_option(job, "connection") if job is not None and options.connection is None else options.connection
         settings = self._config.connection(name)
         if job is not None and not subject:
             subject = (type(job),)
@@ -77,7 +86,7 @@ class EnvelopeBuilder:
 
     def build_push(self, job: Job, connection: NamedConnection, options: Options) -> Push:
         """Build the push of a single job."""
-        queue = job.queue if options.queue is None else options.queue
+        queue = read_option(job, "queue") if options.queue is None else queue_name(options.queue)
         is_named = options.id is not None
         id_ = job_id(options.id) if is_named else new_id()
         due, overrides = _due(options), options.overrides
@@ -93,7 +102,7 @@ class EnvelopeBuilder:
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
         """Build the push of a job that a schedule has made for a tick, or a consumer of a message."""
         overrides = _expiry_option(_own_expiry(job), NOW if tick is None else At(tick.at), connection)
-        envelope = self._envelope(job, connection, job.queue, None, id_, overrides, tick)
+        envelope = self._envelope(job, connection, read_option(job, "queue"), None, id_, overrides, tick)
         return Push(envelope, retry_until=deadline(job))
 
     def build_changed(self, job: Job, connection: NamedConnection, before: Envelope) -> Push:
@@ -147,11 +156,11 @@ class EnvelopeBuilder:
     def _part(self, job: Job, connection: NamedConnection, options: Options, ties: Ties, due: When = NOW) -> Push:
         """Build the push of a job that belongs to a chain or batch."""
         require_job(job)
-        if job.connection is not None and job.connection != connection.settings.name:
+        if (own := read_option(job, "connection")) is not None and own != connection.settings.name:
             raise InvalidArgument(
-                f"{type(job).__name__} is for the connection {job.connection!r}, but its chain or batch is on "
+                f"{type(job).__name__} is for the connection {own!r}, but its chain or batch is on "
                 f"{connection.settings.name!r}: a workflow must use a single connection. To move the whole workflow, "
-                f"add connection={job.connection!r} to the call; otherwise dispatch that job from the handle() of "
+                f"add connection={own!r} to the call; otherwise dispatch that job from the handle() of "
                 "another one."
             )
         if (expires := _own_expiry(job)) and (ties.chain is not None or ties.is_callback):
@@ -159,7 +168,7 @@ class EnvelopeBuilder:
                 f"{type(job).__name__} sets expires, so it cannot be a link of a chain or a callback: the workflow "
                 "would continue without it. Remove expires, or check the deadline in the job."
             )
-        queue = options.queue if job.queue is None else job.queue
+        queue = read_option(job, "queue") or (None if options.queue is None else queue_name(options.queue))
         envelope = self._envelope(job, connection, queue, ties, new_id(), _expiry_option(expires, due, connection))
         return _require_order(Push(envelope, due, retry_until=deadline(job), has_new_id=True))
 
@@ -175,16 +184,15 @@ class EnvelopeBuilder:
     ) -> Envelope:
         self._check_options(job)
         self._check(job, connection)
-        # The connection's default queue was checked when the settings were read.
-        queue = connection.settings.queue if queue is None else queue_name(queue)
+        queue = queue or connection.settings.queue
         serializer = self._serializer(connection.driver)
         name, body = serializer.encode(job, overrides, tick, queue, id_)
         require_body(job)
         # Only the displayed text of a key is redacted. Stores compare a hash of the real key.
         redactor = serializer.redactor(Envelope(id_, name, queue, body)) if job.sensitive else None
-        if job.unique:
+        if (key := unique_key_of(job, name, redactor or str)) is not None:
             connection.require_keys()
-            ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str))
+            ties = replace(ties or Ties(), key=key)
         if (partition := partition_of(job, queue, redactor or str)) is not None:
             connection.require_partitions()
             ties = replace(ties or Ties(), partition=partition)

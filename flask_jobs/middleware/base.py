@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import copy
-import datetime as dt
 from typing import NoReturn, Self
 
 from .. import clock
 from ..control import DiscardJob, ReleaseJob, Run, current_job
 from ..errors import InvalidArgument
+from ..job import Duration
 from ..validation import seconds as as_seconds
 from ..validation import stable_text
-
-Duration = float | dt.timedelta
 
 
 class ReleasingMiddleware:

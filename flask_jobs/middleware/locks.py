@@ -8,12 +8,13 @@ from typing import Any, Self
 
 from ..control import LockBackend, Run
 from ..errors import InvalidArgument
+from ..job import Duration
 from ..redaction import redact
 from ..registry.limits import MAX_AMOUNT
 from ..store import Holder, Taken
 from ..validation import count
 from ..validation import seconds as as_seconds
-from .base import Duration, ReleasingMiddleware, current_run, key_text, utc_text
+from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
 # Seconds for which a job is released if `release_after` is None, but the job must not be dropped.
 _RELEASE_AFTER = 5

@@ -7,9 +7,10 @@ from typing import Any
 
 from ..control import LockBackend, Run
 from ..errors import InvalidArgument
+from ..job import Duration
 from ..registry.limits import Limit
 from ..store import Granted, Turn
-from .base import Duration, ReleasingMiddleware, current_run, utc_text
+from .base import ReleasingMiddleware, current_run, utc_text
 
 # Seconds that a clock with milliseconds may be early.
 _CLOCK_MARGIN = 0.002

@@ -8,10 +8,11 @@ from typing import Any, Self
 
 from ..control import JobStopped, JobTimeout, LockBackend
 from ..errors import InvalidArgument
+from ..job import Duration
 from ..store import Tally
 from ..validation import count
 from ..validation import seconds as as_seconds
-from .base import Duration, ReleasingMiddleware, current_run, key_text, utc_text
+from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
 When = Callable[[BaseException], bool]
 Report = Callable[[BaseException], object]

@@ -20,6 +20,7 @@ from ..execution.pipeline import JobRun
 from ..job import Job
 from ..operator_capabilities import RemembersEnds
 from ..pushes import pushes_in
+from ..registry.options import read_or_default
 from ..serializer.records import RecordData
 from ..stored import FailedJob, State, StoredJob, StoredRecord
 from .info import JobInfo, JobState
@@ -40,7 +41,7 @@ class JobLookup:
         self._state = state
         self._name = None if of is None else state.registry.name_of(of)
         cls = Job if self._name is None else state.registry.job_class(self._name)
-        self._connection = cls.connection if isinstance(cls.connection, str) else None
+        self._connection = read_or_default(cls, "connection")
 
     def find(self, job: object, *, wait: object, connection: str | None) -> JobInfo[Any] | None:
         """Return the status of a job, after waiting up to `wait` seconds for it to end."""

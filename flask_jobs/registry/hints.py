@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import types
-import warnings
 from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import ParamSpec, TypeVar
@@ -62,17 +61,8 @@ def explain_foreign_options(function: Callable[P, R]) -> Callable[P, R]:
     return call
 
 
-def warn_of_misspellings(cls: type[Job], *, stacklevel: int) -> None:
-    """Warn of each class attribute whose name is one letter, or two swapped letters, away from that of an option.
-
-    This is not an error, because the job's own code, a middleware or a template may use the attribute.
-    """
-    for message in find_misspellings(cls):
-        warnings.warn(message, stacklevel=stacklevel + 1)
-
-
 def find_misspellings(cls: type[Job]) -> Iterator[str]:
-    """Yield a message for each class attribute that looks like a misspelled option."""
+    """Yield a message for each class attribute that is one letter, or two swapped letters, away from an option."""
     own = cls.__mro__[: cls.__mro__.index(Job)]
     names = {name: owner for owner in reversed(own) for name in vars(owner) if _may_be_option(name, owner)}
     for name in sorted(names):

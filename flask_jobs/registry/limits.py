@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from ..errors import ConfigurationError, InvalidArgument
+from ..job import Duration
 from ..turns import Quota
 from ..validation import count, did_you_mean, is_reload, job_name, require_called, stable_text
 from ..validation import seconds as as_seconds
@@ -24,7 +25,7 @@ MAX_AMOUNT = 2**31 - 1
 _UNITS = {1.0: "second", 60.0: "minute", 3_600.0: "hour", 86_400.0: "day"}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Limit:
     """At most `amount` starts within `seconds`.
 
@@ -37,7 +38,11 @@ class Limit:
     key: str = ""
     is_rolling: bool = False
 
-    def __post_init__(self) -> None:
+    def __init__(self, amount: int, seconds: Duration, key: str = "", is_rolling: bool = False) -> None:
+        # A number stays as it was given, because its text is part of the stored key.
+        window = seconds.total_seconds() if isinstance(seconds, dt.timedelta) else seconds
+        for name, value in {"amount": amount, "seconds": window, "key": key, "is_rolling": is_rolling}.items():
+            object.__setattr__(self, name, value)
         if count(self.amount, what="A limit's amount") == 0:
             raise InvalidArgument("A limit's amount must be 1 or more.")
         if self.amount > MAX_AMOUNT:
@@ -46,9 +51,9 @@ class Limit:
             raise InvalidArgument(f"A limit's window must be {MIN_SECONDS:g} seconds or longer, not {self.seconds!r}.")
 
     @classmethod
-    def per_second(cls, amount: int, *, seconds: int = 1) -> Limit:
+    def per_second(cls, amount: int, *, seconds: Duration = 1) -> Limit:
         """Allow `amount` starts in each window of `seconds`."""
-        return cls(amount, float(seconds))
+        return cls(amount, seconds if isinstance(seconds, dt.timedelta) else float(seconds))
 
     @classmethod
     def per_minute(cls, amount: int, *, minutes: int = 1) -> Limit:
@@ -66,7 +71,7 @@ class Limit:
         return cls(amount, 86_400.0 * days)
 
     @classmethod
-    def every(cls, window: float | dt.timedelta, amount: int = 1) -> Limit:
+    def every(cls, window: Duration, amount: int = 1) -> Limit:
         """Allow `amount` starts in each window of this length, in seconds or as a timedelta."""
         return cls(amount, as_seconds(window, what="window"))
 

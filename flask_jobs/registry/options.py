@@ -1,4 +1,4 @@
-"""Checks the options of jobs, and fills in a worker's defaults."""
+"""Reads and validates the options of jobs, and fills in a worker's defaults."""
 
 from __future__ import annotations
 
@@ -9,17 +9,20 @@ import json
 import logging
 import operator
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields, is_dataclass, replace
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import Any, cast
+
+from werkzeug.local import LocalProxy
 
 from .. import log
 from ..envelope import NOW, Key, Partition, When
 from ..errors import InvalidArgument
-from ..job import Job, is_set
-from ..validation import count, known_fields, seconds, when
+from ..introspection import signature_of
+from ..job import Duration, Job, TaskJob, is_set
+from ..validation import count, known_fields, queue_name, seconds, when
 
 logger = logging.getLogger(__name__)
 
@@ -89,13 +92,56 @@ class RecordOptions:
     atomic: bool = False
 
 
+def read_option(job: Job | type[Job], name: str) -> Any:
+    """Return the validated option, with durations in seconds. Raises `InvalidArgument`, naming the class and option.
+
+    If a class leaves the value to its instances, with a property or a slot, the class itself has the default.
+    """
+    default = _DEFAULTS[name]
+    value = getattr(job, name, default)
+    if value is default or (isinstance(job, type) and _is_descriptor(value)):
+        return default
+    try:
+        return _CHECKS[name](value, what=name)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{_class_name(job)}.{error}") from None
+
+
+def read_or_default(job: Job | type[Job], name: str) -> Any:
+    """Return the option, or its default if it is invalid: one job must not break a worker's startup or a listing."""
+    try:
+        return read_option(job, name)
+    except Exception:  # a property of the application may raise anything
+        return _DEFAULTS[name]
+
+
+def find_invalid(cls: type[Job], *, only_ignored: bool = False) -> Iterator[str]:
+    """Yield a message for each class attribute that is not valid for its option. Evaluates no property or proxy."""
+    for name in _CHECKS:
+        value = inspect.getattr_static(cls, name, None)
+        may_be_own = name in _CLASS_OPTIONS and not issubclass(cls, TaskJob)
+        if type(value) is LocalProxy or _is_descriptor(value) or (only_ignored and not may_be_own):
+            continue
+        if may_be_own and _is_own(cls, name):
+            continue
+        try:
+            read_option(cls, name)
+        except InvalidArgument as error:
+            yield f"{error} It is ignored as an option. If it is your own, rename it." if may_be_own else str(error)
+
+
+def _read_unless_own(cls: type[Job], name: str) -> Any:
+    """Read one of the `_CLASS_OPTIONS`, unless the attribute is the application's own."""
+    if _is_own(cls, name):
+        return _DEFAULTS[name]
+    return read_option(cls, name) if issubclass(cls, TaskJob) else read_or_default(cls, name)
+
+
 def _read_record_options(cls: type[Job]) -> RecordOptions | None:
     for message in find_shadowed(cls):
         log.write(logger, logging.WARNING, "%s", message)
-    keep, atomic = _class_option(cls, "keep_result", None), _class_option(cls, "atomic", False)
-    if keep is not None and (keep := seconds(keep, what=_label(cls, "keep_result"))) <= 0:
-        raise InvalidArgument(f"{_label(cls, 'keep_result')} must be more than 0 seconds, or None to keep no result.")
-    return RecordOptions(keep, atomic) if _flag(atomic, what=_label(cls, "atomic")) or keep else None
+    keep, atomic = _read_unless_own(cls, "keep_result"), _read_unless_own(cls, "atomic")
+    return RecordOptions(keep, atomic) if atomic or keep else None
 
 
 record_options = cast("Callable[[type[Job]], RecordOptions | None]", lru_cache(maxsize=4096)(_read_record_options))
@@ -111,26 +157,36 @@ def expiry(value: object, *, what: str = "expires") -> When | None:
     return checked
 
 
-def _read_expiry(cls: type[Job]) -> When | None:
-    return expiry(_class_option(cls, "expires", None), what=_label(cls, "expires"))
-
-
-class_expiry = cast("Callable[[type[Job]], When | None]", lru_cache(maxsize=4096)(_read_expiry))
+class_expiry = cast("Callable[[type[Job]], When | None]", lru_cache(4096)(partial(_read_unless_own, name="expires")))
 """Returns `expires` of a class. Raises `InvalidArgument`."""
 
 
-def _class_option(cls: type[Job], name: str, default: object) -> Any:
-    """Read an option, ignoring a field or method of the same name, which may be older than the option."""
-    value = getattr(cls, name, default)
+def _is_field_or_method(cls: type[Job], name: str) -> bool:
+    try:
+        value = getattr(cls, name, None)
+    except Exception:  # a class property of the application may raise anything
+        return True
     is_field = is_dataclass(cls) and any(field.name == name for field in fields(cls))
-    return default if is_field or callable(value) or inspect.isdatadescriptor(value) else value
+    return is_field or callable(value) or _is_descriptor(value)
+
+
+def _is_own(cls: type[Job], name: str) -> bool:
+    """Whether the class has this attribute for a purpose of its own: as a field, method or constructor argument."""
+    if inspect.getattr_static(cls, name, None) is None:
+        return False
+    constructors = filter(inspect.isfunction, (vars(base).get("__init__") for base in cls.__mro__))
+    return _is_field_or_method(cls, name) or any(name in signature_of(each).parameters for each in constructors)
+
+
+def _is_descriptor(value: object) -> bool:
+    return hasattr(type(value), "__get__") and not callable(value)
 
 
 def find_shadowed(cls: type[Job]) -> list[str]:
     """Return a warning for each field or method that appears to set an option but does not."""
     message = "{} is a field or method, so it does not set the job option. For that, use a plain class attribute."
-    names = [name for name in ("keep_result", "atomic") if getattr(cls, name, None)]
-    return [message.format(_label(cls, name)) for name in names if _class_option(cls, name, None) is None]
+    names = [name for name in ("keep_result", "atomic") if inspect.getattr_static(cls, name, None)]
+    return [message.format(_label(cls, name)) for name in names if _is_field_or_method(cls, name)]
 
 
 def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
@@ -138,7 +194,7 @@ def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
     attempts = 3 if defaults.tries is None else defaults.tries
     if job is None:
         return JobOptions(max_attempts=attempts, timeout=defaults.timeout or 0.0, backoff=_delays(defaults.backoff))
-    checked = _checked(job)
+    checked = {name: read_option(job, name) for name in _ATTEMPT_OPTIONS}
     timeout, backoff = checked.pop("timeout"), checked.pop("backoff")
     sets_attempts = is_set(job, "max_attempts")
     if not sets_attempts:
@@ -168,23 +224,17 @@ def resolve_retries(declared: Mapping[str, object], defaults: WorkerDefaults) ->
 
 def check(job: Job | type[Job]) -> None:
     """Raise `InvalidArgument`, which names class and option, if an option of the job or class is invalid."""
-    _checked(job)
-    _check_unique(job)
+    for name in _INSTANCE_OPTIONS:
+        read_option(job, name)
     record_options(job if isinstance(job, type) else type(job))
-    if not _is_set_by_instances(job, job.partition_stops):
-        _flag(job.partition_stops, what=_label(job, "partition_stops"))
-    if job.delete_when_missing is not None and not _is_set_by_instances(job, job.delete_when_missing):
-        _flag(job.delete_when_missing, what=_label(job, "delete_when_missing"))
-    deadline = job.retry_until
-    if deadline is None or callable(deadline) or _is_set_by_instances(job, deadline):
-        return
-    when(deadline, what=_label(job, "retry_until"))
+    if isinstance(job, type):  # a dispatch may override it
+        class_expiry(job)
 
 
 def options_of_dispatch(
     max_attempts: int | None = None,
-    timeout: float | dt.timedelta | None = None,
-    backoff: float | Sequence[float] | None = None,
+    timeout: Duration | None = None,
+    backoff: Duration | Sequence[Duration] | None = None,
 ) -> dict[str, Any]:
     """Return the options that a dispatch names instead of the job's own, in the form in which they are stored."""
     if max_attempts is None and timeout is None and backoff is None:
@@ -209,10 +259,10 @@ def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
 
 def deadline(job: Job) -> When | None:
     """Return the instant after which no further attempt starts, to be stored at dispatch; None if there is none."""
-    value = job.retry_until
-    if callable(value):
-        value = value()
-    return None if value is None else when(value, what=_label(job, "retry_until"))
+    value: When | Callable[[], object] | None = read_option(job, "retry_until")
+    if not callable(value):
+        return value
+    return None if (result := value()) is None else when(result, what=_label(job, "retry_until"))
 
 
 class Checker:
@@ -241,7 +291,7 @@ class Resolver:
 
     def __call__(self, job: Job, defaults: WorkerDefaults) -> JobOptions:
         """Return the job's options with these defaults."""
-        if not _NAMES.isdisjoint(getattr(job, "__dict__", ())):
+        if not _ATTEMPT_OPTIONS.isdisjoint(getattr(job, "__dict__", ())):
             return resolve(job, defaults)
         values = _values(job)
         known = self._known.get(type(job))
@@ -293,6 +343,37 @@ def _delays(value: object, *, what: str = "backoff") -> Delays:
     return tuple(seconds(item, what=f"{what}[{index}]") for index, item in enumerate(value))
 
 
+def _lifetime(value: object, *, what: str) -> float | None:
+    if (checked := _seconds_or_none(value, what=what)) == 0:
+        raise InvalidArgument(f"{what} must be more than 0 seconds, or None.")
+    return checked
+
+
+def _deadline(value: object, *, what: str) -> object:
+    return value if value is None or callable(value) else when(value, what=what)
+
+
+def _uniqueness(value: object, *, what: str) -> object:
+    if value in (False, True, UNTIL_FINISHED, UNTIL_PROCESSING):
+        return value
+    raise InvalidArgument(
+        f"{what} must be True, {UNTIL_FINISHED!r} (the same), {UNTIL_PROCESSING!r} or False, not {value!r}."
+    )
+
+
+def _queue(value: object, *, what: str) -> str:
+    try:
+        return queue_name(value)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{what}: {error}") from None
+
+
+def _connection(value: object, *, what: str) -> str:
+    if isinstance(value, str):
+        return value
+    raise InvalidArgument(f"{what} must be the name of a connection, not {type(value).__name__}.")
+
+
 _CHECKS: Mapping[str, Callable[..., Any]] = {
     "max_attempts": count,
     "max_exceptions": _positive_or_none,
@@ -302,35 +383,38 @@ _CHECKS: Mapping[str, Callable[..., Any]] = {
     "fail_on_timeout": _flag,
     "prefetch": _one_or_none,
     "backoff": _delays,
+    "retry_until": _deadline,
+    "unique": _uniqueness,
+    "unique_for": _lifetime,
+    "partition_stops": _flag,
+    "delete_when_missing": _flag,
+    "queue": _queue,
+    "connection": _connection,
+    "after_commit": _flag,
+    "expires": expiry,
+    "keep_result": _lifetime,
+    "atomic": _flag,
 }
 
-_NAMES = frozenset(_CHECKS)
+_DEFAULTS = {name: getattr(Job, name, None) for name in _CHECKS} | {"atomic": False}
 
-_values = operator.attrgetter(*_CHECKS)
+# Newer than the first release, so a job class may use these names for attributes of its own.
+_CLASS_OPTIONS = ("expires", "keep_result", "atomic")
 
-_all_values = operator.attrgetter(*_CHECKS, "unique", "unique_for", "retry_until", "delete_when_missing")
+# A dispatch may override the other three, so they cannot make a job invalid.
+_INSTANCE_OPTIONS = [name for name in _CHECKS if name not in (*_CLASS_OPTIONS, "queue", "connection", "after_commit")]
+
+_ATTEMPT_OPTIONS = frozenset(field.name for field in fields(JobOptions) if field.name in _CHECKS)
+
+# Cache keys only: comparing the raw values is faster than validating them again.
+_values, _all_values = operator.attrgetter(*_ATTEMPT_OPTIONS), operator.attrgetter(*_INSTANCE_OPTIONS)
 
 # `check` has made sure that tuples hold only numbers and timedeltas.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str, tuple, dt.timedelta})
 
 
-def _checked(job: Job | type[Job]) -> dict[str, Any]:
-    read = {name: getattr(job, name) for name in _CHECKS}
-    return {
-        name: _CHECKS[name](value, what=_label(job, name))
-        for name, value in read.items()
-        if not _is_set_by_instances(job, value)
-    }
-
-
-def _is_set_by_instances(job: Job | type[Job], value: object) -> bool:
-    """Whether the option of a class is a property or slot, so that only its instances have a value to check."""
-    return isinstance(job, type) and inspect.isdatadescriptor(value)
-
-
 def _label(job: Job | type[Job], option: str) -> str:
-    cls = job if isinstance(job, type) else type(job)
-    return f"{cls.__name__}.{option}"
+    return f"{_class_name(job)}.{option}"
 
 
 def _call_backoff(method: Callable[[int], float], attempt: int) -> tuple[float, ...] | None:
@@ -349,20 +433,9 @@ UNTIL_FINISHED, UNTIL_PROCESSING = "until_finished", "until_processing"
 _SHOWN = 200
 
 
-def _check_unique(job: Job | type[Job]) -> None:
-    """Raise `InvalidArgument`, which names class and option, if `unique` or `unique_for` is invalid."""
-    if job.unique not in (False, True, UNTIL_FINISHED, UNTIL_PROCESSING):
-        raise InvalidArgument(
-            f"{_class_name(job)}.unique must be True, {UNTIL_FINISHED!r} (the same), {UNTIL_PROCESSING!r} or False, "
-            f"not {job.unique!r}."
-        )
-    if job.unique_for is not None and seconds(job.unique_for, what=f"{_class_name(job)}.unique_for") <= 0:
-        raise InvalidArgument(f"{_class_name(job)}.unique_for must be more than 0 seconds, or None for no bound.")
-
-
 def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Key | None:
     """Return the job's unique key, or None if the job is not unique. `name` is its registered name."""
-    if job.unique is False:
+    if not (unique := read_option(job, "unique")):
         return None
     id_ = job.unique_id()
     if isinstance(id_, bool) or not isinstance(id_, str | int | uuid.UUID):
@@ -374,8 +447,8 @@ def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Ke
         # A registered name contains no zero byte, so two different pairs of name and id never give the same text.
         digest=hashlib.sha256(f"{name}\0{id_}".encode("utf-8", "surrogatepass")).hexdigest(),
         said=_shown(shown),
-        until_processing=job.unique == UNTIL_PROCESSING,
-        seconds=None if job.unique_for is None else seconds(job.unique_for, what="unique_for"),
+        until_processing=unique == UNTIL_PROCESSING,
+        seconds=read_option(job, "unique_for"),
     )
 
 
@@ -398,7 +471,7 @@ def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Pa
         # would share a partition.
         number=(1 << 52) + int(digest[:13], 16),
         said=_shown(redact(str(key))),
-        stops=_flag(job.partition_stops, what=_label(job, "partition_stops")),
+        stops=read_option(job, "partition_stops"),
     )
 
 

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import inspect
 import re
+import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered, UnknownJob, UnrebuildableJob
-from ..job import TASK_HOOKS, Job, Task, require_no_arguments, task_job
+from ..job import TASK_HOOKS, Job, Task, find_async_middleware, require_no_arguments, task_job
 from ..validation import did_you_mean, is_reload, require_called
 from ..validation import job_name as checked_name
 from .carried import CarriedValues
 from .consumers import Consumers
-from .hints import FOREIGN_OPTIONS, warn_of_misspellings
+from .hints import FOREIGN_OPTIONS, find_misspellings
 from .limits import Limiters
+from .options import find_invalid
 from .schedules import Schedules
 
 P = ParamSpec("P")
@@ -97,12 +99,7 @@ class JobNames:
         require_called(name, "@jobs.register")
 
         def add(cls: type[J]) -> type[J]:
-            if not (isinstance(cls, type) and issubclass(cls, Job)):
-                raise InvalidArgument(f"{name!r} cannot be registered: {_described(cls)} is not a subclass of Job.")
-            self._check_version(cls)
-            require_no_arguments(cls)
-            self._add(name, cls, aliases)
-            warn_of_misspellings(cls, stacklevel=2)
+            self._register(name, cls, aliases)
             return cls
 
         return add
@@ -123,7 +120,10 @@ class JobNames:
         def add(function: Callable[P, R]) -> Task[P, R]:
             if not inspect.isfunction(function):
                 raise InvalidArgument(f"{name!r} cannot be a task: {_described(function)} is not a function.")
-            cls = self.register(name, aliases=aliases)(task_job(function, options))
+            cls = task_job(function, options)
+            self._register(name, cls, aliases)
+            for problem in find_async_middleware(options.get("middleware")):
+                warnings.warn(f"Job {name!r}: {problem}", stacklevel=2)
             return Task(function, cls)
 
         return add
@@ -178,6 +178,16 @@ class JobNames:
         names = [name, *(alias for alias, target in self._aliases.items() if target == name)]
         steps = (self._upcasters.get((known, from_version)) for known in names)
         return next((step for step in steps if step is not None), None)
+
+    def _register(self, name: str, cls: type[Job], aliases: Sequence[str]) -> None:
+        if not (isinstance(cls, type) and issubclass(cls, Job)):
+            raise InvalidArgument(f"{name!r} cannot be registered: {_described(cls)} is not a subclass of Job.")
+        self._check_version(cls)
+        require_no_arguments(cls)
+        self._add(name, cls, aliases)
+        # Not errors: one invalid job must not keep the app from starting, and the attributes may be the app's own.
+        for message in (*find_misspellings(cls), *(f"Job {name!r}: {problem}" for problem in find_invalid(cls))):
+            warnings.warn(message, stacklevel=3)
 
     def _add(self, name: str, cls: type[Job], aliases: Sequence[str]) -> None:
         if isinstance(aliases, str):
@@ -264,6 +274,7 @@ class ValueCodecs:
         super().__init__()
         self._codecs = _Names("codec")
         self._by_class: dict[type, ValueCodec] = {}
+        self._bases: dict[type, ValueCodec] = {}
 
     def codec(self, cls: type[T], name: str, encode: Callable[[T], object], decode: Callable[[Any], T]) -> None:
         """Store values of this class in the form that `encode` returns. `decode` rebuilds the value.
@@ -274,15 +285,18 @@ class ValueCodecs:
             raise InvalidArgument(f"A codec needs a class of the application, not {_described(cls)}.")
         if not (callable(encode) and callable(decode)):
             raise InvalidArgument(f"The codec {name!r} needs two functions: encode and decode.")
-        try:
-            issubclass(ValueCodec, cls)
-        except TypeError:  # a Protocol or TypedDict
-            raise InvalidArgument(
-                f"The codec {name!r} would never apply: no value has the type {cls.__qualname__} at run time. "
-                "Register it for a concrete class."
-            ) from None
         self._codecs.add(name, cls)
         self._by_class[cls] = ValueCodec(name, cls, encode, decode)
+        try:
+            issubclass(ValueCodec, cls)
+        except TypeError:  # a Protocol or TypedDict; its codec can still decode values that were stored earlier
+            warnings.warn(
+                f"The codec {name!r} never applies: no value has the type {cls.__qualname__} at run time. "
+                "Remove it, or register it for a concrete class.",
+                stacklevel=3,
+            )
+        else:
+            self._bases[cls] = self._by_class[cls]
 
     def codec_of(self, cls: type) -> ValueCodec | None:
         """Return the codec of exactly this class, or None."""
@@ -291,7 +305,7 @@ class ValueCodecs:
     def base_codec_of(self, cls: type) -> ValueCodec | None:
         """Return the codec of this class or its most specific base class, which may be an abstract one."""
         found = None
-        for base, codec in self._by_class.items():
+        for base, codec in self._bases.items():
             if issubclass(cls, base) and (found is None or issubclass(base, found.cls)):
                 found = codec
         return found

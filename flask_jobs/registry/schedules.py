@@ -13,6 +13,7 @@ from ..introspection import signature_of
 from ..job import Job, Task, fields_of
 from ..ticks import UTC, Cron, Interval, Timing, cron_text, time_zone
 from ..validation import did_you_mean, job_name, seconds
+from .options import read_or_default
 
 S = TypeVar("S", bound="type[Job] | Task[..., Any]")
 
@@ -62,8 +63,8 @@ class Schedules:
         timezone: object,
         missed: str,
         grace: object,
-    ) -> Callable[[object], None]:
-        """Check when the schedule is due, and return the function that adds it for a job."""
+    ) -> Callable[[object], bool]:
+        """Check when the schedule is due. The returned function adds it for a job, and returns whether it is new."""
         if cron is not None and not isinstance(cron, str):
             raise InvalidArgument(
                 "A schedule needs a time: a cron expression, as in jobs.schedule('0 7 * * mon-fri'), or an interval, "
@@ -83,16 +84,15 @@ class Schedules:
             )
         useful = None if grace is None else seconds(grace, what="grace")
 
-        def add(job: object) -> None:
+        def add(job: object) -> bool:
             make, kind, fields = self._job(job)
             own_name = job_name(self._name_of(kind) if name is None else name)
-            connection = getattr(job if isinstance(job, Job) else kind, "connection", None)
-            connection = connection if isinstance(connection, str) else None  # a property has no value for a class
-            self._add(Schedule(own_name, make, kind, fields, connection, text, interval, zone, missed, useful))
+            connection = read_or_default(job if isinstance(job, Job) else kind, "connection")
+            return self._add(Schedule(own_name, make, kind, fields, connection, text, interval, zone, missed, useful))
 
         return add
 
-    def _add(self, schedule: Schedule) -> None:
+    def _add(self, schedule: Schedule) -> bool:
         """Add the schedule. The same one may come again, when its module is reloaded or another app is made."""
         known = self.by_name.get(schedule.name)
         if known is not None and not _is_same(known, schedule):
@@ -102,6 +102,7 @@ class Schedules:
                 f"Give this one a name of its own, such as name={free!r}."
             )
         self.by_name[schedule.name] = schedule
+        return known is None
 
     def _job(self, job: object) -> tuple[Callable[[], Job], type[Job], tuple[tuple[str, object], ...]]:
         """Return what creates the jobs of the schedule, their class, and the fields that are known already."""

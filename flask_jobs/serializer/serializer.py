@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import NoReturn, TypedDict
 
 from ..envelope import Envelope
 from ..errors import MalformedEnvelope, ModelNotFound, NewerVersion, UnknownJob, UnrebuildableJob, UnserializableJob
 from ..job import Job, TaskJob, fields_of, is_set, rebuild
 from ..redaction import HIDDEN, Redactor, sensitive_names
+from ..registry.options import read_or_default
 from ..registry.registry import Registry
 from .annotations import Annotations
 from .codec import JSON, InvalidValue, LoadRows, References
@@ -212,10 +214,10 @@ class Serializer:
         except (MalformedEnvelope, UnknownJob):
             return {}
         stored = {**({} if issubclass(cls, TaskJob) else payload["fields"]), **options_of(envelope)}
-        if isinstance(backoff := stored.get("backoff"), dict):
-            stored["backoff"] = backoff.get("$tuple")
+        with suppress(Exception):  # it may be absent, or be the very field that could not be decoded
+            stored |= Decoder(self._registry, self._annotations, {}).fields(cls, {"backoff": stored["backoff"]})
         names = [name for name in ("max_attempts", "backoff") if name in stored or is_set(cls, name)]
-        return {name: stored.get(name, getattr(cls, name)) for name in names}
+        return {name: stored.get(name, read_or_default(cls, name)) for name in names}
 
     def redactor(self, envelope: Envelope) -> Redactor | None:
         """Return the redactor for the job's sensitive values; None if it has none or cannot be read."""
@@ -281,8 +283,9 @@ def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _P
 
 def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:
     """Whether a job whose row is gone ends quietly; None leaves this to the model. An instance may have set it."""
-    chosen = cls.delete_when_missing if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
-    return chosen if type(chosen) is bool else cls.delete_when_missing
+    stored = None if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
+    chosen: bool | None = stored if type(stored) is bool else read_or_default(cls, "delete_when_missing")
+    return chosen
 
 
 def _refuse(name: str, job: Job, invalid: InvalidValue) -> NoReturn:

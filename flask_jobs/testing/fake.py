@@ -167,11 +167,11 @@ class FakeQueue:
 
     @_hybrid
     def assert_pushed_in(
-        self, job: JobKind, seconds: float | timedelta, delta: float = 1.0, where: Condition | None = None
+        self, job: JobKind, seconds: float | timedelta, delta: float | timedelta = 1.0, where: Condition | None = None
     ) -> None:
         """Assert that at least one matching job was pushed with this delay, with a tolerance of `delta` seconds."""
-        wanted = as_seconds(seconds, what="seconds")
-        if not any(abs(p.delay - wanted) <= delta for p in self.pushed(job, where)):
+        wanted, tolerance = as_seconds(seconds, what="seconds"), as_seconds(delta, what="delta")
+        if not any(abs(p.delay - wanted) <= tolerance for p in self.pushed(job, where)):
             self._fail(
                 f"{_title(job)} was not pushed with a delay of {wanted:g} s{_condition_text(where)}",
                 job,

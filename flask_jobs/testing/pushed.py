@@ -6,7 +6,7 @@ import difflib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from sqlalchemy.orm.exc import ObjectDeletedError
 
@@ -15,6 +15,14 @@ from ..envelope import After
 from ..errors import ModelNotFound
 from ..job import Job, fields_of
 from ..pushes import BatchPush, Push
+
+if TYPE_CHECKING:
+
+    class AnyJob(Job):
+        """A job whose class is known only at run time, so type checkers accept any field, such as `arguments`."""
+
+        def __getattr__(self, name: str) -> Any: ...
+
 
 Condition = Callable[[Any], bool]
 
@@ -61,9 +69,9 @@ class PushedJob:
         return self.push.deferred
 
     @cached_property
-    def job(self) -> Job:
+    def job(self) -> AnyJob:
         """The rebuilt job, with the values of the dispatch. Its models are loaded now, in the app context's session."""
-        return self.state.serializer.decode(self.push.envelope)
+        return cast("AnyJob", self.state.serializer.decode(self.push.envelope))
 
     @cached_property
     def fields(self) -> Mapping[str, object]:

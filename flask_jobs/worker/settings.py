@@ -6,8 +6,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ..job import is_set
-from ..registry.options import WorkerDefaults
+from ..registry.options import WorkerDefaults, read_or_default
 from ..registry.registry import Registry
 
 
@@ -106,8 +105,8 @@ class TimeoutFinding:
 
 def job_timeouts(registry: Registry) -> dict[str, float]:
     """Return the time limits of the jobs whose class sets one, by name, for `check_timeouts`."""
-    classes = registry.jobs().items()
-    return {name: cls.timeout for name, cls in classes if is_set(cls, "timeout") and cls.timeout is not None}
+    timeouts = {name: read_or_default(cls, "timeout") for name, cls in registry.jobs().items()}
+    return {name: timeout for name, timeout in timeouts.items() if timeout is not None}
 
 
 def check_timeouts(

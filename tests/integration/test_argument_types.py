@@ -5,14 +5,14 @@ import os
 from decimal import Decimal
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Generic, TypedDict, TypeVar
+from typing import Any, Generic, Protocol, TypedDict, TypeVar, runtime_checkable
 
 import pydantic
 import pytest
 from flask_babel import lazy_gettext
 from werkzeug.datastructures import FileStorage
 
-from flask_jobs import InvalidArgument, Jobs, UnrebuildableJob, UnserializableJob
+from flask_jobs import UnrebuildableJob, UnserializableJob
 from flask_jobs.cli import jobs_cli
 from tests.support.apps import Shop
 
@@ -119,8 +119,29 @@ def test_a_codec_that_cannot_apply_is_an_error(jobs_shop: Shop) -> None:
 
     with pytest.raises(UnserializableJob, match="codec 'model' of its base class"):
         round_trip(jobs_shop, Item(unitPrice=1))
-    with pytest.raises(InvalidArgument, match="would never apply"):
-        Jobs().codec(TypedDict("Row", {}), "row", dict, dict)
+
+
+class Address(TypedDict):
+    city: str
+
+
+class Closable(Protocol):
+    def close(self) -> None: ...
+
+
+@runtime_checkable
+class Named(Protocol):
+    name: str
+
+
+@pytest.mark.parametrize("cls", [Address, Closable, Named])
+def test_a_codec_for_a_typeddict_or_protocol_warns_and_affects_no_value(jobs_shop: Shop, cls: type) -> None:
+    with pytest.warns(UserWarning, match="codec 'needless' never applies") as warned:
+        jobs_shop.jobs.codec(cls, "needless", dict, dict)
+    value = {"address": Address(city="Paris"), "days": {dt.date(2030, 1, 1): {1}}}
+
+    assert round_trip(jobs_shop, value) == value
+    assert warned[0].filename == __file__
 
 
 def test_the_advice_fits_the_value(jobs_shop: Shop) -> None:

@@ -121,7 +121,7 @@ class Inherited(Send):
 class Wrong(Job):
     max_attempts = "5"  # type: ignore[assignment]
     backoff = "soon"  # type: ignore[assignment]
-    timeout = "60"  # type: ignore[assignment]
+    unique_for = "60"  # type: ignore[assignment]
     after_commit = "yes"  # type: ignore[assignment]
 
     def handle(self, number: int) -> int:  # type: ignore[override]
@@ -210,7 +210,8 @@ def dispatching(app: Flask, session: Session) -> None:
     jobs.dispatch(Async(), delay=dt.datetime.now(dt.UTC))
     assert_type(jobs.dispatch_many(Send(order, str(n)) for n in range(3)), list[Dispatched])
     assert_type(jobs.after_commit(), AbstractContextManager[None])
-    assert_type(jobs.driver("database"), Driver)
+    driver: Driver = jobs.driver("database")
+    driver.size("default")
     jobs.dispatch("send")  # type: ignore[arg-type]
     jobs.dispatch(Send)  # type: ignore[arg-type]
     jobs.dispatch(Async(), delay="5")  # type: ignore[arg-type]

@@ -137,7 +137,7 @@ def test_a_third_party_driver_receives_its_own_options_unchanged() -> None:
     assert (settings.options, settings.renew) == (options, False)
 
 
-@pytest.mark.parametrize("key", ["PER_PAGE", "API_URL", "ENABLED", "DEFAULT_SORT", "STORAGE", "TIMEOUT", "TITLE"])
+@pytest.mark.parametrize("key", ["PER_PAGE", "API_URL", "ENABLED", "DEFAULT_SORT", "STORAGE", "TITLE"])
 def test_an_app_may_have_its_own_jobs_settings(key: str) -> None:
     assert read({key: "20"}) == read()
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
-from ... import clock, validation
+from ... import clock
 from ...app_state import AppState, BoundConnection
 from ...driver import Driver, Inspectable, Renewable
 from ...errors import CapabilityMissing, ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
@@ -31,9 +31,9 @@ _SEARCHED_JOBS = 1_000
 
 
 def check_app(
-    state: AppState, connections: Sequence[str], *, timeout: float, grace: float | None, with_stores: bool = True
+    state: AppState, connections: Sequence[str], *, timeout: float, grace: float | None = None, with_stores: bool = True
 ) -> list[Finding]:
-    """Check all jobs, and the settings and stores of these connections. `timeout` and `grace` are those of workers."""
+    """Check all jobs, and the settings and stores of these connections. `timeout` is that of the workers."""
     findings = [*check_jobs(state), *check_declared_schedules(state), *check_consumers(state)]
     for name in connections:
         try:
@@ -48,19 +48,20 @@ def check_app(
         if driver.runs_inline:
             continue
         bound = BoundConnection(state, state.connections.settings(name), driver)
-        findings += check_time_limits(bound, timeout=timeout, grace=grace)
-        grace = None  # the same for all connections
+        findings += check_time_limits(bound, timeout=timeout, grace=None)
         if with_stores:
             findings += problems or check_names(state.registry, name, driver)
     return findings
 
 
-def collect_warnings(state: AppState) -> list[Finding]:
-    """Return what works but is probably a mistake. Warnings do not make `flask jobs check` fail."""
+def collect_warnings(state: AppState, *, grace: float | None = None) -> list[Finding]:
+    """Return what works but is probably a mistake, such as a timeout above `grace`. `flask jobs check` still passes."""
     warnings = [*(Finding("settings", message) for message in state.config.warnings()), *check_cron_steps(state)]
     for name, cls in state.registry.jobs().items():
-        messages = (*find_misspellings(cls), *options.find_shadowed(cls))
+        messages = (*find_misspellings(cls), *options.find_shadowed(cls), *options.find_invalid(cls, only_ignored=True))
         warnings += [Finding("options", message, subject=name) for message in messages]
+    for found in check_timeouts(None, job_timeouts(state.registry), retry_after=0, renew=True, grace=grace):
+        warnings.append(Finding("timeout", found.problem, found.advice, found.job))
     return [*warnings, *check_atomic_arguments(state)]
 
 
@@ -88,22 +89,22 @@ def check_jobs(state: AppState) -> Iterator[Finding]:
         checks: dict[str, Callable[[], object]] = {
             "options": partial(options.check, cls),
             "limiter": partial(_check_limiters, state, cls),
+            "queue": partial(options.read_option, cls, "queue"),
+            "connection": partial(_check_connection, state, cls),
         }
-        if isinstance(cls.queue, str):
-            checks["queue"] = partial(validation.queue_name, cls.queue)
-        if isinstance(cls.connection, str):
-            checks["connection"] = partial(state.config.connection, cls.connection)
         for kind, check in checks.items():
             try:
                 check()
             except (ConfigurationError, InvalidArgument) as error:
                 yield Finding(kind, f"The job {name} cannot be dispatched. {error}", subject=name)
+            except Exception:  # the job's own code may need real fields or a request; dispatch checks again
+                continue
 
 
 def check_record_options(state: AppState, connection: str, driver: Driver, *, connect: bool) -> Iterator[Finding]:
     """Check that a connection supports `keep_result` and `atomic` for the jobs that use it by default."""
     for name, cls in state.registry.jobs().items():
-        if (cls.connection or state.config.default) != connection:
+        if (options.read_or_default(cls, "connection") or state.config.default) != connection:
             continue
         try:
             with suppress(InvalidArgument):  # reported by `check_jobs`
@@ -184,6 +185,10 @@ def check_names(registry: Registry, connection: str, driver: Driver) -> Iterator
             problem = f"{jobs} stored as {name!r} in queue {queue} of connection {connection}: no class has this name."
             advice = f"Register the class with aliases=[{name!r}], or delete the jobs with `flask jobs cancel`."
             yield Finding("name", problem, advice, name, connection)
+
+
+def _check_connection(state: AppState, cls: type[Job]) -> None:
+    state.config.connection(options.read_option(cls, "connection"))
 
 
 def _check_limiters(state: AppState, cls: type[Job]) -> None:

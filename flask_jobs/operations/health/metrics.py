@@ -12,6 +12,7 @@ from http import HTTPStatus
 
 from ... import clock
 from ...app_state import BoundConnection
+from ...registry.options import read_or_default
 from ..records.notes import NoteStore
 from ..records.stats import HOUR, MOST_JOBS, Stats, prefetch_limits, read_stats, sum_stats
 from .checks import check_server
@@ -72,9 +73,9 @@ def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
 def expected_series(bound: BoundConnection, queues: Collection[str] | None = None) -> list[tuple[str, str]]:
     """Return the default queue and the name of the connection's registered jobs, optionally only for these queues."""
     pairs = [
-        (cls.queue if isinstance(cls.queue, str) else bound.settings.queue, name)
+        (read_or_default(cls, "queue") or bound.settings.queue, name)
         for name, cls in bound.state.registry.jobs().items()
-        if (cls.connection or bound.state.config.default) == bound.name
+        if (read_or_default(cls, "connection") or bound.state.config.default) == bound.name
     ]
     return [pair for pair in pairs if queues is None or pair[0] in queues][:MOST_JOBS]
 

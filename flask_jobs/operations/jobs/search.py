@@ -12,6 +12,7 @@ from ... import validation
 from ...app_state import BoundConnection
 from ...driver import Inspectable, StoresFailedJobs
 from ...envelope import Envelope
+from ...registry.options import read_or_default
 from ...serializer.codec import JSON
 from ...serializer.describing import has_value
 from ...serializer.metadata import display_name, read_metadata
@@ -185,7 +186,7 @@ def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str
     if not queues or not isinstance(driver, Inspectable):
         return {}
     known = {bound.settings.queue, *driver.queues(), *served_queues(read_heartbeats(driver))}
-    known |= {cls.queue for cls in bound.state.registry.jobs().values() if isinstance(cls.queue, str)}
+    known |= {read_or_default(cls, "queue") for cls in bound.state.registry.jobs().values()} - {None}
     failed = driver if isinstance(driver, StoresFailedJobs) else None
     found = {}
     for queue in queues:

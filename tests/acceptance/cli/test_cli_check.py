@@ -48,6 +48,7 @@ def test_a_name_that_two_classes_have_is_a_finding(shop: Any) -> None:
     assert "Give one of them another name." in result.stdout
 
 
+@pytest.mark.filterwarnings("ignore:Job 'billing.send'")
 def test_jobs_that_no_dispatch_would_take_are_findings(shop: Any) -> None:
     jobs = Jobs()
     jobs.limiter("letters", lambda job: Limit.per_minute(30))
@@ -69,22 +70,21 @@ def test_jobs_that_no_dispatch_would_take_are_findings(shop: Any) -> None:
     for problem in (
         "Send.timeout must be a finite number of seconds, 0 or more.",
         "There is no limiter 'leters'. Did you mean 'letters'?",
-        "'a b' is not a valid queue name",
+        "Send.queue: 'a b' is not a valid queue name",
         "There is no connection 'redsi'",
     ):
         assert f"The job billing.send cannot be dispatched. {problem}" in result.stdout
 
 
-def test_time_limits_are_compared_with_leases_and_with_the_grace_of_a_stop(shop: Any) -> None:
+def test_time_limits_are_compared_with_leases(shop: Any) -> None:
     jobs = Jobs()
     jobs.register("video.convert")(type("Convert", (Job,), {"timeout": 100}))
     app = app_with(jobs, shop.folder, JOBS_CONNECTIONS={"database": {"renew": False}})
 
-    lease, stop = checked(app).stdout.splitlines()
+    lease = checked(app).stdout.splitlines()[0]
     intended = checked(app, "--grace", "30", "--timeout", "0").stdout.splitlines()
 
     assert lease.startswith("video.convert allows a run time of 100 s, but retry_after is 90 s, and renew is off")
-    assert stop.startswith("video.convert may run for 100 s, but a shutdown interrupts running jobs after 30 s")
     assert [line.split(",")[0] for line in intended] == [
         "--timeout allows unlimited run time",
         "video.convert allows a run time of 100 s",
@@ -133,13 +133,14 @@ def test_a_store_that_is_away_is_a_finding_unless_it_is_left_out(shop: Any) -> N
     assert without == {"connections": ["database", "redis"], "findings": []}
 
 
+@pytest.mark.filterwarnings("ignore:Job 'video.convert'")
 def test_a_worker_says_the_same_at_its_start(shop: Any, caplog: pytest.LogCaptureFixture) -> None:
     jobs = Jobs()
-    jobs.register("video.convert")(type("Convert", (Job,), {"timeout": 100, "queue": "video", "prefetch": 7}))
-    app = app_with(jobs, shop.folder)
+    jobs.register("video.convert")(type("Convert", (Job,), {"queue": "video", "prefetch": 7}))
+    app = app_with(jobs, shop.folder, JOBS_TIMEOUT=100)
 
     result = app.test_cli_runner().invoke(jobs_cli, ["work", "--once", "--queue", "vidoe"])
-    findings = checked(app).stdout.splitlines()
+    findings = checked(app).stdout.replace("Warning: ", "").splitlines()
 
     assert result.exit_code == 0
     assert "There are no jobs in queue 'vidoe'. Did you mean 'video'?" in result.stderr

@@ -220,8 +220,11 @@ def test_an_uncommitted_write_neither_blocks_the_result_nor_is_committed(shop, j
 
 @pytest.mark.parametrize("options", [{"keep_result": 0}, {"keep_result": True}, {"atomic": "yes"}])
 def test_invalid_options_are_refused(jobs, options):
+    with pytest.warns(UserWarning, match=next(iter(options))):
+        task = jobs.task("invalid", **options)(lambda: None)
+
     with pytest.raises(InvalidArgument, match=next(iter(options))):
-        jobs.dispatch(jobs.task("invalid", **options)(lambda: None)())
+        jobs.dispatch(task())
 
 
 def test_fields_named_like_the_options_remain_fields(shop, jobs, caplog):

@@ -246,6 +246,7 @@ def test_a_task_is_unique_by_a_function_of_its_arguments(queued: Stage) -> None:
         ({"unique": True, "unique_id": lambda self: None}, "unique_id.* not NoneType"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:Job 'odd'")
 def test_what_cannot_be_a_key_is_refused_at_dispatch(stage: Stage, options: Any, complaint: str) -> None:
     cls = type("Odd", (Job,), {**options, "handle": lambda self: None})
 

@@ -1,0 +1,183 @@
+"""Job options are validated at registration, and no option keeps a worker from starting."""
+
+from __future__ import annotations
+
+import datetime as dt
+import functools
+from typing import Any
+
+import pytest
+from flask import current_app, request
+from werkzeug.local import LocalProxy
+
+from flask_jobs import InvalidArgument, Job, Jobs, TaskOptions, WithoutOverlapping
+from flask_jobs.cli import jobs_cli
+from tests.support.apps import Note, Shop, note
+
+INVALID = {
+    "max_attempts": "5",
+    "max_exceptions": 0,
+    "max_releases": -1,
+    "max_interruptions": 1.5,
+    "timeout": "10m",
+    "fail_on_timeout": "yes",
+    "prefetch": 2,
+    "backoff": [],
+    "retry_until": "tomorrow",
+    "unique": "always",
+    "unique_for": 0,
+    "partition_stops": "yes",
+    "delete_when_missing": "yes",
+    "queue": ["mail"],
+    "connection": ["redis"],
+    "expires": "never",
+    "keep_result": True,
+    "atomic": "per row",
+}
+LATER_OPTIONS = {"expires": 5, "keep_result": 5, "atomic": True}
+
+
+class ClassProperty:
+    def __get__(self, job: object, owner: type) -> object:
+        return request.args["value"]
+
+
+def job_with(**members: Any) -> type[Job]:
+    return type("Export", (Job,), {"handle": lambda self: note("export"), **members})
+
+
+def invoke(shop: Shop, *words: str) -> Any:
+    return shop.app.test_cli_runner().invoke(jobs_cli, words, catch_exceptions=False)
+
+
+def assert_worker_runs_other_jobs(shop: Shop) -> None:
+    shop.jobs.dispatch(Note("other"))
+
+    assert invoke(shop, "work", "--once").exit_code == 0
+    assert shop.noted == ["other"]
+
+
+@pytest.mark.parametrize(("option", "value"), INVALID.items())
+def test_an_invalid_option_warns_at_registration_and_fails_only_its_own_dispatch(
+    jobs_shop: Shop, option: str, value: object
+) -> None:
+    with pytest.warns(UserWarning, match=rf"Job 'reports.export': export\.{option}\b") as warned:
+
+        @jobs_shop.jobs.task("reports.export", **{option: value})
+        def export() -> None: ...
+
+    assert [each.filename for each in warned] == [__file__]
+    with pytest.raises(InvalidArgument, match=rf"export\.{option}\b"):
+        jobs_shop.jobs.dispatch(export())
+    assert f"reports.export cannot be dispatched. export.{option}" in invoke(jobs_shop, "check").output
+    assert_worker_runs_other_jobs(jobs_shop)
+
+
+def test_an_invalid_option_that_dispatches_override_or_accept_only_warns(jobs_shop: Shop) -> None:
+    with pytest.warns(UserWarning, match="Export.(queue|after_commit)") as warned:
+        export = jobs_shop.jobs.register("export")(job_with(queue="not valid", after_commit=1))
+
+    assert jobs_shop.jobs.dispatch(export(), queue="default")
+    assert len(warned) == 2
+
+
+@pytest.mark.parametrize(
+    "computed",
+    [property(lambda self: 1), functools.cached_property(lambda self: 1)],
+    ids=["property", "cached_property"],
+)
+def test_computed_options_keep_no_worker_from_starting(jobs_shop: Shop, computed: object) -> None:
+    export = job_with()
+    for option in INVALID:
+        setattr(export, option, computed)
+    jobs_shop.jobs.register("export")(export)
+
+    assert invoke(jobs_shop, "check").exit_code == 0
+    assert_worker_runs_other_jobs(jobs_shop)
+
+
+def test_a_class_property_that_needs_a_request_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
+    options = INVALID.keys() - {"queue", "connection"}
+    jobs_shop.jobs.register("export")(job_with(**dict.fromkeys(options, ClassProperty())))
+
+    assert invoke(jobs_shop, "check").exit_code == 0
+    assert_worker_runs_other_jobs(jobs_shop)
+
+
+def test_a_timedelta_as_timeout_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.register("export")(job_with(timeout=dt.timedelta(minutes=10)))
+
+    assert_worker_runs_other_jobs(jobs_shop)
+
+
+def test_a_read_only_property_for_a_constructor_argument_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
+    @jobs_shop.jobs.register("export")
+    class Export(Job):
+        timeout = property(lambda self: self.seconds)
+
+        def __init__(self, timeout: float) -> None:
+            self.seconds = timeout
+
+        def middleware(self) -> list[Any]:
+            return [WithoutOverlapping()]
+
+    assert_worker_runs_other_jobs(jobs_shop)
+
+
+def test_registration_does_not_evaluate_a_proxy() -> None:
+    Jobs().register("export")(job_with(timeout=LocalProxy(lambda: current_app.config["SECONDS"])))
+
+
+def test_the_typed_options_are_those_that_a_task_accepts() -> None:
+    with pytest.raises(InvalidArgument) as raised:
+        Jobs().task("export", unknown=1)
+
+    assert set(str(raised.value).partition("The choices are ")[2].rstrip(".").split(", ")) == set(
+        TaskOptions.__annotations__
+    )
+
+
+def assert_runs_as_a_plain_job(shop: Shop, job: Job) -> None:
+    with shop.jobs.fake() as queue:
+        shop.jobs.dispatch(job)
+        queue.travel(60)
+        queue.drain()
+
+    assert shop.noted == ["export"]
+    assert shop.state.records.options_of("export") is None
+
+
+@pytest.mark.parametrize(("name", "value"), LATER_OPTIONS.items())
+def test_a_class_attribute_that_is_a_constructor_argument_is_not_an_option(
+    jobs_shop: Shop, name: str, value: object
+) -> None:
+    constructors = {
+        "expires": lambda self, expires=None: None,
+        "keep_result": lambda self, keep_result=None: None,
+        "atomic": lambda self, *, atomic=None: None,
+    }
+    base = job_with(__init__=constructors[name], **{name: value})
+    export = type("Export", (base,), {"__init__": lambda self, **arguments: base.__init__(self, **arguments)})
+
+    assert_runs_as_a_plain_job(jobs_shop, jobs_shop.jobs.register("export")(export)())
+    assert invoke(jobs_shop, "check").output == "No problems found.\n"
+
+
+@pytest.mark.parametrize("name", LATER_OPTIONS)
+def test_a_class_attribute_that_is_invalid_for_a_later_option_is_ignored_with_a_warning(
+    jobs_shop: Shop, name: str
+) -> None:
+    with pytest.warns(UserWarning, match=rf"Job 'export': Export\.{name} .* ignored"):
+        export = jobs_shop.jobs.register("export")(job_with(**{name: INVALID[name]}))
+    checked = invoke(jobs_shop, "check")
+
+    assert_runs_as_a_plain_job(jobs_shop, export())
+    assert (checked.exit_code, checked.output.startswith(f"Warning: Export.{name} ")) == (0, True)
+
+
+def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: Shop) -> None:
+    task = jobs_shop.jobs.task("export", keep_result=60)(lambda keep_result: keep_result)
+    dispatched = jobs_shop.jobs.dispatch(task("value"))
+    jobs_shop.jobs.work_one()
+
+    assert jobs_shop.jobs.find_job(dispatched).value == "value"
