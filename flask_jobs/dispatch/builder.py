@@ -190,9 +190,9 @@ class EnvelopeBuilder:
         require_body(job)
         # Only the displayed text of a key is redacted. Stores compare a hash of the real key.
         redactor = serializer.redactor(Envelope(id_, name, queue, body)) if job.sensitive else None
-        if (key := unique_key_of(job, name, redactor or str)) is not None:
+        if job.unique:  # validated above; spares plain jobs two calls
             connection.require_keys()
-            ties = replace(ties or Ties(), key=key)
+            ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str))
         if (partition := partition_of(job, queue, redactor or str)) is not None:
             connection.require_partitions()
             ties = replace(ties or Ties(), partition=partition)
@@ -212,8 +212,8 @@ def _require_order(push: Push) -> Push:
 
 def _own_expiry(job: Job) -> When | None:
     """Return the job's `expires`. An instance attribute of that name is an ordinary field."""
-    is_option = hasattr(type(job), "expires") and "expires" not in getattr(job, "__dict__", ())
-    return class_expiry(type(job)) if is_option else None
+    expires = class_expiry(type(job))
+    return None if expires is None or "expires" in getattr(job, "__dict__", ()) else expires
 
 
 def _expiry_option(expires: When | None, due: When, connection: NamedConnection) -> Metadata:

@@ -259,6 +259,8 @@ def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
 
 def deadline(job: Job) -> When | None:
     """Return the instant after which no further attempt starts, to be stored at dispatch; None if there is none."""
+    if job.retry_until is None:  # the common case, without a call
+        return None
     value: When | Callable[[], object] | None = read_option(job, "retry_until")
     if not callable(value):
         return value
