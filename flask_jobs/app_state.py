@@ -55,7 +55,7 @@ from .pushes import Push, Pushed
 from .records.checkpoints import Checkpoints, Simulation
 from .records.service import AppRecords
 from .registry.consumers import Message
-from .registry.options import record_options
+from .registry.options import read_or_default, record_options
 from .registry.registry import Registry
 from .registry.schedules import Schedule
 from .scheduling.scheduler import LOOK_EVERY, ScheduleKeeper
@@ -164,7 +164,7 @@ class AppState:
 
         The others exist by default and may never be used.
         """
-        by_jobs = {cls.connection for cls in self.registry.jobs().values() if isinstance(cls.connection, str)}
+        by_jobs = {read_or_default(cls, "connection") for cls in self.registry.jobs().values()}
         used = [name for name in self.config.named | by_jobs if name in self.config.connections]
         stored = [name for name in used if self.config.connections[name].driver not in config.WITHOUT_STORE]
         return sorted(stored, key=lambda name: (name != self.config.default, name))
@@ -380,7 +380,7 @@ class AppState:
         )
 
     def _declared_queues(self) -> set[str]:
-        return {cls.queue for cls in self.registry.jobs().values() if isinstance(cls.queue, str)}
+        return {read_or_default(cls, "queue") for cls in self.registry.jobs().values()} - {None}
 
     def _consumer(self, connection: str, queue: str) -> Consumer | None:
         task = self.registry.consumers.find(queue, connection, self.config.default)

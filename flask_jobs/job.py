@@ -174,7 +174,7 @@ class ConsumerOptions(TypedDict, total=False):
     max_releases: int | None
     max_interruptions: int | None
     after_commit: bool | None
-    unique: bool | Literal["until_finished", "until_processing"]
+    unique: bool | Literal["until_finished", "until_processing"] | str  # str admits a value from a variable
     unique_for: Duration | None
     partition_stops: bool
     delete_when_missing: bool | None

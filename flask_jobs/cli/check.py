@@ -46,11 +46,10 @@ def check(
     except JobsError as error:  # the app cannot be made with these names or settings
         findings = [Finding("settings", str(error))]
     else:
-        limit = None if is_given("grace") else grace
-        findings = check_app(state, connections, timeout=timeout, grace=limit, with_stores=not no_store)
+        findings = check_app(state, connections, timeout=timeout, with_stores=not no_store)
         if is_given("timeout"):
             findings += check_grace(timeout, grace)
-        warnings += collect_warnings(state)
+        warnings += collect_warnings(state, grace=grace if connections and not is_given("grace") else None)
         if not no_store:
             broken = {found.connection for found in findings if found.kind in ("settings", "store")}
             warnings += _check_brokers(state, [name for name in connections if name not in broken])

@@ -15,6 +15,7 @@ from werkzeug.local import LocalProxy
 from ..errors import InvalidArgument, UnknownJob
 from ..events import OWN_SIGNALS, worker_idle
 from ..job import Task
+from ..registry.options import read_or_default
 from ..registry.registry import Registry
 from .results import Options
 
@@ -120,7 +121,7 @@ class _Listener:
     def _would_outlive_a_trial(self, state: AppState, facts: Mapping[str, object]) -> bool:
         """Whether this would store a job about a job of `Jobs.run`, which is not stored and cannot be found."""
         is_trial = _is_own(self.signal) and facts.get("job_id") in state.trial_ids
-        return is_trial and state.connections.stores(self._task.job.connection, [self._task.job])
+        return is_trial and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
 
     def _check(self, facts: Mapping[str, object]) -> None:
         if self._taken.sender in facts:

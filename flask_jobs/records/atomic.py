@@ -13,6 +13,7 @@ from ..dispatch.write_tracker import WriteTracker
 from ..driver import Driver, WritesRecordsWithin
 from ..errors import CheckpointError, ConfigurationError, InvalidArgument
 from ..job import Job
+from ..registry.options import read_or_default
 from ..serializer.annotations import annotated_classes
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ class AtomicRequirements:
     def find_other_binds(self, cls: type[Job]) -> list[str]:
         """Return the annotated arguments whose rows are in a database that the job's commit cannot cover."""
         state, session = self._state, self._state.sessions.current()
-        engines = self._faked_engines(state.config.connection(cls.connection))
+        engines = self._faked_engines(state.config.connection(read_or_default(cls, "connection")))
         models = {field: model for field, model in annotated_classes(cls) if state.registry.model_of(model)}
         return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
 

@@ -28,7 +28,7 @@ from ..ids import new_id
 from ..job import Job, require_job
 from ..pushes import Push
 from ..records.checkpoints import Simulation
-from ..registry.options import WorkerDefaults, check, deadline
+from ..registry.options import WorkerDefaults, check, deadline, read_option
 from ..serializer.metadata import JobTick
 from ..serializer.records import RecordData
 from ..ticks import UTC
@@ -92,11 +92,11 @@ class Result:
         if not isinstance(self.outcome, Skipped):
             self._fail(f"was not skipped: {self}")
 
-    def assert_released(self, delay: float | timedelta | None = None, *, delta: float = 0.5) -> None:
+    def assert_released(self, delay: float | timedelta | None = None, *, delta: float | timedelta = 0.5) -> None:
         """Assert that the job was released and, if `delay` is given, that it is due then, within `delta` seconds."""
         if self.delay is None:
             self._fail(f"was not released: {self}")
-        if delay is not None and abs(self.delay - as_seconds(delay, what="delay")) > delta:
+        if delay is not None and abs(self.delay - as_seconds(delay, what="delay")) > as_seconds(delta, what="delta"):
             self._fail(f"was released for {self.delay:g} s, not {delay}: {self}")
 
     def assert_failed(self) -> None:
@@ -229,12 +229,12 @@ def run_once(
     state.check_limiters(job)
     if count(attempt_number, what="attempt") == 0:
         raise InvalidArgument("attempt must be 1 or more: 1 is the first attempt.")
-    settings = state.connections.settings(job.connection)
+    settings = state.connections.settings(read_option(job, "connection"))
     tick = None if scheduled_for is None else _tick(scheduled_for, state.config.timezone)
     name, body = state.serializer.encode(job, tick=tick)
     driver = MemoryDriver(retry_after=settings.retry_after)
     state.records.check(type(job), settings, driver)
-    envelope = Envelope(new_id(), name, job.queue or settings.queue, body)
+    envelope = Envelope(new_id(), name, read_option(job, "queue") or settings.queue, body)
     driver.push([Push(envelope, retry_until=deadline(job))])
     reservation = driver.pop([envelope.queue], new_id(), Room()).reservations[0]
     counters = replace(reservation.counters, attempts=attempt_number, errors=attempt_number - 1)

@@ -145,6 +145,7 @@ DURATIONS: dict[str, Use] = {
     "ThrottlesExceptions.backoff()": lambda jobs, value: vars(ThrottlesExceptions().backoff(value)),
     "assert_pushed_in(seconds)": lambda jobs, value: assert_pushed_in(jobs, value, 1),
     "assert_pushed_in(delta)": lambda jobs, value: assert_pushed_in(jobs, 100, value),
+    "assert_released(delta)": lambda jobs, value: jobs.run(register(jobs, backoff=1)()).assert_released(9, delta=value),
     "travel": travel,
     "JOBS_LATE_AFTER": lambda jobs, value: new_jobs(JOBS_LATE_AFTER=value)[0].extensions["flask_jobs"].config,
     "JOBS_LATE_AFTER by queue": lambda jobs, value: (

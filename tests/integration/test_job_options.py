@@ -97,8 +97,7 @@ def test_computed_options_keep_no_worker_from_starting(jobs_shop: Shop, computed
 
 
 def test_a_class_property_that_needs_a_request_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
-    options = INVALID.keys() - {"queue", "connection"}
-    jobs_shop.jobs.register("export")(job_with(**dict.fromkeys(options, ClassProperty())))
+    jobs_shop.jobs.register("export")(job_with(**dict.fromkeys(INVALID, ClassProperty())))
 
     assert invoke(jobs_shop, "check").exit_code == 0
     assert_worker_runs_other_jobs(jobs_shop)

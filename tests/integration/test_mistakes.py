@@ -56,10 +56,13 @@ def test_check_ignores_keys_of_the_app(open_shop: Callable[..., Shop], config: d
     assert check(open_shop(**config)).output == "No problems found.\n"
 
 
-def test_check_passes_for_a_timeout_above_the_default_grace(jobs_shop: Shop) -> None:
+def test_check_only_warns_of_a_timeout_above_the_default_grace(jobs_shop: Shop) -> None:
     jobs_shop.jobs.task("billing.send-invoice", timeout=60)(lambda: None)
 
-    assert check(jobs_shop).exit_code == 0
+    result = check(jobs_shop)
+
+    assert result.exit_code == 0
+    assert result.output.startswith("Warning: billing.send-invoice may run for 60 s")
 
 
 def test_a_schedule_declared_in_a_view_warns(open_shop: Callable[..., Shop]) -> None:

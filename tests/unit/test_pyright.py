@@ -14,7 +14,6 @@ TYPING = Path(__file__).parents[1] / "typing"
 
 @pytest.mark.slow
 def test_pyright_reports_exactly_the_lines_marked_as_wrong(tmp_path: Path) -> None:
-    pytest.importorskip("basedpyright")
     source = (TYPING / "options.py").read_text()
     (tmp_path / "options.py").write_text(source)
     config = {"typeCheckingMode": "standard", "enableTypeIgnoreComments": False, "extraPaths": [str(TYPING.parents[1])]}

@@ -31,7 +31,7 @@ _SEARCHED_JOBS = 1_000
 
 
 def check_app(
-    state: AppState, connections: Sequence[str], *, timeout: float, grace: float | None = None, with_stores: bool = True
+    state: AppState, connections: Sequence[str], *, timeout: float, with_stores: bool = True
 ) -> list[Finding]:
     """Check all jobs, and the settings and stores of these connections. `timeout` is that of the workers."""
     findings = [*check_jobs(state), *check_declared_schedules(state), *check_consumers(state)]
