@@ -74,7 +74,7 @@ class NewerVersion(UnrebuildableJob):
 
 
 class ModelNotFound(JobsError):
-    """A database row that the job refers to no longer exists. A retry would not help.
+    """A database row that the job refers to was deleted, or is hidden by a query filter. A retry would not help.
 
     `quietly`: the model is registered with ``delete_when_missing``, so the job ends without failing.
     """

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import decimal
+import math
 import re
 import uuid
 from collections.abc import Callable, Collection, Mapping
@@ -43,6 +44,19 @@ class Reference(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.model}#{','.join(map(str, self.identity))}"
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnValue:
+    """A part of a primary key as its column type passes it to the database, such as the name of an enum member.
+
+    It has its own tag, because earlier releases would report the row as deleted if they read the bare value.
+    """
+
+    value: object
+
+    def __str__(self) -> str:
+        return str(self.value)
 
 
 class References(Protocol):
@@ -127,6 +141,25 @@ def write_split_text(text: str) -> JSON:
 def write_int(value: int) -> JSON:
     """Return an integer of any size."""
     return value if -MAX_PLAIN_INT <= value < MAX_PLAIN_INT else {"$int": f"{value:x}"}
+
+
+def write_key_part(value: Any) -> JSON:
+    """Return a part of a primary key. Codecs do not apply, and a subclass of a scalar is stored as its base class."""
+    if isinstance(value, ColumnValue):
+        return {"$column": write_key_part(value.value)}
+    if kind := next(filter(None, map(SCALARS_BY_CLASS.get, type(value).__mro__)), None):
+        return {kind.tag: kind.write(value)}
+    if isinstance(value, float) and not math.isfinite(value):
+        raise InvalidValue("has a primary key that is infinite or not a number.")
+    return write_int(value) if isinstance(value, int) else value
+
+
+def read_key_part(raw: JSON) -> Any:
+    """Reverse `write_key_part`. Raises one of `READ_ERRORS` for invalid data."""
+    if not isinstance(raw, dict):
+        return raw
+    ((tag, stored),) = raw.items()
+    return SCALAR_READERS[tag](stored)
 
 
 def _read_split_text(raw: JSON) -> str:
@@ -252,9 +285,12 @@ SCALAR_TYPES = (
 SCALARS_BY_CLASS = {unfrozen(kind.cls): kind for kind in SCALAR_TYPES}
 """The tagged types without parts, by their exact class."""
 
+SCALAR_CLASSES = frozenset({bool, int, float, str, *SCALARS_BY_CLASS})
+
 SCALAR_READERS: dict[str, Callable[[Any], object]] = {
     "$str": _read_split_text,
     "$int": _read_int,
+    "$column": lambda raw: ColumnValue(read_key_part(raw)),
     **{kind.tag: kind.read for kind in SCALAR_TYPES},
 }
 """The functions that read values without parts, by tag."""

@@ -11,7 +11,7 @@ from ..job import rebuild
 from ..registry.registry import Registry, ValueCodec
 from . import pydantic_models
 from .annotations import Annotations, Scope
-from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, path_step
+from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, path_step, read_key_part
 
 _DEPTH = 2 * DEPTH
 """The nesting limit for stored data. Twice the limit for encoding, because older releases may have counted levels
@@ -181,16 +181,9 @@ def _reference_or_unfit(raw: JSON) -> Reference:
 
 def _reference(raw: JSON) -> Reference:
     name, identity = _pair(raw)
-    reference = Reference(_text(name), tuple(_part(part) for part in _list(identity)))
+    reference = Reference(_text(name), tuple(map(read_key_part, _list(identity))))
     hash(reference)
     return reference
-
-
-def _part(raw: JSON) -> Any:
-    if isinstance(raw, dict):
-        ((tag, stored),) = raw.items()
-        return SCALAR_READERS[tag](stored)
-    return raw
 
 
 def _named(name: JSON, candidates: Iterable[type]) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS
+from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, read_key_part
 
 CHARACTERS = 300
 """The number of characters of a value that are shown."""
@@ -58,7 +58,7 @@ def _has_value(raw: JSON, path: Sequence[str], text: str, depth: int) -> bool:
     stored: JSON = raw.get(tag)
     if tag == "$model":
         name, identity = stored
-        key = ",".join(str(part) for part in identity)
+        key = ",".join(str(read_key_part(part)) for part in identity)
         return not path and text in (key.lower(), f"{name}#{key}".lower())
     if tag in ("$enum", "$codec", "$data"):
         return _has_value(stored[1], path, text, depth + 1)

@@ -21,12 +21,14 @@ from .annotations import RETURN, Annotations, Scope
 from .codec import (
     DEPTH,
     JSON,
+    SCALAR_CLASSES,
     SCALARS_BY_CLASS,
     InvalidValue,
     References,
     is_plain,
     path_step,
     write_int,
+    write_key_part,
     write_split_text,
 )
 from .datetimes import unfrozen
@@ -106,7 +108,9 @@ class Encoder:
         except Exception as error:  # functions of the application, which may raise anything
             cause = error
         # For example, a codec for `date` must not break `datetime`.
-        is_native = cls in _SCALARS or issubclass(cls, Enum | LocalProxy) or cls.__module__.startswith("sqlalchemy.")
+        is_native = (
+            cls in SCALAR_CLASSES or issubclass(cls, Enum | LocalProxy) or cls.__module__.startswith("sqlalchemy.")
+        )
         if (is_native and not issubclass(cls, PurePath)) or dataclasses.is_dataclass(cls):
             return None
         raise InvalidValue(
@@ -120,7 +124,7 @@ class Encoder:
         except (NotRegistered, UnserializableJob) as error:
             raise InvalidValue(str(error), type(error)) from error
         if reference is not None:
-            return {"$model": [reference.model, [self._value(part, DEPTH, scope) for part in reference.identity]]}
+            return {"$model": [reference.model, [write_key_part(part) for part in reference.identity]]}
         if dataclasses.is_dataclass(value) and not isinstance(value, type):
             return self._dataclass(type(value), attributes_of(value), depth, scope)
         if pydantic_models.is_supported(type(value)):
@@ -186,7 +190,7 @@ class Encoder:
 
     def _key(self, key: object, depth: int, scope: Scope) -> JSON:
         cls: type = unfrozen(type(key))
-        if key is None or cls in _SCALARS or isinstance(key, Enum) or self._registry.base_codec_of(cls):
+        if key is None or cls in SCALAR_CLASSES or isinstance(key, Enum) or self._registry.base_codec_of(cls):
             return self._value(key, depth, scope)
         raise InvalidValue(
             f"is a key of type {cls.__qualname__}; a key must be a scalar value, such as a string, a number or an "
@@ -261,8 +265,6 @@ _WRITERS: dict[type, Callable[[Encoder, Any, int, Scope], JSON]] = {
     frozenset: Encoder._frozenset,
 }
 
-_SCALARS = frozenset({bool, int, float, str, *SCALARS_BY_CLASS})
-
 
 def _proxied_object(proxy: LocalProxy[Any]) -> object:
     try:
@@ -280,7 +282,7 @@ def _value_leads_back(value: Enum) -> bool:
 
 def _unsupported_type(value: object) -> str:
     cls: type = type(value)
-    near = next((c for c in cls.__mro__[1:] if c in _SCALARS or c in _WRITERS), None)
+    near = next((c for c in cls.__mro__[1:] if c in SCALAR_CLASSES or c in _WRITERS), None)
     if near is not None:
         convert = f"Pass {near.__name__}(...)" if near.__module__ == "builtins" else "Convert it"
         said = f"is of type {cls.__qualname__}, and would be restored as a plain {near.__name__}"

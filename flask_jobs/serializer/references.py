@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
@@ -15,11 +15,14 @@ from sqlalchemy.orm.attributes import set_committed_value
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
 from .codec import Reference
+from .keys import from_stored, to_stored
 
 VALUES = 500
 """The largest number of key values in one query. Every database accepts this many."""
 
 _KEY = "flask_jobs_key"
+
+_Key = tuple[Any, ...]
 
 _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
@@ -37,7 +40,7 @@ class ModelReferences:
     def identify(self, value: object) -> Reference | None:
         """Return the reference to a row, or None if the value is not an instance of a mapped class.
 
-        Reads no attributes of the instance, so the call loads nothing and accepts detached instances.
+        The call loads nothing, and accepts detached instances.
         """
         mapper = _mapper(type(value))
         if mapper is None:
@@ -48,15 +51,25 @@ class ModelReferences:
             raise UnserializableJob(
                 f"is a deleted {mapper.class_.__qualname__}; its row will not exist when the job runs."
             )
-        if state.identity is None:
+        identity = _current_identity(state)
+        if identity is None:
             raise UnserializableJob(
                 f"is a new {mapper.class_.__qualname__} without an identity: add it to the session and flush() or "
-                "commit() it before the dispatch."
+                "commit() it before the dispatch. During a flush, dispatch from `after_insert` or a later event."
             )
-        return Reference(model.name, tuple(state.identity))
+        try:
+            key = _convert(to_stored, identity, mapper, lambda: state.session or self._session())
+        except Exception as error:  # a column type of the application may raise anything
+            raise UnserializableJob(
+                f"is a {mapper.class_.__qualname__} whose primary key cannot be stored. Give its column a "
+                "TypeDecorator that converts the value to a string or number."
+            ) from error
+        return Reference(model.name, key)
 
     def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load all rows, with one query for each model, or for each `VALUES` key values.
+
+        Each key that this query does not return in the same form is then looked up separately.
 
         The rows are read from the primary server and belong to the session. The call ends the transaction that reads
         them, unless the application had begun the transaction.
@@ -68,7 +81,7 @@ class ModelReferences:
         if missing and not stand_ins:
             raise _not_found(missing)
         for reference, model in missing.items():
-            rows[reference] = _stand_in(model, reference)
+            rows[reference] = _stand_in(model, self._key_of(reference))
             self._session().add(rows[reference])
         return rows
 
@@ -77,17 +90,25 @@ class ModelReferences:
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
         """Return the rows that exist, and a detached object with only the key for each one that is gone."""
         rows, missing = self._load(wanted)
-        return rows, {reference: _stand_in(model, reference) for reference, model in missing.items()}
+        return rows, {reference: _stand_in(model, self._key_of(reference)) for reference, model in missing.items()}
 
     def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but replace what the session has already read of these rows. Unflushed changes are kept."""
         session = self._session()
         is_open = session.in_transaction()
         known = {reference: row for reference in wanted if (row := self._find_in(session, reference)) is not None}
-        for row in known.values():
-            if unchanged := sa.inspect(row, raiseerr=True).unmodified:
-                session.expire(row, unchanged)
+        _expire_unchanged(session, known.values())
+        held = set(session.identity_map.keys()) if len(known) < len(wanted) else set()
         rows, missing = self._load(wanted, is_open=is_open)
+        # Only the query reveals that the session already held a row under another form of its key.
+        stale = {
+            reference: row
+            for reference, row in rows.items()
+            if row is not known.get(reference) and sa.inspect(row, raiseerr=True).identity_key in held
+        }
+        _expire_unchanged(session, stale.values())
+        missing |= self._load(stale, is_open=is_open)[1]
+        known |= stale
         # A filter that was turned on meanwhile, such as for soft deletion, hides a row from queries but not from this.
         for reference in [reference for reference in missing if reference in known]:
             with suppress(exc.InvalidRequestError), _reading_from_the_primary(session):
@@ -101,8 +122,22 @@ class ModelReferences:
         return rows
 
     def _find_in(self, session: Session, reference: Reference) -> Any:
-        mapper = _mapper(self._registry.model_named(reference.model).cls)
-        return mapper and session.identity_map.get(mapper.identity_key_from_primary_key(reference.identity))
+        mapper = _mapper_of(self._registry.model_named(reference.model))
+        return session.identity_map.get(mapper.identity_key_from_primary_key(self._key_of(reference)))
+
+    def _key_of(self, reference: Reference) -> _Key:
+        """Return the primary key as `session.get()` takes it."""
+        model = self._registry.model_named(reference.model)
+        mapper = _mapper_of(model)
+        if len(reference.identity) != len(mapper.primary_key):
+            raise UnrebuildableJob(
+                f"A stored reference to {model.name!r} has {len(reference.identity)} key columns, its table has "
+                f"{len(mapper.primary_key)}."
+            )
+        try:
+            return _convert(from_stored, reference.identity, mapper, self._session)
+        except Exception as error:  # a column type of the application may raise anything
+            raise _key_mismatch(model) from error
 
     def _load(
         self, wanted: Collection[Reference], *, is_open: bool = False
@@ -116,9 +151,9 @@ class ModelReferences:
         with _reading_from_the_primary(session):
             for name in sorted({reference.model for reference in wanted}):
                 model = self._registry.model_named(name)
-                references = [reference for reference in wanted if reference.model == name]
-                rows |= _load_model(session, model, references, is_open=is_open)
-                missing |= {reference: model for reference in references if reference not in rows}
+                keys = {reference: self._key_of(reference) for reference in wanted if reference.model == name}
+                rows |= _load_model(session, model, keys, is_open=is_open)
+                missing |= {reference: model for reference in keys if reference not in rows}
         if is_ours:
             _end_transaction(session)
         return rows, missing
@@ -172,23 +207,55 @@ def _mapper(cls: type) -> Mapper[Any] | None:
     return mapper if isinstance(mapper, Mapper) else None
 
 
-def _load_model(
-    session: Session, model: Model, references: Sequence[Reference], *, is_open: bool
-) -> dict[Reference, object]:
+def _mapper_of(model: Model) -> Mapper[Any]:
     mapper = _mapper(model.cls)
     if mapper is None:
         raise UnrebuildableJob(f"{model.cls.__qualname__}, registered as {model.name!r}, is not a mapped class.")
-    keys = mapper.primary_key
-    for reference in references:
-        if len(reference.identity) != len(keys):
-            raise UnrebuildableJob(
-                f"A stored reference to {model.name!r} has {len(reference.identity)} key columns, its table has "
-                f"{len(keys)}."
-            )
+    return mapper
+
+
+def _current_identity(state: InstanceState[Any]) -> _Key | None:
+    """Return the primary key, including one that the running flush writes: `identity` changes only after its events."""
+    if state.session is None or not state.session._flushing:
+        return state.identity
+    names = [state.mapper.get_property_by_column(column).key for column in state.mapper.primary_key]
+    key = tuple(map(state.dict.get, names, state.identity or [None] * len(names)))
+    return state.identity if any(part is None for part in key) else key
+
+
+def _convert(convert: Callable[..., object], key: _Key, mapper: Mapper[Any], session: Callable[[], Session]) -> _Key:
+    return tuple(
+        convert(part, column.type, lambda: session().get_bind(mapper=mapper).dialect)
+        for part, column in zip(key, mapper.primary_key, strict=True)
+    )
+
+
+def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:
+    for row in rows:
+        if unchanged := sa.inspect(row, raiseerr=True).unmodified:
+            session.expire(row, unchanged)
+
+
+def _load_model(
+    session: Session, model: Model, keys: Mapping[Reference, _Key], *, is_open: bool
+) -> dict[Reference, object]:
+    mapper = _mapper_of(model)
     locks = is_open and _has_snapshot(session.connection(bind_arguments={"mapper": mapper}))
-    chunks = _chunks(references, VALUES // len(keys))
-    rows = [row for chunk in chunks for row in _query(session, model, mapper, chunk, locks=locks)]
-    return _rows_by_reference(references, rows)
+    found: dict[_Key, object] = {}
+    if len(keys) > 1:
+        values = [key if len(key) > 1 else key[0] for key in keys.values()]
+        size = VALUES // len(mapper.primary_key)
+        with suppress(NotImplementedError):  # SQLAlchemy cannot put a type with a `bind_expression` in a tuple
+            for start in range(0, len(values), size):
+                rows = _query(session, model, _select_many(mapper), {_KEY: values[start : start + size]}, locks=locks)
+                found |= {sa.inspect(row).identity: row for row in rows}
+    # The database may return a key in another form, such as padded or in another time zone. Only it can compare them.
+    for key in keys.values():
+        if key not in found:
+            select = _select_one(mapper, nulls=tuple(part is None for part in key))
+            parameters = {f"{_KEY}_{place}": part for place, part in enumerate(key) if part is not None}
+            found |= {key: row for row in _query(session, model, select, parameters, locks=locks)}
+    return {reference: found[key] for reference, key in keys.items() if key in found}
 
 
 def _has_snapshot(connection: sa.Connection) -> bool:
@@ -197,27 +264,32 @@ def _has_snapshot(connection: sa.Connection) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _select_by_key(mapper: Mapper[Any], *, is_single: bool) -> sa.Select[Any]:
-    """Select the rows whose key is in the parameter `_KEY`, or equals it if `is_single`.
+def _select_many(mapper: Mapper[Any]) -> sa.Select[Any]:
+    """Select the rows whose key is in the parameter `_KEY`.
 
     Cached, because building a statement and its cache key takes longer than executing it.
     """
     keys = mapper.primary_key
     key = keys[0] if len(keys) == 1 else sa.tuple_(*keys)
-    wanted = sa.bindparam(_KEY, type_=key.type, expanding=not is_single)
-    return sa.select(mapper.class_).where(key == wanted if is_single else key.in_(wanted))
+    return sa.select(mapper.class_).where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True)))
+
+
+@lru_cache(maxsize=256)
+def _select_one(mapper: Mapper[Any], *, nulls: tuple[bool, ...]) -> sa.Select[Any]:
+    """Select a row as `session.get()` does, with one parameter for each key column that is not NULL."""
+    conditions = [
+        column.is_(None) if nulls[place] else column == sa.bindparam(f"{_KEY}_{place}", type_=column.type)
+        for place, column in enumerate(mapper.primary_key)
+    ]
+    return sa.select(mapper.class_).where(*conditions)
 
 
 def _query(
-    session: Session, model: Model, mapper: Mapper[Any], references: Sequence[Reference], *, locks: bool
-) -> Sequence[object]:
-    is_composite = len(mapper.primary_key) > 1
-    keys = [reference.identity if is_composite else reference.identity[0] for reference in references]
-    is_single = len(keys) == 1 and not is_composite
-    select = _select_by_key(mapper, is_single=is_single)
-    select = select.with_for_update(read=True, of=mapper.class_) if locks else select
+    session: Session, model: Model, select: sa.Select[Any], parameters: Mapping[str, object], *, locks: bool
+) -> Sequence[Any]:
+    select = select.with_for_update(read=True, of=model.cls) if locks else select
     try:
-        return session.scalars(select, {_KEY: keys[0] if is_single else keys}).unique().all()
+        return session.scalars(select, parameters).unique().all()
     except exc.DBAPIError as error:
         if isinstance(error, exc.DataError):
             raise _key_mismatch(model) from error
@@ -230,24 +302,10 @@ def _key_mismatch(model: Model) -> UnrebuildableJob:
     return UnrebuildableJob(f"A stored reference to {model.name!r} does not fit the key columns of its table.")
 
 
-def _rows_by_reference(references: Sequence[Reference], rows: Sequence[object]) -> dict[Reference, object]:
-    identities = {tuple(sa.inspect(row).identity): row for row in rows}
-    # The application may have set a key with another type than the database returns, such as "7" for 7.
-    similar = {tuple(map(str, identity)): row for identity, row in identities.items()}
-    found = {}
-    for reference in references:
-        row = identities.get(reference.identity)
-        if row is None:
-            row = similar.get(tuple(map(str, reference.identity)))
-        if row is not None:
-            found[reference] = row
-    return found
-
-
-def _stand_in(model: Model, reference: Reference) -> object:
+def _stand_in(model: Model, key: _Key) -> object:
     mapper: Mapper[Any] = sa.inspect(model.cls)
     row = mapper.class_manager.new_instance()
-    for column, value in zip(mapper.primary_key, reference.identity, strict=True):
+    for column, value in zip(mapper.primary_key, key, strict=True):
         set_committed_value(row, mapper.get_property_by_column(column).key, value)
     make_transient_to_detached(row)
     return row
@@ -257,11 +315,6 @@ def _not_found(missing: Mapping[Reference, Model]) -> ModelNotFound:
     names = ", ".join(sorted(map(str, missing)))
     return ModelNotFound(
         f"No longer in the database: {names}. The job refers to it and cannot run without it. A new row has to be "
-        "committed first.",
+        "committed first. A row that the session's query filters hide, such as a soft-deleted one, counts as missing.",
         quietly=all(model.delete_when_missing for model in missing.values()),
     )
-
-
-def _chunks(references: Sequence[Reference], size: int) -> Iterator[Sequence[Reference]]:
-    for start in range(0, len(references), size):
-        yield references[start : start + size]

@@ -1,0 +1,51 @@
+"""Converts primary keys whose values have no stored format, such as enum members, with the types of their columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy.types import TypeDecorator, TypeEngine
+
+from .codec import SCALAR_CLASSES, ColumnValue
+from .datetimes import unfrozen
+
+
+def to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
+    """Return a key value as a scalar or `ColumnValue`. Raises `TypeError`, or any error of the column type."""
+    if value is None or unfrozen(type(value)) in SCALAR_CLASSES:
+        return value
+    dialect = find_dialect()
+    column_type = column_type.dialect_impl(dialect)
+    if isinstance(column_type, TypeDecorator):
+        with suppress(NotImplementedError):
+            value = column_type.process_bind_param(value, dialect)
+        return ColumnValue(to_stored(value, column_type.impl_instance, find_dialect))
+    if isinstance(column_type, sa.Enum) and (process := column_type.bind_processor(dialect)):
+        return ColumnValue(process(value))
+    if isinstance(value, Enum):
+        return to_stored(value.value, column_type, find_dialect)
+    if type(value).__module__ == "ipaddress":  # psycopg returns these for INET and CIDR
+        return str(value)
+    if isinstance(value, tuple(SCALAR_CLASSES)):
+        return value
+    raise TypeError(f"{type(column_type).__name__} does not convert {type(value).__qualname__} to a scalar")
+
+
+def from_stored(stored: object, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
+    """Reverse `to_stored`. Raises any error of the column type, which may have changed since."""
+    if not isinstance(stored, ColumnValue):
+        return stored
+    dialect = find_dialect()
+    column_type = column_type.dialect_impl(dialect)
+    if isinstance(column_type, TypeDecorator):
+        value = from_stored(stored.value, column_type.impl_instance, find_dialect)
+        with suppress(NotImplementedError):
+            return column_type.process_result_value(value, dialect)
+        return value
+    if isinstance(column_type, sa.Enum) and (process := column_type.result_processor(dialect, None)):
+        return process(stored.value)
+    return from_stored(stored.value, column_type, find_dialect)
