@@ -24,7 +24,7 @@ def to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[
         with suppress(NotImplementedError):
             value = column_type.process_bind_param(value, dialect)
         return ColumnValue(to_stored(value, column_type.impl_instance, find_dialect))
-    if isinstance(column_type, sa.Enum) and (process := column_type.bind_processor(dialect)):
+    if _is_enum(column_type) and (process := column_type.bind_processor(dialect)):
         return ColumnValue(process(value))
     if isinstance(value, Enum):
         return to_stored(value.value, column_type, find_dialect)
@@ -46,6 +46,10 @@ def from_stored(stored: object, column_type: TypeEngine[Any], find_dialect: Call
         with suppress(NotImplementedError):
             return column_type.process_result_value(value, dialect)
         return value
-    if isinstance(column_type, sa.Enum) and (process := column_type.result_processor(dialect, None)):
+    if _is_enum(column_type) and (process := column_type.result_processor(dialect, None)):
         return process(stored.value)
     return from_stored(stored.value, column_type, find_dialect)
+
+
+def _is_enum(column_type: TypeEngine[Any]) -> bool:
+    return isinstance(column_type, sa.Enum)

@@ -254,7 +254,8 @@ def _load_model(
         if key not in found:
             select = _select_one(mapper, nulls=tuple(part is None for part in key))
             parameters = {f"{_KEY}_{place}": part for place, part in enumerate(key) if part is not None}
-            found |= {key: row for row in _query(session, model, select, parameters, locks=locks)}
+            if rows := _query(session, model, select, parameters, locks=locks):
+                found[key] = rows[0]
     return {reference: found[key] for reference, key in keys.items() if key in found}
 
 
