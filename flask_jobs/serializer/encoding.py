@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, MappingView, Sequence, Set
+from contextlib import suppress
 from enum import Enum
 from io import IOBase
 from pathlib import PurePath
@@ -79,9 +81,13 @@ class Encoder:
         return self._tagged(value, unfrozen(cls), depth, scope)
 
     def _tagged(self, value: Any, cls: type, depth: int, scope: Scope) -> JSON:
-        codec = self._registry.codec_of(cls) or self._inherited_codec(value, cls)
-        if codec is not None:
+        if codec := self._registry.codec_of(cls):
             return self._with_codec(codec, value, depth, scope)
+        if (codec := self._registry.base_codec_of(cls)) and self._registry.model_of(cls) is None:
+            return self._with_inherited_codec(codec, value, depth, scope)
+        return self._native(value, cls, depth, scope)
+
+    def _native(self, value: Any, cls: type, depth: int, scope: Scope) -> JSON:
         kind = SCALARS_BY_CLASS.get(cls)
         if kind is not None:
             return {kind.tag: kind.write(value)}
@@ -96,27 +102,31 @@ class Encoder:
                     return _WRITERS[base](self, value, depth, scope)
         return self._object(value, depth, scope)
 
-    def _inherited_codec(self, value: object, cls: type) -> ValueCodec | None:
-        """Return the codec of a base class if it restores this subclass. If not, use a native format or raise."""
-        codec = self._registry.base_codec_of(cls)
-        if codec is None or self._registry.model_of(cls) is not None:
-            return None
-        cause = None
+    def _with_inherited_codec(self, codec: ValueCodec, value: object, depth: int, scope: Scope) -> JSON:
+        """Use the codec of a base class, unless it alters a value that has a native format."""
+        cls, restored, cause = unfrozen(type(value)), None, None
         try:
-            if unfrozen(type(codec.decode(codec.encode(value)))) is cls:
-                return codec
+            restored = codec.decode(codec.encode(value))
         except Exception as error:  # functions of the application, which may raise anything
             cause = error
         # For example, a codec for `date` must not break `datetime`.
-        is_native = (
-            cls in SCALAR_CLASSES or issubclass(cls, Enum | LocalProxy) or cls.__module__.startswith("sqlalchemy.")
-        )
-        if (is_native and not issubclass(cls, PurePath)) or dataclasses.is_dataclass(cls):
-            return None
-        raise InvalidValue(
-            f"is of type {cls.__qualname__}, which cannot be stored: the codec {codec.name!r} of its base class does "
-            f"not restore that type. Make `decode` return it, or {_advice(cls)}"
-        ) from cause
+        is_native = cls in SCALAR_CLASSES or issubclass(cls, Enum | LocalProxy) or dataclasses.is_dataclass(cls)
+        is_native = (is_native or cls.__module__.startswith("sqlalchemy.")) and not issubclass(cls, PurePath)
+        if unfrozen(type(restored)) is not cls:
+            if is_native:
+                return self._native(value, cls, depth, scope)
+            raise InvalidValue(
+                f"is of type {cls.__qualname__}, which cannot be stored: the codec {codec.name!r} of its base class "
+                f"does not restore that type. Make `decode` return it, or {_advice(cls)}"
+            ) from cause
+        if is_native and not _is_intact(restored, value):
+            characters_left = self._characters_left
+            with suppress(InvalidValue):
+                return self._native(value, cls, depth, scope)
+            self._characters_left = characters_left
+            message = f"The codec {codec.name!r} does not restore all fields of {cls.__qualname__}. Store them all, or "
+            warnings.warn(message + _advice(cls), RuntimeWarning, stacklevel=1)
+        return self._with_codec(codec, value, depth, scope)
 
     def _object(self, value: object, depth: int, scope: Scope) -> JSON:
         try:
@@ -271,6 +281,22 @@ def _proxied_object(proxy: LocalProxy[Any]) -> object:
         return proxy._get_current_object()
     except RuntimeError as error:
         raise InvalidValue("is a proxy without an object: it is used outside of its request or app context.") from error
+
+
+def _is_intact(restored: Any, value: Any) -> bool:
+    """Compare by attributes, because a class's `==` may ignore some fields, or compare identity."""
+    cls: Any = unfrozen(type(value))
+    if restored is value or unfrozen(type(restored)) is not cls:
+        return restored is value
+    with suppress(Exception):  # `__eq__` may raise anything, and a value may contain itself
+        if dataclasses.is_dataclass(cls) or cls.__eq__ is object.__eq__:
+            return _is_intact(attributes_of(restored), attributes_of(value))
+        if isinstance(value, dict):
+            return restored.keys() == value.keys() and all(_is_intact(restored[key], value[key]) for key in value)
+        if isinstance(value, list | tuple):
+            return len(restored) == len(value) and all(map(_is_intact, restored, value))
+        return bool(restored == value)
+    return False
 
 
 def _value_leads_back(value: Enum) -> bool:

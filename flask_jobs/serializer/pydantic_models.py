@@ -27,7 +27,7 @@ def is_supported(cls: type) -> bool:
 
 def field_types(cls: Any) -> dict[str, Any]:
     """Return the annotations of a model, with type variables and local names resolved."""
-    return {name: field.annotation for name, field in cls.model_fields.items()}
+    return {name: field.annotation for name, field in _resolved_fields(cls).items()}
 
 
 def fields_of(value: Any) -> dict[str, object]:
@@ -46,7 +46,7 @@ def rebuild(cls: Any, stored: Mapping[str, Any]) -> object:
     """Reverse `fields_of`. New fields get their defaults; a new required field raises `UnrebuildableJob`."""
     if not is_model(cls):
         return cls(stored["url"])
-    for name, field in cls.model_fields.items():
+    for name, field in _resolved_fields(cls).items():
         if name not in stored and field.is_required():
             raise UnrebuildableJob(
                 f"{cls.__qualname__} needs the field {name!r}, which was not stored. Give it a default."
@@ -60,6 +60,12 @@ def rebuild(cls: Any, stored: Mapping[str, Any]) -> object:
     if model.model_extra is not None:
         model.model_extra.update(extra)
     return model
+
+
+def _resolved_fields(cls: Any) -> Any:
+    # Pydantic resolves forward references on the first validation, and a worker validates nothing.
+    cls.model_rebuild(raise_errors=False)
+    return cls.model_fields
 
 
 def _derives_from(cls: type, name: str) -> bool:

@@ -1,10 +1,12 @@
 """Pydantic models, paths, codecs for base classes, and advice for unsupported values."""
 
+import dataclasses
 import datetime as dt
 import os
+import sys
 from decimal import Decimal
 from pathlib import Path
-from types import MappingProxyType
+from types import MappingProxyType, ModuleType
 from typing import Any, Generic, TypedDict, TypeVar
 
 import pydantic
@@ -76,6 +78,34 @@ def test_a_new_field_of_a_model_needs_a_default(jobs_shop: Shop) -> None:
     jobs.work_one().assert_failed_with(UnrebuildableJob)
 
 
+def define_invoice(monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
+    """Return fresh models that refer forward to each other, as a new process imports them."""
+    module = ModuleType("invoices")
+    monkeypatch.setitem(sys.modules, "invoices", module)
+    source = """
+from pydantic import BaseModel
+class Invoice(BaseModel):
+    lines: "list[Line]"
+class Line(BaseModel):
+    tax: "Tax"
+class Tax(BaseModel):
+    percent: int
+"""
+    exec(source, vars(module))
+    return module.Invoice, module.Tax
+
+
+def test_forward_references_are_resolved_without_a_validation(jobs_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    invoice, _ = define_invoice(monkeypatch)
+    dispatched = jobs_shop.jobs.dispatch(echo_task(jobs_shop, invoice)(invoice(lines=[{"tax": {"percent": 19}}])))
+
+    invoice, tax = define_invoice(monkeypatch)
+    echo_task(jobs_shop, invoice)
+    jobs_shop.jobs.work_one().assert_done()
+
+    assert jobs_shop.jobs.find_job(dispatched).value.lines[0].tax == tax(percent=19)
+
+
 def test_paths_need_no_annotation(jobs_shop: Shop) -> None:
     value = {Path("a"): [Path("/srv/ü\udcff.csv")]}
 
@@ -112,6 +142,45 @@ def test_a_codec_for_dates_does_not_truncate_datetimes(jobs_shop: Shop) -> None:
     jobs_shop.jobs.codec(dt.date, "day", dt.date.toordinal, dt.date.fromordinal)
 
     assert round_trip(jobs_shop, dt.datetime(2030, 1, 1, 9)) == dt.datetime(2030, 1, 1, 9)
+
+
+@dataclasses.dataclass
+class Price:
+    cents: int
+
+
+@dataclasses.dataclass
+class SalePrice(Price):
+    discount: int = dataclasses.field(default=0, compare=False)
+
+
+def test_a_dataclass_keeps_the_fields_that_an_inherited_codec_drops(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(Price, "price", lambda price: price.cents, SalePrice)
+
+    assert round_trip(jobs_shop, SalePrice(1000, discount=300)).discount == 300
+
+
+def test_a_datetime_keeps_the_time_that_an_inherited_codec_drops(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(dt.date, "day", dt.date.toordinal, dt.datetime.fromordinal)
+
+    assert round_trip(jobs_shop, dt.datetime(2030, 1, 1, 9)) == dt.datetime(2030, 1, 1, 9)
+
+
+def test_an_inherited_codec_that_restores_all_fields_is_used(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(Price, "price", dataclasses.astuple, lambda fields: SalePrice(*fields))
+
+    dispatched = jobs_shop.jobs.dispatch(echo_task(jobs_shop, SalePrice)(SalePrice(1000, discount=300)))
+
+    assert '"$codec":["price"' in jobs_shop.jobs.driver().find(dispatched.id).envelope.body
+
+
+def test_an_inherited_codec_that_drops_fields_warns_if_there_is_no_alternative(jobs_shop: Shop) -> None:
+    jobs_shop.jobs.codec(Price, "price", lambda price: price.cents, SalePrice)
+
+    with pytest.warns(RuntimeWarning, match="'price' does not restore all fields of SalePrice"):
+        jobs_shop.jobs.dispatch(echo_task(jobs_shop, Price)(SalePrice(1000, discount=300)))
+
+    jobs_shop.jobs.work_one().assert_done()
 
 
 def test_a_codec_that_cannot_apply_is_an_error(jobs_shop: Shop) -> None:
