@@ -23,7 +23,7 @@ from ..portability import can_fork_workers, can_supervise, read_peak_memory
 from ..registry.options import WorkerDefaults
 from ..supervisor.spawn.command import own_command_line
 from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early
-from ..supervisor.spawn.fork_safety import find_obstacles
+from ..supervisor.spawn.fork_safety import find_obstacles, find_shared_resources
 from ..supervisor.spawn.fork_server import ForkServer
 from ..supervisor.spawn.preload import renew_fork_server, start_fork_server
 from ..worker import main as worker_main
@@ -64,7 +64,7 @@ def _can_fork_early(context: click.Context) -> bool:
     is_main = threading.current_thread() is threading.main_thread()
     if not can_fork_workers() or not is_plain_flask or not is_main or _own_command_line() is None:
         return False
-    return next(find_obstacles(), None) is None
+    return not any(find_obstacles()) and not any(find_shared_resources())
 
 
 def _import_driver_early(connection: str | None) -> None:

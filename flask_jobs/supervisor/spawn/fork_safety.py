@@ -43,19 +43,37 @@ def reopen_files() -> None:
 
 
 def find_obstacles(own: Collection[int] = ()) -> Iterator[str]:
-    """Name what forked processes would lose or share. `own` are the library's file descriptors."""
+    """Name the threads and connections that a fork would break. `own` are the library's file descriptors."""
     threads = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
     for thread in threads:
         yield f"the thread {thread.name!r}"
     if not threads:
         yield from (f"the thread {name!r} of a library" for name in _native_threads())
-    for descriptor in _list_descriptors():
-        # Python closes on exec what it opens. The others are older than this program, such as a log of systemd.
-        if descriptor not in own and not os.get_inheritable(descriptor):
-            yield from _describe_if_shared(descriptor)
+    for descriptor, path in _list_opened_files(own):
+        if path.startswith("socket:"):
+            with socket.socket(fileno=os.dup(descriptor)) as connection:
+                # Datagrams, such as those of syslog and statsd, do not mix.
+                if connection.type is not socket.SOCK_DGRAM:
+                    yield _describe(connection)
+        elif _is_sqlite(descriptor):
+            yield f"the SQLite file {path}"
+
+
+def find_shared_resources(own: Collection[int] = ()) -> Iterator[str]:
+    """Name the pipes, writable files and memory that forked processes would share, which the app may intend."""
+    for descriptor, path in _list_opened_files(own):
+        mode = os.fstat(descriptor).st_mode
+        if not (stat.S_ISSOCK(mode) or stat.S_ISCHR(mode) or _can_reopen(descriptor) or _is_log(descriptor)):
+            yield "a pipe (to a subprocess, for example)" if path.startswith("pipe:") else f"the file {path}"
     mappings = [line.split() for line in Path("/proc/self/maps").read_bytes().splitlines()]
     if any(fields[1] == b"rw-s" and fields[-1] == b"(deleted)" for fields in mappings):
         yield "shared memory, as in a lock or value of multiprocessing"
+
+
+def _list_opened_files(own: Collection[int]) -> list[tuple[int, str]]:
+    # Python closes on exec what it opens. The others are older than this program, such as a log of systemd.
+    opened = [number for number in _list_descriptors() if number not in own and not os.get_inheritable(number)]
+    return [(number, os.readlink(f"/proc/self/fd/{number}")) for number in opened]
 
 
 def _list_descriptors() -> list[int]:
@@ -99,19 +117,6 @@ def _native_threads() -> Iterator[str]:
     for task in Path("/proc/self/task").iterdir():
         if int(task.name) != os.getpid():
             yield (task / "comm").read_text().strip()
-
-
-def _describe_if_shared(descriptor: int) -> Iterator[str]:
-    path = os.readlink(f"/proc/self/fd/{descriptor}")
-    if path.startswith("socket:"):
-        with socket.socket(fileno=os.dup(descriptor)) as connection:
-            # Datagrams, such as those of syslog and statsd, do not mix.
-            if connection.type is not socket.SOCK_DGRAM:
-                yield _describe(connection)
-    elif _is_sqlite(descriptor):
-        yield f"the SQLite file {path}"
-    elif not (_can_reopen(descriptor) or stat.S_ISCHR(os.fstat(descriptor).st_mode) or _is_log(descriptor)):
-        yield "a pipe (to a subprocess, for example)" if path.startswith("pipe:") else f"the file {path}"
 
 
 def _is_sqlite(descriptor: int) -> bool:

@@ -7,7 +7,7 @@ import logging
 from ... import log
 from ...errors import ConfigurationError
 from ...worker.process import SupervisorHandle
-from .fork_safety import close_idle_connections, find_obstacles
+from .fork_safety import close_idle_connections, find_obstacles, find_shared_resources
 from .fork_server import ForkServer, adopt_descendants, requested_connection, spawn_fork_server
 
 logger = logging.getLogger(__name__)
@@ -24,6 +24,9 @@ def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
             f"--preload cannot fork workers, because loading the application has left open: {', '.join(obstacles)}. "
             "Open them on first use or in a `worker_process_started` receiver, or remove --preload."
         )
+    if shared := dict.fromkeys(find_shared_resources()):
+        message = "With --preload, all workers share these: %s. If each worker needs its own, open it on first use."
+        log.write(logger, logging.WARNING, message, ", ".join(shared))
     try:
         adopt_descendants()
     except (OSError, AttributeError) as error:

@@ -273,19 +273,32 @@ client = socket.create_connection(server.getsockname())
 print("port", server.getsockname()[1], flush=True)
 held = sqlite3.connect("shop.db")
 held.execute("CREATE TABLE IF NOT EXISTS held (id)")
-import multiprocessing
-cache, pipe, lock = open("cache.bin", "w+b"), os.pipe(), multiprocessing.Lock()
 """
     worker = shop.work("--preload", SHOP_LEAVES=leaves)
 
     assert worker.ended() == 2
     port = worker.output.split()[1]
-    for named in ("the thread 'metrics'", "cache.bin", "a pipe", "shared memory"):
-        assert named in worker.log
+    assert "the thread 'metrics'" in worker.log
     assert f"the connection to 127.0.0.1:{port}" in worker.log
     assert f"the port 127.0.0.1:{port}" in worker.log
     assert f"the SQLite file {shop.folder / 'shop.db'}" in " ".join(worker.log.split())
     assert len(shop.noted("loads")) == 1
+
+
+def test_shared_files_pipes_and_memory_cause_a_warning_and_workers_start(shop: Shop) -> None:
+    leaves = """
+import multiprocessing
+cache, queue, value = open("cache.bin", "w+b"), multiprocessing.Queue(), multiprocessing.Value("i")
+lock = multiprocessing.Lock()
+"""
+    shop.dispatch("look")
+
+    worker = shop.work("--preload", "--stop-when-empty", SHOP_LEAVES=leaves)
+
+    assert worker.ended() == 0
+    assert len(shop.noted("looks")) == 1
+    for named in ("all workers share", "cache.bin", "a pipe", "shared memory"):
+        assert worker.log.count(named) == 1
 
 
 def test_each_worker_has_its_own_position_in_a_file_that_was_opened_at_import(shop: Shop) -> None:
