@@ -7,13 +7,12 @@ import logging
 import os
 import signal
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, Self
 
-from . import clock, log
+from . import log
 from .errors import ConnectionLost, StoreRefused
 from .portability import block_signals, restore_signal_mask
 
@@ -131,7 +130,7 @@ class CallThread:
 
     def __init__(self, name: str, *, blocks_signals: bool = False) -> None:
         self._calls: deque[Callable[[], object]] = deque()
-        self._wake: SimpleQueue[None] = SimpleQueue()
+        self._wake: SimpleQueue[bool] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._blocks_signals = blocks_signals
 
@@ -145,22 +144,20 @@ class CallThread:
     def call(self, function: Callable[[], object]) -> None:
         """Make this call as soon as the earlier ones have returned. Safe to use in a signal handler."""
         self._calls.append(function)
-        self._wake.put(None)
+        self._wake.put(True)
 
     def wait(self, seconds: float) -> None:
-        """Wait until all calls have returned, for at most so many seconds."""
-        ends = clock.monotonic() + seconds
-        while self._calls and clock.monotonic() < ends:
-            time.sleep(0.01)
+        """End the thread once the pending calls have returned, and wait for that for at most so many seconds."""
+        self._wake.put(False)
+        if self._thread.is_alive():
+            self._thread.join(seconds)
 
     def _run(self) -> None:
-        while True:
-            self._wake.get()
+        while self._wake.get():
             try:
-                self._calls[0]()
+                self._calls.popleft()()
             except Exception:  # a bug in one call must not keep the next ones
                 log.exception(logger, "Unexpected error in a background thread; continuing.")
-            self._calls.popleft()
 
 
 # Each handler that is installed, with its signal and the previous handler; the newest last.

@@ -7,6 +7,7 @@ import errno
 import io
 import os
 import select
+import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -50,13 +51,9 @@ def lasting_streams() -> Iterator[Callable[[], None]]:
     now = _lasting(sys.stdout), _lasting(sys.stderr)
     sys.stdout, sys.stderr = now
     outputs = [stream.fileno() for stream, old in zip(now, before, strict=True) if stream is not old]
-
-    def watch() -> None:
-        if outputs and can_poll():
-            start_with_signals_blocked(threading.Thread(target=_watch, args=(outputs,), name="outputs", daemon=True))
-
     try:
-        yield watch
+        with contextlib.ExitStack() as stack:
+            yield lambda: stack.enter_context(_watching(outputs)) if outputs and can_poll() else None
     finally:
         for stream, old in zip(now, before, strict=True):
             if stream is not old:
@@ -85,18 +82,33 @@ def _lasting(stream: Any) -> Any:
     )
 
 
-def _watch(outputs: Sequence[int]) -> None:
-    """Wait until the readers of these files have gone, and send further output nowhere."""
-    poll, left = select.poll(), set(outputs)
-    for descriptor in outputs:
-        poll.register(descriptor, 0)
-    while left:
+@contextmanager
+def _watching(outputs: Sequence[int]) -> Iterator[None]:
+    ours, theirs = socket.socketpair()
+    thread = threading.Thread(target=_watch, args=(outputs, theirs.fileno()), name="outputs", daemon=True)
+    start_with_signals_blocked(thread)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(OSError), ours, theirs:  # a job may have closed them
+            if thread.is_alive():  # not in a process that a job has forked
+                ours.shutdown(socket.SHUT_RDWR)
+                thread.join(1.0)
+
+
+def _watch(outputs: Sequence[int], stop: int) -> None:
+    """Send further output nowhere when the readers of these files have gone, until the socket `stop` is shut down."""
+    poll, left = select.poll(), {*outputs, stop}
+    for descriptor in left:
+        poll.register(descriptor, select.POLLIN if descriptor == stop else 0)
+    while stop in left:
         poll.poll()
         # Poll again: a job may have closed the file, and another file may have its number by now.
         for descriptor, event in poll.poll(0):
             poll.unregister(descriptor)
             left.remove(descriptor)
-            if not event & select.POLLNVAL:  # closed, or of a kind that the system cannot watch
+            # POLLNVAL: closed, or of a kind that the system cannot watch.
+            if descriptor != stop and not event & select.POLLNVAL:
                 _drop(descriptor)
 
 

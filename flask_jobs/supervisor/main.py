@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -155,11 +155,14 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
     """Run jobs in this process without a supervisor, and return the exit code."""
     flags = [BusyFlag() for _ in range(settings.threads)]
     events = bound.events.of_connection
-    reporter = SignalReporter(events, settings.worker.queues, running=lambda: sum(flag.is_busy for flag in flags))
     recorder = _recorder(bound)
     attempt_log = None if recorder is None else AttemptLog(recorder.add, keep_fields=bound.settings.keep_fields)
     memory, restart, maintenance = memory_limit(settings), _restart_request(bound), maintenance_check(bound, settings)
+    reporter = SignalReporter(events, settings.worker.queues, running=lambda: sum(flag.is_busy for flag in flags))
     with (
+        closing(reporter),
+        # A broker's driver receives in a thread. It reconnects on its next use.
+        closing(bound.driver) if bound.settings.driver in ("rabbitmq", "sqs") else nullcontext(),
         PauseSignals(reporter.report_pause) as pauses,
         _queue_heartbeat(bound, settings, lambda: restart() is None),
         create_scheduler(bound),
@@ -178,7 +181,6 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
         ]
         with create_threads(bound, settings, contexts) as threads:
             stop = threads.run(settings.name or WORKER_NAME)
-    reporter.finish()
     return stop.exit_code
 
 

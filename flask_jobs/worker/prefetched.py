@@ -155,6 +155,8 @@ class BufferWatchdog:
             self._due = math.inf
         self._has_ended = True
         self._wake.set()
+        if self._thread is not None:
+            self._thread.join(_PAUSE_AFTER_ERROR)
 
     def _run(self) -> None:
         while not self._has_ended:

@@ -171,8 +171,8 @@ class SignalReporter:
         """Report that the workers pause or continue. Safe to call from a signal handler."""
         self._thread.call(partial(self._report_pause, is_paused))
 
-    def finish(self) -> None:
-        """Wait until the reports are made, for a limited time."""
+    def close(self) -> None:
+        """Wait until the reports are made, for a limited time, and end the thread."""
         self._thread.wait(REPORT_SECONDS)
 
     def _report_stop(self, number: int, jobs: int) -> None:

@@ -124,11 +124,13 @@ class Worker:
         self._on_start()
         with self._timer, self._leases, self._signals, shared_event_loop():
             self._connection_events.started(self._settings.queues)
-            while (reason := self._reason_to_stop()) is None:
-                self._run_once()
+            try:
+                while (reason := self._reason_to_stop()) is None:
+                    self._run_once()
+            finally:
+                self._buffer.end()
             if reason is StopReason.STORE_AWAY:
                 self._outage.log_giving_up()
-            self._buffer.end()
             self._settle_all()
             self._connection_events.stopping(self._settings.queues, reason=reason.value, description=reason.description)
             if not self._timer.is_interrupted:

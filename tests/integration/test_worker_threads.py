@@ -1,0 +1,66 @@
+"""`flask jobs work` leaves no thread behind in the process that invoked it."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from flask_jobs import current_job
+from flask_jobs.cli import jobs_cli
+from tests.support.apps import Note, Shop
+from tests.support.brokers import own_queues, required_rabbitmq
+
+WORK = ["work", "--in-process", "--stop-when-empty"]
+
+
+@contextmanager
+def leaving_no_threads() -> Iterator[None]:
+    before = set(threading.enumerate())
+    yield
+    started = set(threading.enumerate()) - before
+    for thread in started:
+        thread.join(5)  # on a busy machine, the command may stop waiting for a thread that is ending
+    assert [thread.name for thread in started if thread.is_alive()] == []
+
+
+@pytest.mark.parametrize("threads", ["1", "2"])
+def test_no_thread_is_left(jobs_shop: Shop, threads: str) -> None:
+    jobs = jobs_shop.jobs
+
+    @jobs.task("report")
+    async def report() -> None:
+        current_job.progress(1, 2)
+        current_job.progress(2, 2)
+
+    jobs.schedule(every=86_400, job=report)
+    jobs.dispatch_many([report(), *(Note("hello") for _ in range(20))])
+
+    with leaving_no_threads():
+        assert jobs_shop.app.test_cli_runner().invoke(jobs_cli, [*WORK, "--threads", threads]).exit_code == 0
+    assert len(jobs_shop.noted) == 20
+
+
+def test_no_thread_is_left_with_a_real_stdout(jobs_shop: Shop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with (tmp_path / "output").open("w") as output, monkeypatch.context() as patch, leaving_no_threads():
+        patch.setattr(sys, "stdout", output)
+        jobs_cli.main(WORK, standalone_mode=False)
+
+
+def test_no_thread_is_left_with_a_broker(open_shop: Callable[..., Shop]) -> None:
+    with own_queues() as queues:
+        queues.transport().depth("default")  # so that the queue is deleted afterwards
+        rabbit = {"driver": "rabbitmq", "url": required_rabbitmq(), "store": "database", "prefix": queues.prefix}
+        shop = open_shop(JOBS_DEFAULT="rabbit", JOBS_CONNECTIONS={"rabbit": rabbit | {"queue_type": "classic"}})
+        with shop.context():
+            for word in ("first", "second"):
+                shop.jobs.dispatch(Note(word))
+                with leaving_no_threads():
+                    assert shop.app.test_cli_runner().invoke(jobs_cli, WORK).exit_code == 0
+        shop.close()
+
+    assert shop.noted == ["first", "second"]
