@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 from ..envelope import Envelope, Reservation
@@ -17,15 +17,30 @@ _DATA_KEYS = ("breadcrumbs", "contexts", "extra", "logentry", "message", "reques
 
 _MAX_DEPTH = 10
 
+# Seconds that a failure waits for room in the SDK's queue.
+_FLUSH_TIMEOUT = 1.0
+
 FindRedactor = Callable[[Envelope], Redactor | None]
 
 
 def new_scope(reservation: Reservation, find_redactor: FindRedactor = lambda envelope: None) -> SentryScope | None:
     """Return a scope for this attempt, or None if the application does not use Sentry. Never imports the SDK."""
+    sdk = _find_sdk()
+    return None if sdk is None else SentryScope(sdk, reservation, find_redactor)
+
+
+def start_span(name: str, operation: str) -> AbstractContextManager[object]:
+    """Give the block's queries one parent. sentry-sdk 3 would send each as its own request, ahead of any failure."""
+    sdk = _find_sdk()
+    if sdk is None or sdk.VERSION.startswith("2."):
+        return nullcontext()
+    span: AbstractContextManager[object] = sdk.start_span(name=name, attributes={"sentry.op": operation})
+    return span
+
+
+def _find_sdk() -> Any:
     sdk = sys.modules.get("sentry_sdk")
-    if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
-        return None
-    return SentryScope(sdk, reservation, find_redactor)
+    return sdk if sdk is not None and hasattr(sdk, "isolation_scope") and sdk.is_initialized() else None
 
 
 class SentryScope:
@@ -53,7 +68,7 @@ class SentryScope:
 
     def call(self, function: Callable[..., object], *args: object) -> None:
         """Call the function in this scope."""
-        with self.entered():
+        with self.entered(), start_span(self._envelope.name, "queue.process"):
             function(*args)
 
     @contextmanager
@@ -61,6 +76,10 @@ class SentryScope:
         """Enter the scope and send one event for the failure, even if a log handler or receiver captures it too."""
         self._failure = failure
         self._hides_variables = not is_decoded  # it may be unknown which fields are sensitive
+        client = self._sdk.get_client()
+        is_tracing = client.options.get("traces_sample_rate") or client.options.get("traces_sampler")
+        if is_tracing and client.transport is not None and not client.transport.is_healthy():
+            client.flush(timeout=_FLUSH_TIMEOUT)  # the SDK drops events while spans fill its queue
         with self.entered():
             yield
             self._sdk.capture_exception(failure)

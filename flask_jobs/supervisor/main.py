@@ -16,6 +16,7 @@ from .. import clock, log
 from ..app_state import BoundConnection
 from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
+from ..execution import sentry
 from ..execution.attempt_log import AttemptLog
 from ..operations.health.checks import check_clock, check_jobs, check_time_limits, collect_warnings
 from ..operations.health.metrics import expected_series, metrics, pool_name
@@ -68,9 +69,10 @@ def run(
     """
     probes = Probes(sleep=settings.worker.sleep)
     with serve_probes(probes, health_socket, heartbeat):
-        if (reason := _prepare_store(bound, settings.worker)) is not None:
-            return reason.exit_code
-        on_ready()
+        with sentry.start_span("flask jobs work", "queue.startup"):
+            if (reason := _prepare_store(bound, settings.worker)) is not None:
+                return reason.exit_code
+            on_ready()
         if command is None:
             return _run_standalone_worker(bound, settings)
         return _run_supervisor(bound, settings, command, probes, fork_server)

@@ -9,11 +9,15 @@ from typing import Any
 
 import pytest
 import sentry_sdk
+import sqlalchemy as sa
+from sentry_sdk.envelope import Envelope
 from sentry_sdk.integrations.dedupe import DedupeIntegration
 from sentry_sdk.integrations.logging import LoggingIntegration
+from sentry_sdk.integrations.sqlalchemy import SqlalchemyIntegration
 from sentry_sdk.transport import Transport
 
 from flask_jobs import job_failed
+from flask_jobs.cli import jobs_cli
 from tests.support.apps import Shop
 
 Events = list[dict[str, Any]]
@@ -105,3 +109,71 @@ def test_a_job_that_cannot_be_decoded_is_reported_without_its_arguments(jobs_sho
 
     assert len(events) == 1
     assert TOKEN not in json.dumps(events)
+
+
+class QueueingTransport(Transport):
+    """Like the SDK's own, it drops envelopes while its queue is full. A flush sends the queue."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.queue: list[Any] = []
+        self.sent: list[Any] = []
+        self.size = 1_000
+
+    def capture_envelope(self, envelope: Any) -> None:
+        if self.is_healthy():
+            self.queue.append(envelope)
+
+    def is_healthy(self) -> bool:
+        return len(self.queue) < self.size
+
+    def flush(self, *_: Any, **__: Any) -> None:
+        while self.queue:
+            self.sent.append(self.queue.pop(0))
+
+
+@pytest.fixture
+def tracing() -> Iterator[QueueingTransport]:
+    if sentry_sdk.VERSION.startswith("2."):
+        pytest.skip("sentry-sdk 2 sends no spans outside a transaction")
+    transport = QueueingTransport()
+    sentry_sdk.init(
+        transport=transport,
+        traces_sample_rate=1.0,
+        integrations=[SqlalchemyIntegration()],
+        default_integrations=False,
+        enable_backpressure_handling=False,
+    )
+    yield transport
+    sentry_sdk.get_client().close()
+    sentry_sdk.Scope.get_global_scope().set_client(None)
+
+
+def sent_spans(transport: QueueingTransport) -> dict[str, Any]:
+    sentry_sdk.flush()
+    items = [item for envelope in transport.sent for item in envelope.items if item.type == "span"]
+    return {span["name"]: span for item in items for span in item.payload.json["items"]}
+
+
+def test_the_queries_of_a_job_are_children_of_one_span(jobs_shop: Shop, tracing: QueueingTransport) -> None:
+    jobs_shop.jobs.dispatch(jobs_shop.jobs.task("report")(lambda: jobs_shop.session.execute(sa.text("SELECT 42")))())
+    jobs_shop.work()
+
+    spans = sent_spans(tracing)
+    assert spans["SELECT 42"]["parent_span_id"] == spans["report"]["span_id"]
+
+
+def test_the_queries_at_startup_are_children_of_one_span(jobs_shop: Shop, tracing: QueueingTransport) -> None:
+    jobs_shop.app.test_cli_runner().invoke(jobs_cli, ["work", "--in-process", "--stop-when-empty"])
+
+    spans = sent_spans(tracing)
+    assert spans["PRAGMA journal_mode = WAL"]["parent_span_id"] == spans["flask jobs work"]["span_id"]
+
+
+def test_a_failure_is_sent_although_spans_fill_the_queue(jobs_shop: Shop, tracing: QueueingTransport) -> None:
+    jobs_shop.jobs.dispatch(jobs_shop.jobs.task("divide", max_attempts=1)(lambda: 1 / 0)())
+    tracing.queue += [Envelope()] * tracing.size
+    jobs_shop.work()
+    sentry_sdk.flush()
+
+    assert [event["transaction"] for envelope in tracing.sent if (event := envelope.get_event())] == ["divide"]
