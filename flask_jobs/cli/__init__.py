@@ -2,8 +2,22 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 # Reads the directory and the environment of this process, before the application can change them.
 from ..supervisor.spawn import command as command
-from .group import jobs_cli
+from . import app_commands, group
+
+if TYPE_CHECKING:
+    from .group import jobs_cli
+else:
+
+    def __getattr__(name: str) -> object:
+        # Flask reads this attribute just before it overwrites a script's own `jobs` command, and offers no other hook.
+        if name != "jobs_cli":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        app_commands.remember_script_command(group.jobs_cli)
+        return group.jobs_cli
+
 
 __all__ = ["jobs_cli"]

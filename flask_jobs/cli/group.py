@@ -14,8 +14,9 @@ from functools import update_wrapper
 from typing import Any
 
 import click
-from flask.cli import AppGroup, with_appcontext
+from flask.cli import AppGroup, FlaskGroup, with_appcontext
 
+from .app_commands import NAME, HandOver, accepts, find_app_command, shows_help
 from .commands import LazyCommands
 
 _CLIENTS = {
@@ -27,9 +28,36 @@ _CLIENTS = {
 }
 """Client packages of stores, and how to install them. The app's own engine may import one before the library does."""
 
+_DEFERRED, _APP_COMMAND = "flask_jobs.deferred_arguments", "flask_jobs.app_command"
+
 
 class JobsGroup(AppGroup):
-    """Runs its commands in the app's context, and prints errors of the library as messages without a traceback."""
+    """Runs its commands in the app's context, and prints errors of the library as messages without a traceback.
+
+    If the app has its own `jobs` command, this group only gets the subcommands that the app's does not accept.
+    """
+
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
+    ) -> click.Context:
+        """Return the context of this group, or of the app's own `jobs` command if the arguments are meant for that."""
+        _escape_unencodable_characters()
+        if info_name == NAME and parent is not None and isinstance(parent.command, FlaskGroup):
+            if args[:1] == ["work"] and not {*args} & {*parent.help_option_names}:
+                parent.meta[_DEFERRED] = [*args]  # it forks and handles signals before the app is loaded
+            elif (command := find_app_command(parent, self)) is not None:
+                if shows_help(command, parent, args):
+                    parent.meta[_APP_COMMAND] = command
+                elif not args or args[0] not in self.commands or accepts(command, parent, args[0]):
+                    return command.make_context(info_name, args, parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the help, after that of the app's own `jobs` command."""
+        if (command := ctx.meta.get(_APP_COMMAND)) is not None:
+            formatter.write(click.Context(command, ctx.parent, NAME, **command.context_settings).get_help())
+            formatter.write("\n\nflask_jobs adds the following commands. If a name is in both, the app's runs.\n\n")
+        super().format_help(ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. An error of the library or Ctrl-C ends the command with a message on stderr."""
@@ -39,9 +67,11 @@ class JobsGroup(AppGroup):
         # Without this the interpreter frees every object at exit, which takes longer than most commands and is most of
         # the time that a worker needs to stop.
         atexit.register(gc.freeze)
-        _escape_unencodable_characters()
         try:
             return super().invoke(ctx)
+        except HandOver as hand_over:
+            with hand_over.args[0].make_context(NAME, ctx.meta[_DEFERRED], ctx.parent) as context:
+                return context.command.invoke(context)
         except JobsError as error:
             output.complain(str(error))
             ctx.exit(output.ERROR)
@@ -61,6 +91,15 @@ jobs_cli = JobsGroup(
     help="Run and manage background jobs.",
     epilog="Exit codes: 0 success, 1 error, 2 invalid command line, 3 store unavailable, 130 interrupted.",
 )
+
+
+def defer_to_app_command(context: click.Context) -> None:
+    """Load the app, and raise `HandOver` if its own `jobs` command accepts the name of the running command."""
+    if _DEFERRED in context.meta and context.parent is not None and (script := context.parent.parent) is not None:
+        command = find_app_command(script, jobs_cli)
+        context.obj = script.obj
+        if command is not None and accepts(command, script, context.meta[_DEFERRED][0]):
+            raise HandOver(command)
 
 
 def without_command(function: Callable[..., None]) -> Callable[..., None]:

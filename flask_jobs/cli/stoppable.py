@@ -14,6 +14,7 @@ import click
 from ..background import install_handler, restore_handler
 from ..worker.process import VARIABLE
 from ..worker.signals import handled_stop_signals
+from .group import defer_to_app_command
 from .streams import lasting_streams
 
 _WATCH_OUTPUTS = "flask_jobs.watch_outputs"
@@ -26,6 +27,14 @@ class StoppableCommand(click.Command):
     keeps the default handlers, so that its supervisor sees which signal ended the process.
     """
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the options. Invalid ones may be meant for the app's own command of this name."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError:
+            defer_to_app_command(ctx)
+            raise
+
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
         # Opened before the application is loaded, because log handlers keep the streams that they find.
@@ -35,16 +44,20 @@ class StoppableCommand(click.Command):
 
     def _invoke(self, ctx: click.Context) -> Any:
         if VARIABLE in os.environ or threading.current_thread() is not threading.main_thread():
-            return super().invoke(ctx)
+            return self._load_and_invoke(ctx)
         # Python handles SIGINT by default.
         previous = {
             number: install_handler(number, _exit) for number in handled_stop_signals() if number != signal.SIGINT
         }
         try:
-            return super().invoke(ctx)
+            return self._load_and_invoke(ctx)
         finally:
             for number, handler in previous.items():
                 restore_handler(number, handler)
+
+    def _load_and_invoke(self, ctx: click.Context) -> Any:
+        defer_to_app_command(ctx)
+        return super().invoke(ctx)
 
 
 def watch_outputs(context: click.Context) -> None:
