@@ -40,7 +40,9 @@ def chromium() -> Iterator[Browser]:
 def one_night(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a shop after a bad night. Each test works with a copy."""
     folder = tmp_path_factory.mktemp("night")
-    app = create_app({"SHOP_FOLDER": str(folder)})
+    # The night ends with a write an hour in the future, whose periodic cleanup may delete whatever expires by then.
+    connections = {"database": {"keep_finished": 86_400}}
+    app = create_app({"SHOP_FOLDER": str(folder), "JOBS_CONNECTIONS": connections})
     night.play(app, minutes=24)
     with app.app_context():
         db.engine.dispose()
