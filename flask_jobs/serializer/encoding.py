@@ -285,11 +285,11 @@ def _proxied_object(proxy: LocalProxy[Any]) -> object:
 
 def _is_intact(restored: Any, value: Any) -> bool:
     """Compare by attributes, because a class's `==` may ignore some fields, or compare identity."""
-    cls: Any = unfrozen(type(value))
+    cls = unfrozen(type(value))
     if restored is value or unfrozen(type(restored)) is not cls:
         return restored is value
     with suppress(Exception):  # `__eq__` may raise anything, and a value may contain itself
-        if dataclasses.is_dataclass(cls) or cls.__eq__ is object.__eq__:
+        if dataclasses.is_dataclass(cls) or not any("__eq__" in vars(base) for base in cls.__mro__[:-1]):
             return _is_intact(attributes_of(restored), attributes_of(value))
         if isinstance(value, dict):
             return restored.keys() == value.keys() and all(_is_intact(restored[key], value[key]) for key in value)
