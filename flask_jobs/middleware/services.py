@@ -134,7 +134,7 @@ class _ExtendedLock:
 
 
 class LockExtender:
-    """Extends locks from one thread, which starts with the first lock."""
+    """Extends locks from one thread, which starts with the first lock and ends when it has been idle for a second."""
 
     def __init__(self) -> None:
         self._locks: set[_ExtendedLock] = set()
@@ -159,13 +159,17 @@ class LockExtender:
     def _remove(self, lock: _ExtendedLock) -> None:
         with self._changed:
             self._locks.discard(lock)
+            self._changed.notify()
 
     def _run(self) -> None:
         while True:
             with self._changed:
                 next_due = min((lock.due for lock in self._locks), default=None)
                 if next_due is None or next_due > clock.monotonic():
-                    self._changed.wait(None if next_due is None else next_due - clock.monotonic())
+                    is_notified = self._changed.wait(1.0 if next_due is None else next_due - clock.monotonic())
+                    if next_due is None and not is_notified and not self._locks:
+                        self._process = None  # the next lock starts a new thread
+                        return
                     continue
                 now = clock.monotonic()
                 due = [lock for lock in self._locks if lock.due <= now]

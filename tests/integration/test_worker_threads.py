@@ -12,6 +12,7 @@ import pytest
 
 from flask_jobs import current_job
 from flask_jobs.cli import jobs_cli
+from flask_jobs.middleware import WithoutOverlapping
 from tests.support.apps import Note, Shop
 from tests.support.brokers import own_queues, required_rabbitmq
 
@@ -32,7 +33,7 @@ def leaving_no_threads() -> Iterator[None]:
 def test_no_thread_is_left(jobs_shop: Shop, threads: str) -> None:
     jobs = jobs_shop.jobs
 
-    @jobs.task("report")
+    @jobs.task("report", middleware=[WithoutOverlapping("report", store="memory")])
     async def report() -> None:
         current_job.progress(1, 2)
         current_job.progress(2, 2)
