@@ -146,7 +146,7 @@ class CallThread:
         self._calls.append(function)
         self._wake.put(True)
 
-    def wait(self, seconds: float) -> None:
+    def stop(self, seconds: float) -> None:
         """End the thread once the pending calls have returned, and wait for that for at most so many seconds."""
         self._wake.put(False)
         if self._thread.is_alive():

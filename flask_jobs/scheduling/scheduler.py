@@ -412,7 +412,7 @@ class Scheduler:
 
     def __exit__(self, *exception: object) -> None:
         self._thread.stop(patience=_LAST_LOOK)
-        self._reports.wait(_LAST_REPORTS)
+        self._reports.stop(_LAST_REPORTS)
 
     def _look(self) -> float:
         try:

@@ -412,8 +412,8 @@ class Supervisor:
             )
             self._shutdown.exit_code = self._shutdown.exit_code or 1
             self._rescuer.give_up()
-        self._reports.wait(REPORT_SECONDS)
-        self._cancellations.wait(REPORT_SECONDS)
+        self._reports.stop(REPORT_SECONDS)
+        self._cancellations.stop(REPORT_SECONDS)
         if self._hook_queue:
             _warn("failed() was not called for %d failed job(s): no workers remained.", len(self._hook_queue))
 

@@ -173,7 +173,7 @@ class SignalReporter:
 
     def close(self) -> None:
         """Wait until the reports are made, for a limited time, and end the thread."""
-        self._thread.wait(REPORT_SECONDS)
+        self._thread.stop(REPORT_SECONDS)
 
     def _report_stop(self, number: int, jobs: int) -> None:
         if jobs:

@@ -28,7 +28,7 @@ def main() -> int:
         print("There is no Chromium. Debian has it: apt-get install chromium", file=sys.stderr)
         return 1
     with tempfile.TemporaryDirectory() as folder:
-        app = create_app({"SHOP_FOLDER": folder})
+        app = create_app({"SHOP_FOLDER": folder, "JOBS_CONNECTIONS": {"database": {"keep_finished": 86_400}}})
         night.play(app)
         dashboard = private_app(app.extensions["flask_jobs"], "key")
         dashboard.name = "shop"
