@@ -30,8 +30,12 @@ _BACKEND = "flask_jobs.backend"
 _POSTGRESQL_FINGERPRINT = "md5(extract(epoch FROM backend_start)::text)"
 _MYSQL_FINGERPRINT = "CAST(CRC32(CONCAT(@@hostname, @@port, UUID_SHORT() >> 24)) AS CHAR)"
 
+# A backend belongs to the login role. After SET ROLE, a session may neither inspect nor cancel it.
+_AS_LOGIN_ROLE = "FROM set_config('role', 'none', true)"
+_POSTGRESQL_BACKEND = f"FROM pg_stat_get_activity((SELECT {{}} {_AS_LOGIN_ROLE}))"
+
 _IDENTIFY = {
-    "postgresql": f"SELECT pid, {_POSTGRESQL_FINGERPRINT} FROM pg_stat_get_activity(pg_backend_pid())",
+    "postgresql": f"SELECT pid, {_POSTGRESQL_FINGERPRINT} {_POSTGRESQL_BACKEND.format('pg_backend_pid()')}",
     "mysql": f"SELECT CONNECTION_ID(), {_MYSQL_FINGERPRINT}",
     "mariadb": f"SELECT CONNECTION_ID(), {_MYSQL_FINGERPRINT}",
 }
@@ -142,8 +146,8 @@ class StatementCanceller:
         pool = NullPool(creator)  # type: ignore[arg-type]  # the protocol names the parameter differently
         with closing(pool.connect()) as connection, closing(connection.cursor()) as cursor:
             if engine.dialect.name == "postgresql":
-                find = f"SELECT {_POSTGRESQL_FINGERPRINT} FROM pg_stat_get_activity({number})"
-                cancel = f"SELECT pg_cancel_backend({number})"
+                find = f"SELECT {_POSTGRESQL_FINGERPRINT} {_POSTGRESQL_BACKEND.format(number)}"
+                cancel = f"SELECT pg_cancel_backend({number}) {_AS_LOGIN_ROLE}"
             else:
                 is_active = f"id = {number} AND command <> 'Sleep'"
                 find = f"SELECT {_MYSQL_FINGERPRINT} FROM information_schema.processlist WHERE {is_active}"

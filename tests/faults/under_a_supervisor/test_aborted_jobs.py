@@ -71,6 +71,24 @@ def test_the_statement_of_an_aborted_job_is_cancelled_on_the_server(site, slow_s
     assert wait_for(lambda: not is_running())
 
 
+@pytest.mark.parametrize("slow_statement", ["postgresql+psycopg", "postgresql+psycopg2"], indirect=True)
+@pytest.mark.parametrize("isolation_level", ["READ COMMITTED", "AUTOCOMMIT"])
+def test_the_statement_of_a_killed_worker_is_cancelled_after_set_role(site, slow_statement, isolation_level):
+    job, is_running = slow_statement
+    # This role sees the text of every statement, but may cancel none of the login role's.
+    options = {"connect_args": {"options": "-crole=pg_read_all_stats"}, "isolation_level": isolation_level}
+    site.config["SQLALCHEMY_ENGINE_OPTIONS"] |= options
+    with sa.create_engine(site.config["SQLALCHEMY_DATABASE_URI"], poolclass=sa.NullPool).begin() as connection:
+        connection.exec_driver_sql("GRANT CREATE ON SCHEMA public TO PUBLIC")
+    site.dispatch(job)
+    site.supervise("--preload")
+    wait_for(is_running)
+
+    os.kill(site.ledger("begin")[0]["pid"], signal.SIGKILL)
+
+    assert wait_for(lambda: not is_running())
+
+
 def test_stopping_a_thread_in_a_statement_does_not_interrupt_the_other_threads(site, slow_statement):
     job, is_running = slow_statement
     _, job_id = site.dispatch(Gated("long"), job)
