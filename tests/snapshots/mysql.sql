@@ -13,6 +13,12 @@ SET SESSION sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION', innodb_lock
 -- [DatabaseDriver._select_now]
 SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
 
+-- pop, wait: an idle worker checks that the server accepts writes. Matches no row.
+-- [DatabaseDriver._write_nothing]
+--   :queue  name of the queue
+DELETE FROM flask_jobs_paused
+WHERE flask_jobs_paused.queue = :queue;
+
 -- settle, push_batch: asks which character sets a text passes on its way into a table.
 -- [Charsets._query]
 SELECT @@character_set_client
@@ -2560,12 +2566,6 @@ FROM flask_jobs_paused
 WHERE flask_jobs_paused.queue = :queue
     AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
         UTC_TIMESTAMP(6)) / 1e6));
-
--- pause, resume: removes the pause of a queue.
--- [_OperatorStatements.resume]
---   :queue  name of the queue
-DELETE FROM flask_jobs_paused
-WHERE flask_jobs_paused.queue = :queue;
 
 -- pause: stores the pause of a queue.
 -- [_OperatorStatements.pause]

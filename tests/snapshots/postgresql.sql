@@ -6,7 +6,8 @@
 SELECT extract(epoch FROM current_setting('idle_session_timeout', true)::interval)::float8,
     set_config('default_transaction_isolation', 'read committed', false),
     set_config('statement_timeout', '10000', false), set_config('enable_seqscan', 'off', false),
-    set_config('enable_bitmapscan', 'off', false), set_config('plan_cache_mode', 'force_generic_plan', false)
+    set_config('enable_bitmapscan', 'off', false), set_config('jit', 'off', false),
+    set_config('extra_float_digits', '3', false), set_config('plan_cache_mode', 'force_generic_plan', false)
 WHERE pg_backend_pid() = :backend_pid;
 
 -- Before a transaction in any other session.
@@ -15,12 +16,20 @@ SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
 SET LOCAL statement_timeout = 10000;
 SET LOCAL enable_seqscan = off;
 SET LOCAL enable_bitmapscan = off;
+SET LOCAL jit = off;
+SET LOCAL extra_float_digits = 3;
 SET LOCAL plan_cache_mode = force_generic_plan;
 SET LOCAL synchronous_commit = off;
 
 -- jobs, find, held, retry: reads the server's time.
 -- [DatabaseDriver._select_now]
 SELECT CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_1;
+
+-- pop, wait: an idle worker checks that the server accepts writes. Matches no row.
+-- [DatabaseDriver._write_nothing]
+--   :queue  name of the queue
+DELETE FROM flask_jobs_paused
+WHERE flask_jobs_paused.queue = :queue::VARCHAR;
 
 -- settle, push_batch: asks which character sets a text passes on its way into a table.
 -- [Charsets._query]
@@ -3581,12 +3590,6 @@ FROM flask_jobs_paused
 WHERE flask_jobs_paused.queue = :queue::VARCHAR
     AND (flask_jobs_paused.until IS NULL
         OR flask_jobs_paused.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION));
-
--- pause, resume: removes the pause of a queue.
--- [_OperatorStatements.resume]
---   :queue  name of the queue
-DELETE FROM flask_jobs_paused
-WHERE flask_jobs_paused.queue = :queue::VARCHAR;
 
 -- pause: stores the pause of a queue.
 -- [_OperatorStatements.pause]

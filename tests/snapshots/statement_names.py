@@ -10,6 +10,7 @@ STATEMENTS: Mapping[str, str] = {
     "sessions.transaction_settings": "Before a transaction in any other session.",
     "engines.prepare_session": "Once for each connection of the driver's own.",
     "DatabaseDriver._select_now": "jobs, find, held, retry: reads the server's time.",
+    "DatabaseDriver._write_nothing": "pop, wait: an idle worker checks that the server accepts writes. Matches no row.",
     "Charsets._query": "settle, push_batch: asks which character sets a text passes on its way into a table.",
     # push
     "JobInserter._insert": "push: stores a job unless its id is stored, has failed or is remembered.",
@@ -238,7 +239,8 @@ _NEVER_ALONE = {"JobInserter._insert", "JobInserter._insert_with_ties", "JobInse
 
 NOT_SENT: Mapping[str, set[str]] = {
     "sqlite": {"QueueNotifier._notify", "EndedJobs._expired", "EndedJobs._forget", "JobInserter._find_used_ids"}
-    | {"JobInserter._remove_again", "JobInserter._expired_keys", "_RecordStatements.upsert"},
+    | {"JobInserter._remove_again", "JobInserter._expired_keys", "_RecordStatements.upsert"}
+    | {"DatabaseDriver._write_nothing"},
     "mysql": {"QueueNotifier._notify", "EndedJobs._forget_at_once", "JobReserver._reserve", "_RecordStatements.upsert"}
     | _NEVER_ALONE,
     "postgresql": {"EndedJobs._expired", "EndedJobs._forget", "JobReserver._next_queue"}

@@ -129,7 +129,7 @@ class DatabaseBase(Driver):
                     return []
                 self.dialect.check_server(connection)
                 # SQLite gets what is missing with the first use.
-                if not self.dialect.creates_tables and schema.missing_sql(connection):
+                if not self.dialect.creates_tables and self._missing_sql(connection):
                     where = mask_password(self.engine.url)
                     raise SchemaMissing(
                         f"The tables of flask_jobs in {where} need an upgrade for this release. Run `flask jobs "
@@ -274,7 +274,7 @@ class DatabaseBase(Driver):
     @contextmanager
     def reading(self) -> Iterator[OwnTransaction]:
         """Lend a connection for reading. Reading takes no write lock."""
-        with self.translating(), self.lending() as connection:
+        with self.translating(), self.lending() as connection, self.dialect.reading(connection):
             yield OwnTransaction(connection, self.dialect)
             self.dialect.end_reading(connection)
 
@@ -363,10 +363,13 @@ class DatabaseBase(Driver):
 
     def _make_tables(self) -> None:
         with self.engine.connect() as connection:
-            if self._tables_are_there(connection) and not schema.missing_sql(connection):
+            if self._tables_are_there(connection) and not self._missing_sql(connection):
                 return
         with self.dialect.creating_tables(self.engine) as connection:
             self._create_tables(connection)
+
+    def _missing_sql(self, connection: sa.Connection) -> list[str]:
+        return schema.missing_sql(connection, self.dialect.tables_elsewhere(connection))
 
     def _check_server(self) -> None:
         with self.engine.connect() as connection:
@@ -406,7 +409,7 @@ class DatabaseBase(Driver):
 
     def _create_tables(self, connection: sa.Connection) -> None:
         where, found = mask_password(self.engine.url), self._tables_are_there(connection)
-        missing = schema.missing_sql(connection)
+        missing = self._missing_sql(connection)
         try:
             schema.create_tables(connection, missing)
         except sa.exc.DBAPIError as error:

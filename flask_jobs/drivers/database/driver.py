@@ -21,7 +21,7 @@ from ...driver import (
     TracksProgress,
 )
 from ...envelope import Exchange, Partition, Popped, Progress, Reservation, Room, Settled, Settlement
-from ...errors import JobsError
+from ...errors import JobsError, StoreRefused
 from ...pushes import Package, Push, Pushed, pushes_in
 from ...stored import StoredJob
 from ...validation import checked_queues
@@ -32,7 +32,7 @@ from .partitions import Partitions
 from .pop import JobReserver, QueueSummary
 from .push import JobInserter, check_names, have_ties
 from .receipts import EndedJobs
-from .schema import create_sql, partitions
+from .schema import create_sql, partitions, paused
 from .servers.dialect import Dialect, Watch
 from .servers.errors import retry_on_conflict
 from .servers.mysql.dialect import Mysql
@@ -46,7 +46,7 @@ from .servers.postgresql.push import PostgresqlJobInserter
 from .servers.postgresql.store import PostgresqlStore
 from .servers.sqlite import Sqlite
 from .settle import Leases, SettlementWriter
-from .statements import PARAMETER_STYLES
+from .statements import PARAMETER_STYLES, parameter
 from .store import DatabaseStore
 from .workflows import WorkflowOperations, Workflows, partitions_of
 
@@ -56,6 +56,8 @@ CHECK_PARTITIONS_EVERY = 5.0
 CHECK_REST_AFTER = 0.5
 """Seconds after which a check goes on with the next portion of partitions."""
 
+CHECK_WRITABLE_EVERY = 10.0
+"""Seconds between two checks of an idle worker that the server is still the primary."""
 
 PAUSE_FACTOR = 50
 """The pause after a check is at least this many times as long as the check."""
@@ -124,6 +126,8 @@ class TableDriver(
         self._app_engine = app_engine
         self._was_empty = True
         self._check_partitions_at = clocks.monotonic() + CHECK_PARTITIONS_EVERY
+        self._check_writable_at = clocks.monotonic() + CHECK_WRITABLE_EVERY
+        self._write_nothing = self.compile(sa.delete(paused).where(paused.c.queue == parameter("queue", sa.String)))
         self._watch_lock = threading.Lock()
         self._watch: Watch | None = None
 
@@ -273,7 +277,16 @@ class TableDriver(
             transaction.partitions.update(changed)
 
     def _summarize(self, queues: Sequence[str]) -> QueueSummary:
+        self._leave_read_only_server()
         return self._reserver.summarize(self.read_each, queues)
+
+    def _leave_read_only_server(self) -> None:
+        """Try an empty write periodically: an idle worker only reads, which a demoted primary still allows."""
+        if self.has_one_writer or clocks.monotonic() < self._check_writable_at:
+            return
+        self._check_writable_at = clocks.monotonic() + CHECK_WRITABLE_EVERY
+        with suppress(StoreRefused):  # a read-only server's refusal has closed the connections to it
+            self.change_alone(self._write_nothing, {"queue": ""}, lasting=True)
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen = self._current_watch(), None

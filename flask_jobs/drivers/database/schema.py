@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any
 
 import sqlalchemy as sa
@@ -300,12 +301,17 @@ def create_tables(connection: sa.Connection, missing: Iterable[str]) -> None:
         connection.execute(_note_version)
 
 
-def missing_sql(connection: sa.Connection) -> list[str]:
-    """Return the statements that create what the database lacks: whole tables, or columns and indexes of a table."""
+def missing_sql(connection: sa.Connection, elsewhere: Mapping[str, str | None] = MappingProxyType({})) -> list[str]:
+    """Return the statements that create what the database lacks: whole tables, or columns and indexes of a table.
+
+    `elsewhere` is the result of `Dialect.tables_elsewhere`.
+    """
     found, dialect = sa.inspect(connection), connection.dialect
     statements: list[str] = []
     for table in metadata.sorted_tables:
-        if not found.has_table(table.name):
+        if move := elsewhere.get(table.name):
+            statements.append(move)
+        elif table.name in elsewhere or not found.has_table(table.name):
             statements += _table_sql(table, dialect)
             continue
         columns = {column["name"] for column in found.get_columns(table.name)}

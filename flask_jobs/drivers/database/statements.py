@@ -247,14 +247,14 @@ class AppTransaction(ExitStack):
     """Runs statements in the app's own transaction, so that the app's logs and counters see them.
 
     `schema` is the schema with the tables of jobs. The transaction itself may use another schema, such as that of a
-    tenant. Indexes are forced from the first statement that searches a table until the end of the `with` block.
+    tenant. Settings are overridden from the first statement that searches a table until the end of the `with` block.
     """
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, schema: str | None = None) -> None:
         super().__init__()
         self._connection = connection
         self._dialect = dialect
-        self._forces_indexes = False
+        self._has_settings = False
         self._schema = schema
         self._by_position = connection.dialect.paramstyle == "format"
         self.partitions: dict[int, str] = {}
@@ -276,9 +276,9 @@ class AppTransaction(ExitStack):
         return self._connection.exec_driver_sql(adapted.text, adapted.bind(parameters, self._now))
 
     def _prepare(self, statement: Statement) -> Statement:
-        if not self._forces_indexes and _SEARCH.search(statement.text):
-            self.enter_context(self._dialect.forcing_indexes(self._connection))
-            self._forces_indexes = True
+        if not self._has_settings and _SEARCH.search(statement.text):
+            self.enter_context(self._dialect.overriding_settings(self._connection))
+            self._has_settings = True
         return _adapt(statement.text, statement.names, self._schema, by_position=self._by_position)
 
 

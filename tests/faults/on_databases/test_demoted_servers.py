@@ -3,6 +3,7 @@
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs.drivers.database import driver as driver_module
 from flask_jobs.drivers.database.servers import connection_cache
 from flask_jobs.envelope import Room
 from flask_jobs.errors import StoreRefused
@@ -24,6 +25,11 @@ WRITES = {
     "pop": lambda driver: driver.exchange([], ["default"], new_id(), Room()),
 }
 
+IDLE = {
+    "pop": lambda driver: driver.pop(["default"], new_id(), Room()),
+    "wait": lambda driver: driver.wait(["default"], timeout=60, stopping=iter([False, True]).__next__),
+}
+
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_a_connection_that_takes_no_writes_is_replaced(engine, driver, write):
@@ -32,6 +38,20 @@ def test_a_connection_that_takes_no_writes_is_replaced(engine, driver, write):
         connection.cursor().execute(READ_ONLY[engine.dialect.name])
 
     write(driver)
+
+
+@pytest.mark.parametrize("idle", IDLE.values(), ids=IDLE)
+def test_an_idle_worker_leaves_a_read_only_server(engine, open_driver, monkeypatch, idle):
+    monkeypatch.setattr(driver_module, "CHECK_WRITABLE_EVERY", 0.0)
+    driver = open_driver()
+    with driver.lending() as connection:
+        connection.cursor().execute(READ_ONLY[engine.dialect.name])
+        demoted = connection.driver_connection
+
+    idle(driver)
+
+    with driver.lending() as connection:
+        assert connection.driver_connection is not demoted
 
 
 def test_a_server_that_stays_read_only_is_named_with_what_to_do(engine, driver):

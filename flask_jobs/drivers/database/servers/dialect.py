@@ -174,6 +174,10 @@ class Dialect(ABC):
         row, last = sa.tuple_(*columns), sa.tuple_(*values)
         return row < last if backwards else row > last
 
+    def reading(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
+        """Within the block, give queries on a lent connection the settings that they depend on."""
+        return NO_CHANGE
+
     def end_reading(self, connection: PoolProxiedConnection) -> None:
         """End the transaction that reading has begun."""
 
@@ -190,6 +194,10 @@ class Dialect(ABC):
         with engine.begin() as connection:
             yield connection
 
+    def tables_elsewhere(self, connection: sa.Connection) -> dict[str, str | None]:
+        """Return the tables that are only found in another schema, each with the statement that moves it, if any."""
+        return {}
+
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
         """Return the schema in which the connection finds or creates this table; None without `has_schemas`."""
         return None
@@ -197,8 +205,8 @@ class Dialect(ABC):
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         """Make sure that the app's connection is in a transaction, which then includes the creation of tables."""
 
-    def forcing_indexes(self, connection: sa.Connection) -> AbstractContextManager[None]:
-        """Within the block, make the app's transaction use indexes even if statistics say that a table is small."""
+    def overriding_settings(self, connection: sa.Connection) -> AbstractContextManager[None]:
+        """Within the block, give the app's transaction the settings that the driver's queries depend on."""
         return NO_CHANGE
 
     def skip_locked(self, select: Select) -> Select:

@@ -15,12 +15,19 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
-from ...schema import ended, failed, jobs
+from ...schema import ended, failed, jobs, schema
 from ..dialect import NO_CHANGE, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol
 from .protocol import PreparedStatements
-from .sessions import STATEMENT_SECONDS, AnswerTimeout, configure_session, session_of, transaction_settings
+from .sessions import (
+    QUERY_SETTINGS,
+    STATEMENT_SECONDS,
+    AnswerTimeout,
+    configure_session,
+    session_of,
+    transaction_settings,
+)
 from .watch import NotificationWatch
 
 CHANNEL = "flask_jobs"
@@ -39,6 +46,19 @@ SELECT coalesce(
     quote_ident(current_schema())
 )"""
 
+# New tables are created in the first schema of the search path, and belong beside the existing ones.
+_PREFER_OWN_SCHEMA = f"""
+SELECT set_config('search_path', concat_ws(', ', ({_SCHEMA_OF}), nullif(current_setting('search_path'), '')), true)"""
+
+# A table is moved unless its schema has a complete set of tables of its own.
+_TABLES_ELSEWHERE = """
+SELECT c.relname, CASE WHEN NOT EXISTS (
+    SELECT FROM pg_class WHERE relname = own.relname AND relnamespace = c.relnamespace
+) THEN concat('ALTER TABLE ', c.oid::regclass, ' SET SCHEMA ', own.relnamespace::regnamespace) END
+FROM pg_class c JOIN pg_class own ON own.oid = to_regclass('flask_jobs_schema')
+WHERE starts_with(c.relname, 'flask_jobs') AND pg_table_is_visible(c.oid)
+    AND NOT EXISTS (SELECT FROM pg_class WHERE relname = c.relname AND relnamespace = own.relnamespace)"""
+
 # Draws a number, because `pg_sequences` shows no value after a restart of the sequence. Read-only sessions get NULL.
 _IS_SEQUENCE_BEHIND = """
 SELECT CASE WHEN current_setting('transaction_read_only') = 'off' AND has_sequence_privilege(name, 'USAGE')
@@ -51,13 +71,12 @@ FROM pg_get_serial_sequence('{table}', 'seq') AS name
 WHERE has_sequence_privilege(name, 'UPDATE')"""
 
 # `OFFSET 0` makes the server read the old values before it changes them.
-_FORCE_INDEXES = """
-SELECT old.*, set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)
-FROM (SELECT current_setting('enable_seqscan'), current_setting('enable_bitmapscan') OFFSET 0) AS old"""
-
-_RESTORE_PLANNER = sa.text(
-    "SELECT set_config('enable_seqscan', :seqscan, true), set_config('enable_bitmapscan', :bitmapscan, true)"
+_OVERRIDE_SETTINGS = "SELECT old.*, {} FROM (SELECT {} OFFSET 0) AS old".format(
+    ", ".join(f"set_config('{name}', '{value}', true)" for name, value in QUERY_SETTINGS.items()),
+    ", ".join(f"current_setting('{name}')" for name in QUERY_SETTINGS),
 )
+
+_RESTORE_SETTINGS = sa.text("SELECT " + ", ".join(f"set_config('{name}', :{name}, true)" for name in QUERY_SETTINGS))
 
 _NOW = "extract(epoch FROM statement_timestamp())::float8"
 
@@ -124,6 +143,21 @@ class Postgresql(OnConflictDialect):
         finally:
             self._answer_timeout.end(loan)
 
+    @contextmanager
+    def reading(self, connection: PoolProxiedConnection) -> Iterator[None]:
+        if not transaction_settings(self._prepared.session(connection), lasting=True):
+            yield
+            return
+        # The session is not the driver's alone, so the settings need a transaction.
+        try:
+            self.begin(connection)
+            yield
+        except Exception:
+            with suppress(Exception):  # the class is the Python driver's own: the connection is lost
+                self.rollback(connection)
+            raise
+        self.commit(connection)
+
     def note_answer(self, connection: PoolProxiedConnection) -> None:
         raw: Any = connection.driver_connection
         self._answer_timeout.renew(raw.fileno())
@@ -135,6 +169,7 @@ class Postgresql(OnConflictDialect):
             with connection.begin():
                 connection.exec_driver_sql(_LOCK_FOR_TABLES)
                 connection.exec_driver_sql(_LOCK_BRIEFLY)
+                connection.exec_driver_sql(_PREFER_OWN_SCHEMA, {"table": schema.name})
                 yield connection
 
     def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
@@ -151,21 +186,23 @@ class Postgresql(OnConflictDialect):
                 if connection.exec_driver_sql(_ADVANCE_SEQUENCE.format(table=table)).scalar() is None:
                     raise NotAllowed(describe_lagging_sequence(table, engine))
 
+    def tables_elsewhere(self, connection: sa.Connection) -> dict[str, str | None]:
+        return {row[0]: row[1] for row in connection.exec_driver_sql(_TABLES_ELSEWHERE)}
+
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
         return connection.exec_driver_sql(_SCHEMA_OF, {"table": table}).scalar()
 
     @contextmanager
-    def forcing_indexes(self, connection: sa.Connection) -> Iterator[None]:
+    def overriding_settings(self, connection: sa.Connection) -> Iterator[None]:
         # The settings are local, so they never outlive the transaction, whichever session a pooler has given it.
-        seqscan, bitmapscan, *_ = connection.exec_driver_sql(_FORCE_INDEXES).one()
-        old = {"seqscan": seqscan, "bitmapscan": bitmapscan}
+        old = dict(zip(QUERY_SETTINGS, connection.exec_driver_sql(_OVERRIDE_SETTINGS).one(), strict=False))
         try:
             yield
         except BaseException:
             with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores them
-                connection.execute(_RESTORE_PLANNER, old).close()
+                connection.execute(_RESTORE_SETTINGS, old).close()
             raise
-        connection.execute(_RESTORE_PLANNER, old).close()
+        connection.execute(_RESTORE_SETTINGS, old).close()
 
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
         return NotificationWatch(engine, CHANNEL) if notify else IntervalWatch()

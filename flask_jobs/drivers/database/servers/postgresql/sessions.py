@@ -25,11 +25,20 @@ from .. import connection_cache
 STATEMENT_SECONDS = 10
 """Seconds that the server may work on one statement, with all waiting for locks."""
 
-_SETTINGS: Mapping[str, str] = {
-    "statement_timeout": "{milliseconds:.0f}",
+QUERY_SETTINGS: Mapping[str, str] = {
     # Each statement has an index that serves it. Missing or old statistics must not lead to another plan.
     "enable_seqscan": "off",
     "enable_bitmapscan": "off",
+    # The estimated cost of a pop grows with the backlog, and compiling it takes a hundred times longer than running it.
+    "jit": "off",
+    # Times and partition numbers are read and sent back as keys, so they must not be rounded.
+    "extra_float_digits": "3",
+}
+"""What every query of the job tables needs, in the app's transactions too."""
+
+_SETTINGS: Mapping[str, str] = {
+    "statement_timeout": "{milliseconds:.0f}",
+    **QUERY_SETTINGS,
     # The values do not change the plan. The server would plan five times more to find that out.
     "plan_cache_mode": "force_generic_plan",
 }
