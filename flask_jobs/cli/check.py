@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Protocol, runtime_checkable
 
 import click
 from flask import current_app
@@ -53,7 +54,7 @@ def check(
         warnings += collect_warnings(state)
         if not no_store:
             broken = {found.connection for found in findings if found.kind in ("settings", "store")}
-            warnings += _check_brokers(state, [name for name in connections if name not in broken])
+            warnings += _check_drivers(state, [name for name in connections if name not in broken])
     if as_json:
         document = {"connections": list(connections), "findings": [documents.finding(found) for found in findings]}
         show_json({**document, "warnings": [documents.finding(found) for found in warnings]} if warnings else document)
@@ -66,10 +67,19 @@ def check(
     end_with(output.ERROR if findings else output.OK)
 
 
-def _check_brokers(state: AppState, connections: Sequence[str]) -> Iterator[Finding]:
+@runtime_checkable
+class _DetectsPooler(Protocol):
+    """The database driver, which this module must not import: it loads SQLAlchemy."""
+
+    def pooler_warnings(self) -> list[str]: ...
+
+
+def _check_drivers(state: AppState, connections: Sequence[str]) -> Iterator[Finding]:
     for name in connections:
-        if isinstance(driver := state.connections.driver(name), Intake):
-            yield from (Finding("store", warning, connection=name) for warning in driver.warnings())
+        driver = state.connections.driver(name)
+        warnings = driver.warnings() if isinstance(driver, Intake) else []
+        warnings += driver.pooler_warnings() if isinstance(driver, _DetectsPooler) else []
+        yield from (Finding("store", warning, connection=name) for warning in warnings)
 
 
 def _load_state(context: click.Context) -> AppState:

@@ -75,10 +75,13 @@ def new_server(variable: str, folder: Path, *settings: str) -> DatabaseServer:
 
 
 @contextmanager
-def own_database(server: sa.URL, name: str) -> Iterator[sa.URL]:
-    """A database that is made for this and dropped in the end."""
+def own_database(server: sa.URL, name: str, **settings: object) -> Iterator[sa.URL]:
+    """A database that is made for this and dropped in the end. `settings` are defaults of a PostgreSQL database."""
     try:
-        yield make_database(server, name)
+        url = make_database(server, name)
+        for setting, value in settings.items():
+            _run(server, f"ALTER DATABASE {name} SET {setting} = {value}")
+        yield url
     finally:
         _run(server, *_dropping(server, name))
 

@@ -33,6 +33,8 @@ D = TypeVar("D", bound=TableDriver)
 
 FILE = "jobs.sqlite"
 
+_INVALID_URL = "is not a valid SQLAlchemy database URL, such as 'sqlite:////var/lib/shop/jobs.sqlite'."
+
 _FLAGS = {"durable": False, "wal": True, "notify": True}
 
 
@@ -52,7 +54,11 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
     if given is not None and not isinstance(given, sa.Engine):
         raise ConfigurationError(f"{where}['engine'] must be a SQLAlchemy Engine, not {type(given).__name__}.")
     app_engine = surroundings.app_engine() if url is None and given is None else given
-    if given is not None and _can_keep_jobs(given) and surroundings.answer_within is None:
+    direct_url = _direct_url(settings, app_engine, where)
+    if direct_url is not None and app_engine is not None:
+        context, answer_within = surroundings.context, surroundings.answer_within
+        engine = engine_beside(app_engine, context=context, answer_within=answer_within, direct_url=direct_url)
+    elif given is not None and _can_keep_jobs(given) and surroundings.answer_within is None:
         engine = given
     else:
         engine = _own_engine(url, app_engine, surroundings, where, durable=flags["durable"])
@@ -66,10 +72,24 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
         notify=flags["notify"],
         app_engine=app_engine,
         owns_engine=engine is not app_engine,
+        # The dashboard's readers store nothing, and must not wait for a connection of the app.
+        is_direct=direct_url is not None and surroundings.answer_within is None,
     )
     # Checked here, so that the dispatch fails and not the later commit of a transaction that the job waits for.
     driver.dialect.check_engine(engine)
     return driver
+
+
+def _direct_url(settings: ConnectionSettings, app_engine: sa.Engine | None, where: str) -> sa.URL | None:
+    if not (given := settings.options.get("direct_url")):
+        return None
+    url = _parse_url(given, f"{where}['direct_url']")
+    if app_engine is None or {url.get_backend_name(), app_engine.dialect.name} != {"postgresql"}:
+        raise ConfigurationError(
+            f"{where}['direct_url'] must be a PostgreSQL URL, for a connection that stores jobs in the app's "
+            "PostgreSQL database. Otherwise remove it, and let 'url' bypass any connection pooler."
+        )
+    return url
 
 
 def _can_keep_jobs(engine: sa.Engine) -> bool:
@@ -88,26 +108,26 @@ def _own_engine(
         _make(folder)
         url = sa.URL.create("sqlite", database=str(folder / FILE))
         return open_engine(url, durable=durable, answer_within=answer_within)
-    if not isinstance(url, str | sa.URL):
-        raise ConfigurationError(f"{where}['url'] must be a database URL, not {type(url).__name__}.")
     try:
-        return open_engine(_parse_url(url, where), durable=durable, answer_within=answer_within)
+        return open_engine(_parse_url(url, f"{where}['url']"), durable=durable, answer_within=answer_within)
     except (ArgumentError, NoSuchModuleError):
-        raise ConfigurationError(
-            f"{where}['url'] is not a valid SQLAlchemy database URL, such as 'sqlite:////var/lib/shop/jobs.sqlite'."
-        ) from None
+        raise ConfigurationError(f"{where}['url'] {_INVALID_URL}") from None
 
 
-def _parse_url(given: str | sa.URL, where: str) -> sa.URL:
+def _parse_url(given: object, where: str) -> sa.URL:
+    if not isinstance(given, str | sa.URL):
+        raise ConfigurationError(f"{where} must be a database URL, not {type(given).__name__}.")
     try:
         url = sa.make_url(given)
+    except ArgumentError:
+        raise ConfigurationError(f"{where} {_INVALID_URL}") from None
     except ValueError:  # its message quotes the port, which may be part of a password
         url = None
     # SQLAlchemy ends a password at the first "@". The rest would appear in errors as the host or the database.
     if url is None or (
         url.password is not None and re.match(r".*?://[^:]*:[^@]*@([^/?]*@|[^=]*@[^?]*[:/])", str(given))
     ):
-        raise ConfigurationError(f"{where}['url'] has an invalid host or port: check both, and {ENCODE_PASSWORD}.")
+        raise ConfigurationError(f"{where} has an invalid host or port: check both, and {ENCODE_PASSWORD}.")
     return url.set(drivername=re.sub(r"^postgres\b", "postgresql", url.drivername))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import cached_property
 from typing import Self
 
@@ -24,7 +24,7 @@ from .rate_limits import RateLimits
 from .servers.connection_cache import ConnectionCache
 from .servers.dialect import Dialect, Parameters, SingleStatement, Statement, StatementResult
 from .servers.engines import dialect_of, engine_beside
-from .servers.errors import NotAllowed, ReadOnly, describe_lagging_sequence
+from .servers.errors import POOLER_WARNING, NotAllowed, ReadOnly, describe_lagging_sequence
 from .statements import AppTransaction, Compiler, OwnTransaction, PipelinedTransaction, Row, Transaction
 
 logger = logging.getLogger(__name__)
@@ -57,7 +57,8 @@ class DatabaseBase(Driver):
     """Opens transactions on the driver's own engine and makes sure that the tables exist.
 
     `clock` is "store" for the server's time or "local" for the time of this process. `wal` lets `prepare` switch on
-    SQLite's write-ahead log. `close` leaves an engine open that the driver does not own.
+    SQLite's write-ahead log. `close` leaves an engine open that the driver does not own. `bypassed` is the app's
+    engine, if `engine` was opened from a `direct_url`.
     """
 
     partitions: Partitions
@@ -72,6 +73,7 @@ class DatabaseBase(Driver):
         wal: bool = True,
         notify: bool = True,
         owns_engine: bool = True,
+        bypassed: sa.Engine | None = None,
     ) -> None:
         if clock not in ("store", "local"):
             raise ConfigurationError(f"clock must be 'store' or 'local', not {clock!r}.")
@@ -86,6 +88,9 @@ class DatabaseBase(Driver):
         self._connection_cache = ConnectionCache(engine)
         self._wal = wal
         self._owns_engine = owns_engine
+        self._bypassed = bypassed
+        self._is_verified = False
+        self._shares_pooler: bool | None = None
         self._ready = False
         self._is_complete = False
         self._required: set[str] = set()
@@ -110,6 +115,7 @@ class DatabaseBase(Driver):
             self.dialect.check_engine(self.engine)
             with self.engine.connect() as connection:
                 self.dialect.configure_database(connection, wal=self._wal)
+            self._verify_direct_url()
             self._make_tables()
             self._check_server()
             self.dialect.advance_sequences(self.engine)
@@ -120,6 +126,7 @@ class DatabaseBase(Driver):
         try:
             with self.translating(), self._connecting() as connection:
                 self.dialect.check_engine(self.engine)
+                self._verify_direct_url()
                 if self._is_complete:  # comparing all tables takes dozens of statements, and what they have stays
                     self._check_version(schema.read_version(connection))
                     self.dialect.check_writable(connection, schema.jobs)
@@ -142,6 +149,16 @@ class DatabaseBase(Driver):
         except ConfigurationError as error:
             return [str(error)]
         return []
+
+    def pooler_warnings(self) -> list[str]:
+        """Warn if the driver's own connections may have to wait for those of the app's open transactions."""
+        # A `direct_url` may lead to a pool of its own.
+        if self._bypassed is not None and _address(self._bypassed.url) != _address(self.engine.url):
+            return []
+        with self.translating(), self._connecting() as connection:
+            if not self.dialect.is_pooled(connection.connection):
+                return []
+        return [f"{mask_password(self.engine.url)} {POOLER_WARNING}"]
 
     def require_table(self, table: sa.Table) -> None:
         """Make sure that a table exists which was added after the first release.
@@ -304,7 +321,8 @@ class DatabaseBase(Driver):
         """Use the app's own transaction. Create missing tables in it if the dialect allows that."""
         with self.translating():
             self.dialect.check_engine(self.engine)
-            place = self._find_schema()
+            self._verify_direct_url(connection)
+            place = self._find_schema(connection)
             # A rollback of the app removes tables that are created here, so `_ready` stays false.
             if place is None and not self._ready:
                 self._make_tables_within(connection)
@@ -319,17 +337,53 @@ class DatabaseBase(Driver):
         That keeps searches out of the transaction. If it is serializable, they conflict with unrelated pushes.
         """
         # A shared engine may have a single connection.
-        return isinstance(transaction, AppTransaction) and self._owns_engine and not self.dialect.has_one_writer
+        if not isinstance(transaction, AppTransaction) or not self._owns_engine or self.dialect.has_one_writer:
+            return False
+        return not self.shares_pooler(transaction.connection)
 
-    def _find_schema(self) -> str | None:
+    def reading_latest(self, transaction: Transaction) -> AbstractContextManager[Transaction]:
+        """Read what is committed by now, beside the app's transaction. Behind a pooler, use that one if possible."""
+        assert isinstance(transaction, AppTransaction)
+        return nullcontext(transaction) if self.must_read_within(transaction.connection) else self.reading()
+
+    def must_read_within(self, connection: sa.Connection) -> bool:
+        """Whether the app's transaction sees all commits, and a second connection might have to wait for it."""
+        return self.shares_pooler(connection) and self.dialect.sees_new_commits(connection.connection)
+
+    def shares_pooler(self, connection: sa.Connection) -> bool:
+        """Whether the driver's own connections go through the same pooler as this connection of the app."""
+        if self._shares_pooler is None:
+            self._shares_pooler = self._bypassed is None and self.dialect.is_pooled(connection.connection)
+        return self._shares_pooler
+
+    def _verify_direct_url(self, connection: sa.Connection | None = None) -> None:
+        """Raise `ConfigurationError` unless workers would see the jobs that the app's transactions store."""
+        # Jobs never join the transactions of an asyncio driver.
+        if self._bypassed is None or self._is_verified or self._bypassed.dialect.is_async:
+            return
+        with self._bypassed.connect() if connection is None else nullcontext(connection) as of_app:
+            self._is_verified = self.dialect.is_same_database(self.engine, of_app.connection)
+        if not self._is_verified:
+            raise ConfigurationError(
+                f"The direct_url {mask_password(self.engine.url)} leads to another database than the app's "
+                f"{mask_password(self._bypassed.url)}, so workers would miss jobs. Point it at the same database."
+            )
+
+    def _find_schema(self, of_app: sa.Connection) -> str | None:
         """Return the schema in which workers find the tables; None if every connection finds the same tables."""
         if self._schema is not None or not self.dialect.has_schemas:
             return self._schema
+        # A `direct_url` may have another user, and so another search path.
+        if self._bypassed is None and (
+            known := self.dialect.schema_within(of_app.connection, is_pooled=self.shares_pooler(of_app))
+        ):
+            self._check_version(known[1])
+            self._schema = known[0]
+            return self._schema
         # The app's transaction may look for tables elsewhere, and may hold the only connection of the app's pool.
         engine = self.engine if self._owns_engine else engine_beside(self.engine)
-        with engine.connect() as connection:
-            if not (self._ready and self._owns_engine):
-                connection.detach()  # a process that only pushes in transactions of the app needs no other
+        with engine.connect() as connection, self.dialect.lending(connection.connection):
+            connection.detach()  # a process that only pushes in transactions of the app needs no other
             found = self.dialect.schema_of(connection, schema.schema.name)
             # Tables that do not exist yet may still be created in another schema.
             if self._tables_are_there(connection):
@@ -342,7 +396,7 @@ class DatabaseBase(Driver):
             return True
         with self.translating():
             self.dialect.check_engine(self.engine)
-            with self.engine.connect() as connection:
+            with self._connecting() as connection:
                 return self._tables_are_there(connection)
 
     def present(self, transaction: OwnTransaction) -> float:
@@ -372,8 +426,10 @@ class DatabaseBase(Driver):
         return schema.missing_sql(connection, self.dialect.tables_elsewhere(connection))
 
     def _check_server(self) -> None:
-        with self.engine.connect() as connection:
+        with self._connecting() as connection:
             self.dialect.check_server(connection)
+            if self._owns_engine:
+                self._schema = self.dialect.schema_of(connection, schema.schema.name)
 
     def _roll_back(self, connection: PoolProxiedConnection) -> None:
         try:
@@ -459,3 +515,7 @@ class DatabaseBase(Driver):
             self._required.clear()
             self._schema = None
         return translated
+
+
+def _address(url: sa.URL) -> tuple[object, ...]:
+    return url.username, url.host, url.port, url.database

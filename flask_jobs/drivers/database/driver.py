@@ -80,7 +80,8 @@ class TableDriver(
     `app_engine` is the app's engine for the same database, if there is one. The app's own transactions can then push
     jobs. `retry_after` is how long a lease lasts. `remember_ids` is how long the driver remembers an id after its push,
     and `keep_failed` how long it keeps a failed job, None for ever.
-    `clock` is "store" for the server's time or "local" for the time of this process.
+    `clock` is "store" for the server's time or "local" for the time of this process. `is_direct` means that `engine`
+    has another URL than `app_engine`, to bypass a connection pooler.
     """
 
     def __init__(
@@ -95,6 +96,7 @@ class TableDriver(
         notify: bool = True,
         app_engine: sa.Engine | None = None,
         owns_engine: bool = True,
+        is_direct: bool = False,
     ) -> None:
         super().__init__(
             engine,
@@ -104,6 +106,7 @@ class TableDriver(
             wal=wal,
             notify=notify,
             owns_engine=owns_engine,
+            bypassed=app_engine if is_direct else None,
         )
         self.keep_failed = keep_failed
         self.ended_jobs = EndedJobs(self.compile, remember_ids=self.remember_ids, retry_after=self.retry_after)
@@ -309,8 +312,10 @@ class TableDriver(
                 self._watch.close()
                 self._watch = None
             if self._watch is None:
-                with self.lending():
-                    self._watch = self.dialect.watch(self.engine, notify=self._notify)
+                with self.lending() as connection:
+                    # Behind a pooler, LISTEN would stay on a server connection that other clients use.
+                    listens = self._notify and not self.dialect.is_pooled(connection)
+                    self._watch = self.dialect.watch(self.engine, notify=listens)
             return self._watch
 
 
@@ -327,6 +332,14 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             self.require_table_within(connection, partitions)
         with self.within(connection) as transaction:
             return self.workflows.push(transaction, packages)
+
+    def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
+        """Like `holder`. Behind a pooler, read through the app's connection if it sees the current state."""
+        with self.translating():
+            if not self.must_read_within(connection):
+                return self.holder(digest)
+        with self.within(connection) as transaction:
+            return self.keys.holder(transaction.rows, digest)
 
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
         """Remove waiting jobs in the app's own transaction, and return which of them were removed.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any
 
@@ -22,6 +22,7 @@ from .servers.errors import TransactionConflict
 from .statements import (
     Compiler,
     OwnTransaction,
+    Row,
     Transaction,
     constant,
     in_portions,
@@ -93,7 +94,7 @@ class JobInserter:
         ids = [answer.id for answer in pushed if answer.stored and answer.id in chosen]
         if not ids:
             return list(pushed)
-        with self._database.reading() as latest:
+        with self._database.reading_latest(transaction) as latest:
             used_ids = self.find_used_ids(latest, ids)
         if used_ids:
             transaction.run_many(self._remove_again, [{"id": id_} for id_ in used_ids])
@@ -343,9 +344,9 @@ class UniqueKeys:
             sa.update(jobs).where(of_job, is_over).values(unique_key=sa.null(), key_until=sa.null())
         )
 
-    def holder(self, database: DatabaseBase, digest: str) -> str | None:
+    def holder(self, read: Callable[[Statement, Parameters], Sequence[Row]], digest: str) -> str | None:
         """Return the id of the job that holds the key, or None."""
-        rows = database.read_alone(self._holder, {"digest": digest})
+        rows = read(self._holder, {"digest": digest})
         return str(rows[0][0]) if rows else None
 
     def blocking_holder(self, transaction: Transaction, digest: str) -> str | None:

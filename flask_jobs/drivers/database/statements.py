@@ -252,7 +252,7 @@ class AppTransaction(ExitStack):
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, schema: str | None = None) -> None:
         super().__init__()
-        self._connection = connection
+        self.connection = connection
         self._dialect = dialect
         self._has_settings = False
         self._schema = schema
@@ -266,18 +266,18 @@ class AppTransaction(ExitStack):
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
         adapted = self._prepare(statement)
         bound = list(adapted.bind_all(rows, self._now))
-        return self._connection.exec_driver_sql(adapted.text, bound).rowcount
+        return self.connection.exec_driver_sql(adapted.text, bound).rowcount
 
     def rows(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
         return [tuple(row) for row in self._execute(statement, parameters)]
 
     def _execute(self, statement: Statement, parameters: Parameters) -> sa.CursorResult[Any]:
         adapted = self._prepare(statement)
-        return self._connection.exec_driver_sql(adapted.text, adapted.bind(parameters, self._now))
+        return self.connection.exec_driver_sql(adapted.text, adapted.bind(parameters, self._now))
 
     def _prepare(self, statement: Statement) -> Statement:
         if not self._has_settings and _SEARCH.search(statement.text):
-            self.enter_context(self._dialect.overriding_settings(self._connection))
+            self.enter_context(self._dialect.overriding_settings(self.connection))
             self._has_settings = True
         return _adapt(statement.text, statement.names, self._schema, by_position=self._by_position)
 

@@ -31,7 +31,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         """Return the id of the job that holds the unique key, or None."""
         if not self.has_tables():
             return None
-        return self.keys.holder(self, digest)
+        return self.keys.holder(self.read_alone, digest)
 
     @retry_on_conflict
     def push_chain(self, chain: ChainPush) -> Pushed:

@@ -28,6 +28,9 @@ Change = Callable[[Arguments], Arguments]
 Context = Callable[[], AbstractContextManager[object]]
 """Returns an app context, which listeners of the app may need."""
 
+Limit = Callable[[Any], AbstractContextManager[object]]
+"""Limits how long the statements of a new connection wait for an answer."""
+
 _CONNECTS = "_flask_jobs_connects"
 
 _installing = threading.Lock()
@@ -35,11 +38,12 @@ _change: ContextVar[Change | None] = ContextVar("flask_jobs.change", default=Non
 
 
 class AppConnections:
-    """Opens connections like the app's engine, within a `context` of the app."""
+    """Opens connections like the app's engine, within a `context` of the app. A `url` replaces the engine's."""
 
-    def __init__(self, engine: sa.Engine, context: Context = nullcontext) -> None:
+    def __init__(self, engine: sa.Engine, context: Context = nullcontext, url: sa.URL | None = None) -> None:
         self._engine = engine
         self._context = context
+        self._url = url
         with _installing:
             if _CONNECTS not in vars(engine.dialect):
                 event.listen(engine, "do_connect", _connect)
@@ -52,12 +56,14 @@ class AppConnections:
         # SQLAlchemy has one name for the sync and the async driver of psycopg.
         return f"{dialect.driver} (async)" if dialect.is_async else dialect.driver
 
-    def creator_with(self, change: Change) -> Callable[[ConnectionPoolEntry], DBAPIConnection]:
+    def creator_with(
+        self, change: Change, limit: Limit = nullcontext
+    ) -> Callable[[ConnectionPoolEntry], DBAPIConnection]:
         """Return a `creator` for an engine of the library. A `creator` of the app gets no changed arguments."""
 
         def creator(connection_record: ConnectionPoolEntry) -> DBAPIConnection:
             with self._context():
-                return self._open(connection_record, change)
+                return self._open(connection_record, lambda given: change(self._redirect(given)), limit)
 
         return creator
 
@@ -73,7 +79,14 @@ class AppConnections:
                 return None
         return None
 
-    def _open(self, entry: Any, change: Change) -> DBAPIConnection:
+    def _redirect(self, arguments: Arguments) -> Arguments:
+        if self._url is None:
+            return arguments
+        (_, old), (_, new) = map(self._engine.dialect.create_connect_args, (self._engine.url, self._url))
+        added = {name: value for name, value in arguments.items() if (name, value) not in old.items()}
+        return {**{name: added[name] for name in added.keys() - {"host", "hostaddr", "port"}}, **new}
+
+    def _open(self, entry: Any, change: Change, limit: Limit) -> DBAPIConnection:
         pool = self._engine.pool
         # A pool from `pool.recreate()` would also send "checkout". Listeners of that event set what belongs to one
         # request, such as its tenant.
@@ -81,9 +94,10 @@ class AppConnections:
             connection = pool._invoke_creator(entry)
         try:
             entry.dbapi_connection = connection  # SQLAlchemy's own listener looks for the connection there
-            pool.dispatch.connect(connection, entry)
-            # A listener may have begun a transaction. A rollback would undo its settings.
-            connection.commit()
+            with limit(connection):
+                pool.dispatch.connect(connection, entry)
+                # A listener may have begun a transaction. A rollback would undo its settings.
+                connection.commit()
         except BaseException:
             entry.dbapi_connection = None
             connection.close()
@@ -140,7 +154,9 @@ _HARMLESS = frozenset(
 )
 
 
-def connect_options(url: sa.URL, app: AppConnections | None, change: Change) -> dict[str, Any]:
+def connect_options(
+    url: sa.URL, app: AppConnections | None, change: Change, limit: Limit = nullcontext
+) -> dict[str, Any]:
     """Return options of `create_engine` for an engine that connects like the app's, or by the URL without an app.
 
     Raises `ConfigurationError` if the app uses another Python driver and its connections need more than the URL.
@@ -148,7 +164,7 @@ def connect_options(url: sa.URL, app: AppConnections | None, change: Change) -> 
     if app is None:
         return {"connect_args": dict(change({}))}
     if app.driver == url.get_driver_name():
-        return {"creator": app.creator_with(change)}
+        return {"creator": app.creator_with(change, limit)}
     extra = app.extra_arguments()
     shared = _SHARED if url.get_driver_name() == "pymysql" else frozenset()
     if extra is not None and extra.keys() <= shared | _HARMLESS:

@@ -202,6 +202,22 @@ class Dialect(ABC):
         """Return the schema in which the connection finds or creates this table; None without `has_schemas`."""
         return None
 
+    def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
+        """Return the schema in which workers find the tables, and their version, if the app's transaction can tell."""
+        return None
+
+    def is_pooled(self, connection: PoolProxiedConnection) -> bool:
+        """Whether the connection is known to go through a connection pooler."""
+        return False
+
+    def sees_new_commits(self, connection: PoolProxiedConnection) -> bool:
+        """Whether each statement of the open transaction is known to see all that is committed by then."""
+        return False
+
+    def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
+        """Whether the engine is known to reach the database of this connection."""
+        return False
+
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         """Make sure that the app's connection is in a transaction, which then includes the creation of tables."""
 

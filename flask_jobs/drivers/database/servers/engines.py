@@ -17,12 +17,12 @@ from ....config.urls import mask_password
 from ....errors import ConfigurationError
 from ....portability import wait_readable
 from . import connection_cache
-from .app_connections import AppConnections, Arguments, Context, connect_options
+from .app_connections import AppConnections, Arguments, Context, Limit, connect_options
 from .connection_cache import AT_MOST, KEPT_OPEN, IsUsable, check_on_checkout
 from .dialect import Dialect
 from .mysql.dialect import CONFIGURED, Mysql
 from .postgresql.dialect import Postgresql
-from .postgresql.sessions import register_session
+from .postgresql.sessions import AnswerTimeout, Session, register_session
 from .sqlite import LimitedFile, OpenFile, Sqlite, use_explicit_transactions
 
 BUSY_TIMEOUT = 5.0
@@ -45,15 +45,19 @@ def engine_beside(
     durable: bool = False,
     context: Context = nullcontext,
     answer_within: float | None = None,
+    direct_url: sa.URL | None = None,
 ) -> sa.Engine:
     """Open an engine for the driver that connects to the app's database like the app's engine.
 
     It uses the `connect_args`, the `creator` and the listeners of the app's engine. `context` returns the app context
-    that they may need. `answer_within` is that of `open_engine`.
+    that they may need. `answer_within` is that of `open_engine`. A `direct_url` replaces the URL of the app's engine.
     """
     server, dialect = app_engine.url.get_backend_name(), app_engine.dialect
-    url = app_engine.url.set(drivername=server if dialect.is_async else f"{server}+{dialect.driver}")
-    return _open(url, AppConnections(app_engine, context), durable=durable, answer_within=answer_within)
+    url = (direct_url or app_engine.url).set(drivername=server if dialect.is_async else f"{server}+{dialect.driver}")
+    app = AppConnections(app_engine, context, direct_url)
+    # Neither a `creator` nor the arguments of another Python driver can be pointed at another address.
+    is_usable = direct_url is None or (app.driver in SUPPORTED_DRIVERS and app.extra_arguments() is not None)
+    return _open(url, app if is_usable else None, durable=durable, answer_within=answer_within)
 
 
 def _open(url: sa.URL, app: AppConnections | None, *, durable: bool, answer_within: float | None) -> sa.Engine:
@@ -180,12 +184,27 @@ def _open_postgresql(
     given = _not_in_url(url, arguments)
     if answer_within is not None:
         given["connect_timeout"] = math.ceil(answer_within)
-    connecting = connect_options(url, app, lambda from_app: {**from_app, **given})
-    engine = sa.create_engine(url, isolation_level="AUTOCOMMIT", **connecting, **_POOL)
+    # A pooler accepts a connection at once, and makes its first statement wait for a free server connection. For
+    # hstore, psycopg2 would send one without this limit.
+    limit = partial(AnswerTimeout(ANSWER_TIMEOUT).limiting, session=Session(answer_within))
+    connecting = connect_options(url, app, lambda from_app: {**from_app, **given}, limit)
+    engine = sa.create_engine(url, isolation_level="AUTOCOMMIT", use_native_hstore=False, **connecting, **_POOL)
+    _limit_initialization(engine.dialect, limit)
     if "prepare_threshold" in given:
         sa.event.listen(engine, "connect", _prepare_nothing)
     check_on_checkout(engine, partial(_postgresql_session, answer_within))
     return engine
+
+
+def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
+    """Limit the queries that SQLAlchemy sends through an engine's first connection. No event surrounds them."""
+    initialize = dialect.initialize
+
+    def initialize_in_time(connection: sa.Connection) -> None:
+        with limit(connection.connection.dbapi_connection):
+            initialize(connection)
+
+    vars(dialect)["initialize"] = initialize_in_time
 
 
 def _not_in_url(url: sa.URL, arguments: Mapping[str, Any]) -> dict[str, Any]:

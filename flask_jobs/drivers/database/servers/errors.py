@@ -17,6 +17,18 @@ from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMiss
 
 C = TypeVar("C", int, str)
 
+_USE_DIRECT_URL = "Set the connection's `direct_url` in JOBS_CONNECTIONS to a URL that bypasses the pooler."
+
+POOLER_WARNING = (
+    "is a connection pooler such as PgBouncer. A request that dispatches after a read needs two of its server "
+    f"connections, so concurrent requests can deadlock. {_USE_DIRECT_URL}"
+)
+
+POOL_EXHAUSTED = (
+    "Behind a connection pooler such as PgBouncer, this happens when the app's open transactions hold all server "
+    f"connections. {_USE_DIRECT_URL}"
+)
+
 
 class TransactionConflict(StoreRefused):
     """The server rolled back this transaction because of a conflict with another. The transaction can run again."""

@@ -6,8 +6,9 @@ checked.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 import sqlalchemy as sa
@@ -45,6 +46,13 @@ SELECT coalesce(
     (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass(%(table)s)),
     quote_ident(current_schema())
 )"""
+
+# Each schema with tables of jobs, and whether the transaction resolves names like a new session.
+_OWN_SCHEMAS = """
+SELECT relnamespace::regnamespace::text,
+    has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT'), pg_table_is_visible(oid),
+    (SELECT setting = reset_val FROM pg_settings WHERE name = 'search_path') AND current_user = session_user
+FROM pg_class WHERE relname = 'flask_jobs_schema'"""
 
 # New tables are created in the first schema of the search path, and belong beside the existing ones.
 _PREFER_OWN_SCHEMA = f"""
@@ -135,13 +143,9 @@ class Postgresql(OnConflictDialect):
     def lending(self, connection: PoolProxiedConnection) -> Iterator[None]:
         raw: Any = connection.driver_connection
         session = session_of(connection)
-        loan = self._answer_timeout.begin(raw.fileno(), None if session is None else session.answer_within)
-        try:
-            with NO_CHANGE if raw.autocommit else _committing_by_itself(raw):
-                configure_session(connection, session)
-                yield
-        finally:
-            self._answer_timeout.end(loan)
+        with self._answer_timeout.limiting(raw, session), NO_CHANGE if raw.autocommit else _committing_by_itself(raw):
+            configure_session(connection, session)
+            yield
 
     @contextmanager
     def reading(self, connection: PoolProxiedConnection) -> Iterator[None]:
@@ -192,6 +196,30 @@ class Postgresql(OnConflictDialect):
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
         return connection.exec_driver_sql(_SCHEMA_OF, {"table": table}).scalar()
 
+    def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
+        found = _query(connection, _OWN_SCHEMAS)
+        for name, is_readable, is_visible, has_default_path in found:
+            # Behind a pooler only a transaction changes the path, and workers must be using the only set of tables.
+            if is_readable and (is_visible if has_default_path else is_pooled and len(found) == 1):
+                return name, _query(connection, f"SELECT max(version) FROM {name}.{schema.name}")[0][0]
+        return None
+
+    def is_pooled(self, connection: PoolProxiedConnection) -> bool:
+        # A pooler announces a process id of its own. pg8000 does not show the announced one.
+        announced = getattr(getattr(connection.driver_connection, "info", None), "backend_pid", None)
+        return announced is not None and announced != _query(connection, "SELECT pg_backend_pid()")[0][0]
+
+    def sees_new_commits(self, connection: PoolProxiedConnection) -> bool:
+        return bool(_query(connection, "SHOW transaction_isolation")[0][0] == "read committed")
+
+    def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
+        # A lock tells a database from its replicas and restored copies, which have the same name and identifiers.
+        try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
+        with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
+            with self._answer_timeout.limiting(own.connection.driver_connection, session_of(own.connection)):
+                own.exec_driver_sql(try_lock).close()
+            return not _query(connection, try_lock)[0][0]
+
     @contextmanager
     def overriding_settings(self, connection: sa.Connection) -> Iterator[None]:
         # The settings are local, so they never outlive the transaction, whichever session a pooler has given it.
@@ -209,6 +237,13 @@ class Postgresql(OnConflictDialect):
 
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
         return protocol.translate(error, engine, stored)
+
+
+def _query(connection: PoolProxiedConnection, text: str) -> Sequence[Any]:
+    """Run a query that the app's logs and statement counters do not see."""
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(text)
+        return cursor.fetchall()
 
 
 @contextmanager

@@ -14,9 +14,17 @@ import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....config.urls import mask_password
-from .....errors import JobsError, Stored, StoreRefused
+from .....errors import ConnectionLost, JobsError, Stored, StoreRefused
 from ..dialect import Parameters, SingleStatement, StatementResult
-from ..errors import ErrorCodes, access_denied, driver_error, lost_connection, pool_timeout, refused_statement
+from ..errors import (
+    POOL_EXHAUSTED,
+    ErrorCodes,
+    access_denied,
+    driver_error,
+    lost_connection,
+    pool_timeout,
+    refused_statement,
+)
 from .sessions import Session, session_of, transaction_settings
 
 # Classes and codes of errors that end the session or refuse to begin one.
@@ -79,6 +87,8 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
     code = _code_of(cause)
     if not code and (denial := _denial(cause, engine.url)) is not None:
         return access_denied(denial, where)
+    if POOL_EXHAUSTED in getattr(cause, "__notes__", ()):
+        return ConnectionLost(f"The connection to {where} failed: no answer in time. {POOL_EXHAUSTED}", stored=stored)
     if code.startswith(_CONNECTION_LOST) or (
         not code and isinstance(cause, module.OperationalError | module.InterfaceError)
     ):

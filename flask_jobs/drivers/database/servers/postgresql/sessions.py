@@ -12,7 +12,7 @@ import math
 import socket
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -21,6 +21,7 @@ from sqlalchemy.pool import ConnectionPoolEntry, PoolProxiedConnection
 from ..... import clock
 from .....portability import wait_readable
 from .. import connection_cache
+from ..errors import POOL_EXHAUSTED, driver_error
 
 STATEMENT_SECONDS = 10
 """Seconds that the server may work on one statement, with all waiting for locks."""
@@ -184,8 +185,21 @@ class AnswerTimeout:
         self._lent: dict[object, tuple[float, int, float]] = {}
         self._thread: threading.Thread | None = None
 
-    def begin(self, descriptor: int, answer_within: float | None = None) -> object:
-        """Start the timeout for the connection of this descriptor. Pass the result to `end`."""
+    @contextlib.contextmanager
+    def limiting(self, raw: Any, session: Session | None) -> Iterator[None]:
+        """Apply the timeout to a connection within the block. If a pooler may have caused it, the error says so."""
+        loan = self._begin(raw.fileno(), None if session is None else session.answer_within)
+        try:
+            yield
+        except Exception as error:  # the class is the Python driver's own
+            if loan not in self._lent and not (session is not None and session.is_configured):
+                (driver_error(error) or error).add_note(POOL_EXHAUSTED)
+            raise
+        finally:
+            with self._lock:
+                self._lent.pop(loan, None)
+
+    def _begin(self, descriptor: int, answer_within: float | None) -> object:
         loan, seconds = object(), self._seconds if answer_within is None else answer_within + _MARGIN
         with self._lock:
             self._lent[loan] = (clock.monotonic() + seconds, descriptor, seconds)
@@ -193,11 +207,6 @@ class AnswerTimeout:
                 self._thread = threading.Thread(target=self._check_loans, name="flask-jobs-limit", daemon=True)
                 self._thread.start()
         return loan
-
-    def end(self, loan: object) -> None:
-        """Stop the timeout, because the connection was given back."""
-        with self._lock:
-            self._lent.pop(loan, None)
 
     def renew(self, descriptor: int) -> None:
         """Start the timeout again, because the server has answered."""
