@@ -124,6 +124,18 @@ def server(session: nox.Session, name: str) -> None:
 
 
 @nox.session
+@variants("client", "psycopg", "psycopg2")
+def pgbouncer(session: nox.Session, client: str) -> None:
+    """The app and a burst of requests behind PgBouncer in transaction mode, with `extra_float_digits = 0`."""
+    if shutil.which("pgbouncer", path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin") is None:
+        session.skip("PgBouncer is not installed")
+    row = Row(session)
+    row.install([], {"psycopg": "psycopg[binary]", "psycopg2": "psycopg2-binary"}[client])
+    env = {"SHOP_PYTHON": shlex.quote(str(row.python)), "CI": "true"}
+    session.run(*PYTEST, "tests/matrix/test_pgbouncer.py", "-k", f"with_{client}_client", env=env)
+
+
+@nox.session
 @variants("release", *RELEASES)
 def upgrade(session: nox.Session, release: str) -> None:
     """A rolling deploy from an earlier release, which is installed from the git history."""
@@ -177,14 +189,14 @@ class Row:
     def run_app(self, *packages: str, stores: str = "sqlite", env: Mapping[str, str] | None = None) -> None:
         """Test the app from outside, so that no test dependency can hide a missing dependency of the wheel."""
         extras = [extra for extra in EXTRAS if extra in stores]
-        self._install(extras, *packages)
+        self.install(extras, *packages)
         run_app_tests(self.session, stores, {"SHOP_PYTHON": shlex.quote(str(self.python)), **(env or {})})
 
     def run_suite(self, *arguments: str, packages: Sequence[str] = ()) -> None:
         """Run a copy of the tests in this environment. In the checkout they would import the source, not the wheel."""
         if "--app-only" in self.session.posargs:
             return
-        self._install(EXTRAS, *SUITE_PACKAGES, *packages)
+        self.install(EXTRAS, *SUITE_PACKAGES, *packages)
         shutil.rmtree(self.folder / "tests", ignore_errors=True)
         shutil.copytree("tests", self.folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy("pyproject.toml", self.folder)
@@ -193,7 +205,8 @@ class Row:
             # With CI=true a missing server fails the tests instead of skipping them.
             self.session.run(*command, *self.session.posargs, env={"CI": "true"})
 
-    def _install(self, extras: list[str], *packages: str) -> None:
+    def install(self, extras: list[str], *packages: str) -> None:
+        """Install exactly the wheel with these extras, the app's packages, and these packages."""
         uv(self.session, "pip", "install", *self.options, f"{self.wheel}[{','.join(extras)}]", *APP_PACKAGES, *packages)
 
     def _pin_lowest(self) -> Path:

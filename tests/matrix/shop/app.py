@@ -1,6 +1,7 @@
 """The app that every row of the test matrix runs."""
 
 import os
+import time
 
 from flask import Flask, request
 from flask_sqlalchemy import SQLAlchemy
@@ -55,6 +56,7 @@ def create_app():
         order = Order(email=request.form["email"])
         db.session.add(order)
         db.session.flush()
+        time.sleep(float(request.form.get("work", 0)))
         jobs.dispatch(SendInvoice(order))
         db.session.commit()
         return {"id": order.id}, 201
@@ -64,6 +66,13 @@ def create_app():
         db.get_or_404(Order, order_id).email = request.form["email"]
         db.session.commit()
         return {}
+
+    @app.post("/orders/<int:order_id>/invoices")
+    def resend_invoice(order_id):
+        order = db.get_or_404(Order, order_id)
+        time.sleep(float(request.form["work"]))
+        jobs.dispatch(SendInvoice(order))
+        return {}, 202
 
     @app.get("/orders/<int:order_id>")
     def show_order(order_id):
