@@ -6,8 +6,9 @@ checked.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 import sqlalchemy as sa
@@ -15,12 +16,19 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
-from ...schema import ended, failed, jobs
+from ...schema import ended, failed, jobs, schema
 from ..dialect import NO_CHANGE, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol
 from .protocol import PreparedStatements
-from .sessions import STATEMENT_SECONDS, AnswerTimeout, configure_session, session_of, transaction_settings
+from .sessions import (
+    QUERY_SETTINGS,
+    STATEMENT_SECONDS,
+    AnswerTimeout,
+    configure_session,
+    session_of,
+    transaction_settings,
+)
 from .watch import NotificationWatch
 
 CHANNEL = "flask_jobs"
@@ -39,6 +47,26 @@ SELECT coalesce(
     quote_ident(current_schema())
 )"""
 
+# Each schema with tables of jobs, and whether the transaction resolves names like a new session.
+_OWN_SCHEMAS = """
+SELECT relnamespace::regnamespace::text,
+    has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT'), pg_table_is_visible(oid),
+    (SELECT setting = reset_val FROM pg_settings WHERE name = 'search_path') AND current_user = session_user
+FROM pg_class WHERE relname = 'flask_jobs_schema'"""
+
+# New tables are created in the first schema of the search path, and belong beside the existing ones.
+_PREFER_OWN_SCHEMA = f"""
+SELECT set_config('search_path', concat_ws(', ', ({_SCHEMA_OF}), nullif(current_setting('search_path'), '')), true)"""
+
+# A table is moved unless its schema has a complete set of tables of its own.
+_TABLES_ELSEWHERE = """
+SELECT c.relname, CASE WHEN NOT EXISTS (
+    SELECT FROM pg_class WHERE relname = own.relname AND relnamespace = c.relnamespace
+) THEN concat('ALTER TABLE ', c.oid::regclass, ' SET SCHEMA ', own.relnamespace::regnamespace) END
+FROM pg_class c JOIN pg_class own ON own.oid = to_regclass('flask_jobs_schema')
+WHERE starts_with(c.relname, 'flask_jobs') AND pg_table_is_visible(c.oid)
+    AND NOT EXISTS (SELECT FROM pg_class WHERE relname = c.relname AND relnamespace = own.relnamespace)"""
+
 # Draws a number, because `pg_sequences` shows no value after a restart of the sequence. Read-only sessions get NULL.
 _IS_SEQUENCE_BEHIND = """
 SELECT CASE WHEN current_setting('transaction_read_only') = 'off' AND has_sequence_privilege(name, 'USAGE')
@@ -51,13 +79,12 @@ FROM pg_get_serial_sequence('{table}', 'seq') AS name
 WHERE has_sequence_privilege(name, 'UPDATE')"""
 
 # `OFFSET 0` makes the server read the old values before it changes them.
-_FORCE_INDEXES = """
-SELECT old.*, set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)
-FROM (SELECT current_setting('enable_seqscan'), current_setting('enable_bitmapscan') OFFSET 0) AS old"""
-
-_RESTORE_PLANNER = sa.text(
-    "SELECT set_config('enable_seqscan', :seqscan, true), set_config('enable_bitmapscan', :bitmapscan, true)"
+_OVERRIDE_SETTINGS = "SELECT old.*, {} FROM (SELECT {} OFFSET 0) AS old".format(
+    ", ".join(f"set_config('{name}', '{value}', true)" for name, value in QUERY_SETTINGS.items()),
+    ", ".join(f"current_setting('{name}')" for name in QUERY_SETTINGS),
 )
+
+_RESTORE_SETTINGS = sa.text("SELECT " + ", ".join(f"set_config('{name}', :{name}, true)" for name in QUERY_SETTINGS))
 
 _NOW = "extract(epoch FROM statement_timestamp())::float8"
 
@@ -116,13 +143,24 @@ class Postgresql(OnConflictDialect):
     def lending(self, connection: PoolProxiedConnection) -> Iterator[None]:
         raw: Any = connection.driver_connection
         session = session_of(connection)
-        loan = self._answer_timeout.begin(raw.fileno(), None if session is None else session.answer_within)
+        with self._answer_timeout.limiting(raw, session), NO_CHANGE if raw.autocommit else _committing_by_itself(raw):
+            configure_session(connection, session)
+            yield
+
+    @contextmanager
+    def reading(self, connection: PoolProxiedConnection) -> Iterator[None]:
+        if not transaction_settings(self._prepared.session(connection), lasting=True):
+            yield
+            return
+        # The session is not the driver's alone, so the settings need a transaction.
         try:
-            with NO_CHANGE if raw.autocommit else _committing_by_itself(raw):
-                configure_session(connection, session)
-                yield
-        finally:
-            self._answer_timeout.end(loan)
+            self.begin(connection)
+            yield
+        except Exception:
+            with suppress(Exception):  # the class is the Python driver's own: the connection is lost
+                self.rollback(connection)
+            raise
+        self.commit(connection)
 
     def note_answer(self, connection: PoolProxiedConnection) -> None:
         raw: Any = connection.driver_connection
@@ -135,6 +173,7 @@ class Postgresql(OnConflictDialect):
             with connection.begin():
                 connection.exec_driver_sql(_LOCK_FOR_TABLES)
                 connection.exec_driver_sql(_LOCK_BRIEFLY)
+                connection.exec_driver_sql(_PREFER_OWN_SCHEMA, {"table": schema.name})
                 yield connection
 
     def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
@@ -151,27 +190,60 @@ class Postgresql(OnConflictDialect):
                 if connection.exec_driver_sql(_ADVANCE_SEQUENCE.format(table=table)).scalar() is None:
                     raise NotAllowed(describe_lagging_sequence(table, engine))
 
+    def tables_elsewhere(self, connection: sa.Connection) -> dict[str, str | None]:
+        return {row[0]: row[1] for row in connection.exec_driver_sql(_TABLES_ELSEWHERE)}
+
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
         return connection.exec_driver_sql(_SCHEMA_OF, {"table": table}).scalar()
 
+    def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
+        found = _query(connection, _OWN_SCHEMAS)
+        for name, is_readable, is_visible, has_default_path in found:
+            # Behind a pooler only a transaction changes the path, and workers must be using the only set of tables.
+            if is_readable and (is_visible if has_default_path else is_pooled and len(found) == 1):
+                return name, _query(connection, f"SELECT max(version) FROM {name}.{schema.name}")[0][0]
+        return None
+
+    def is_pooled(self, connection: PoolProxiedConnection) -> bool:
+        # A pooler announces a process id of its own. pg8000 does not show the announced one.
+        announced = getattr(getattr(connection.driver_connection, "info", None), "backend_pid", None)
+        return announced is not None and announced != _query(connection, "SELECT pg_backend_pid()")[0][0]
+
+    def sees_new_commits(self, connection: PoolProxiedConnection) -> bool:
+        return bool(_query(connection, "SHOW transaction_isolation")[0][0] == "read committed")
+
+    def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
+        # A lock tells a database from its replicas and restored copies, which have the same name and identifiers.
+        try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
+        with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
+            with self._answer_timeout.limiting(own.connection.driver_connection, session_of(own.connection)):
+                own.exec_driver_sql(try_lock).close()
+            return not _query(connection, try_lock)[0][0]
+
     @contextmanager
-    def forcing_indexes(self, connection: sa.Connection) -> Iterator[None]:
+    def overriding_settings(self, connection: sa.Connection) -> Iterator[None]:
         # The settings are local, so they never outlive the transaction, whichever session a pooler has given it.
-        seqscan, bitmapscan, *_ = connection.exec_driver_sql(_FORCE_INDEXES).one()
-        old = {"seqscan": seqscan, "bitmapscan": bitmapscan}
+        old = dict(zip(QUERY_SETTINGS, connection.exec_driver_sql(_OVERRIDE_SETTINGS).one(), strict=False))
         try:
             yield
         except BaseException:
             with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores them
-                connection.execute(_RESTORE_PLANNER, old).close()
+                connection.execute(_RESTORE_SETTINGS, old).close()
             raise
-        connection.execute(_RESTORE_PLANNER, old).close()
+        connection.execute(_RESTORE_SETTINGS, old).close()
 
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
         return NotificationWatch(engine, CHANNEL) if notify else IntervalWatch()
 
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
         return protocol.translate(error, engine, stored)
+
+
+def _query(connection: PoolProxiedConnection, text: str) -> Sequence[Any]:
+    """Run a query that the app's logs and statement counters do not see."""
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(text)
+        return cursor.fetchall()
 
 
 @contextmanager
