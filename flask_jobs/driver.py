@@ -156,6 +156,10 @@ class HoldsKeys(Driver):
     def holder(self, digest: str) -> str | None:
         """Return the id of the job that holds the key with this digest, or None."""
 
+    def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
+        """Like `holder`, while the app's transaction is open on a connection that the driver shares and may use."""
+        return self.holder(digest)
+
     @abstractmethod
     def give_back_key(self, reservation: Reservation) -> bool:
         """Permanently release a running job's unique key; false if the reservation is no longer valid."""

@@ -219,7 +219,15 @@ _COMMON_OPTIONS: _Converters = {
 
 # Third-party drivers receive the values of their own options unchanged.
 _DRIVER_OPTIONS: Mapping[str, _Converters] = {
-    "database": {"url": _url, "engine": _text, "bind": _text, "durable": _boolean, "wal": _boolean, "notify": _boolean},
+    "database": {
+        "url": _url,
+        "direct_url": _url,
+        "engine": _text,
+        "bind": _text,
+        "durable": _boolean,
+        "wal": _boolean,
+        "notify": _boolean,
+    },
     "redis": {"url": _url, "client": _text, "prefix": lambda value: None if value == "" else _prefix(value)},
     "rabbitmq": {"url": _url, "store": _text, "prefix": _prefix, "queues": _mapping, "queue_type": _word},
     "sqs": {"region": _word, "endpoint": _url, "store": _text, "prefix": _prefix, "queues": _mapping},

@@ -365,8 +365,10 @@ class Dispatcher:
             elif holder is None and (taken := unique_key_of(other.package)) and taken.digest == key.digest:
                 holder = answered_pushes(other.package)[0].envelope.id
         # A stored holder may start before the commit, and then would not see this transaction's changes.
-        if holder is None and not key.until_processing and isinstance(push.connection.driver, HoldsKeys):
-            holder = retry_once(partial(push.connection.driver.holder, key.digest))[0]
+        if holder is None and not key.until_processing and isinstance(driver := push.connection.driver, HoldsKeys):
+            shared = transactions.open_connection(session, driver.shares) if isinstance(driver, Transactional) else None
+            find = driver.holder if shared is None else partial(driver.holder_within, shared)
+            holder = retry_once(partial(find, key.digest))[0]
         return None if holder in cancelled else holder
 
 

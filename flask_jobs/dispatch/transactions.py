@@ -237,6 +237,14 @@ def holds_write_lock(session: Session, is_shared: Callable[[sa.Engine], bool]) -
     return any(is_shared(engine) and _has_begun(queue.connections.get(engine)) for engine in queue.written)
 
 
+def open_connection(session: Session | None, is_shared: Callable[[sa.Engine], bool]) -> sa.Connection | None:
+    """Return the connection of the session's open transaction to an engine that `is_shared`, if it is usable."""
+    queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
+    if queue is None or not queue.is_open or queue.error is not None:
+        return None
+    return next((each for engine, each in queue.connections.items() if is_shared(engine) and not each.closed), None)
+
+
 def _has_begun(connection: sa.Connection | None) -> bool:
     # On SQLite a SELECT … FOR UPDATE counts as written, but begins no transaction and locks nothing.
     if connection is None or connection.closed:

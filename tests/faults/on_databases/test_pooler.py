@@ -140,11 +140,28 @@ def test_used_ids_and_unique_keys_are_found_through_the_apps_connection(open_app
 
 
 @with_each_client
+def test_the_first_dispatch_of_a_unique_job_in_a_transaction_needs_no_second_connection(open_app, driver):
+    answers = []
+    for shop in (open_app(), open_app()):
+        report = shop.jobs.task("report", unique=True)(lambda: None)
+        with shop.app.app_context():
+            shop.add_order()
+            answers.append(shop.jobs.dispatch(report()).status.name)
+            shop.db.session.commit()
+
+    assert answers == ["DEFERRED", "DUPLICATE"]
+    assert driver.size("default").ready == 1
+
+
+@with_each_client
 def test_an_atomic_job_with_steps_and_follow_up_jobs_needs_no_second_connection(open_app, driver):
     shop = open_app()
 
+    report = shop.jobs.task("report", unique=True)(lambda: None)
+
     @shop.jobs.task("pay", atomic=True, max_attempts=1)
     def pay():
+        current_job.step("report", lambda: shop.orders() + bool(shop.jobs.dispatch(report(), queue="reports")))
         current_job.step("first", shop.add_order)
         shop.add_order()
         for options in ({}, {"front": True}, {"id": new_id()}):
@@ -154,7 +171,7 @@ def test_an_atomic_job_with_steps_and_follow_up_jobs_needs_no_second_connection(
     worker(shop.app).run()
 
     assert shop.orders() == 2
-    assert driver.size("mail").ready == 3
+    assert (driver.size("mail").ready, driver.size("reports").ready) == (3, 1)
 
 
 @with_each_client
