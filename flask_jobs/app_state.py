@@ -21,7 +21,6 @@ from flask.globals import app_ctx
 from . import config, drivers, log
 from .config import ConnectionSettings
 from .dispatch.builder import NamedConnection
-from .dispatch.commit_queue import is_in_transaction
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
 from .dispatch.session_discovery import sessions_of, watch_from_first_context
@@ -37,7 +36,6 @@ from .driver import (
     Pausable,
     RunsBatches,
     StoresFailedJobs,
-    Transactional,
 )
 from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
@@ -69,6 +67,7 @@ from .ticks import Timing
 if TYPE_CHECKING:
     import sqlalchemy as sa
 
+    from .dispatch.rollback_fixtures import RollbackFixture
     from .tracing import Tracing
 
 logger = logging.getLogger(__name__)
@@ -124,7 +123,7 @@ class AppState:
             sessions=lambda: self.sessions,
             events=self.events,
             check=self.check_job,
-            find_test_connection=self.find_test_connection,
+            find_rollback_fixture=self.find_rollback_fixture,
         )
         self.records = AppRecords(self)
         self.workflows = WorkflowDispatcher(self.dispatcher, self.events)
@@ -308,21 +307,20 @@ class AppState:
             finally:
                 self.sessions.remove()
 
-    def find_test_connection(self, driver: Driver) -> sa.Connection | None:
-        """Return the connection of a rollback fixture, if the driver can store jobs in its transaction."""
-        if not self.app.testing or not isinstance(driver, Transactional):
+    def find_rollback_fixture(self) -> RollbackFixture | None:
+        """Return the current test's transaction, if the app is being tested and has sessions."""
+        if not self.app.testing or isinstance(self.sessions, NoSessions):
             return None
-        return next((each for each in self._test_connections() if driver.shares(each.engine)), None)
+        from .dispatch.rollback_fixtures import RollbackFixture  # with SQLAlchemy
 
-    def _test_connections(self) -> list[sa.Connection]:
+        session = self.sessions.existing()
         with self._context():
-            return list(filter(is_in_transaction, self.sessions.bound_connections()))
+            return RollbackFixture(session, self.sessions.bound_connections())
 
     def set_session_aside(self) -> AbstractContextManager[None]:
         """Set the caller's session aside for a job that runs inline."""
-        # In a rollback fixture the job's writes lie within the savepoint of the caller, and would be undone with it.
-        if self.sessions.existing() is not None and self._test_connections():
-            self.sessions.end_snapshot()
+        if (fixture := self.find_rollback_fixture()) is not None:
+            fixture.release_savepoint()
         return self.sessions.set_aside()
 
     def check_job(self, job: Job, connection: NamedConnection) -> None:

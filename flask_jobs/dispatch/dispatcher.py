@@ -56,6 +56,8 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
 
+    from .rollback_fixtures import RollbackFixture
+
 logger = logging.getLogger(__name__)
 
 REMEMBERED_FOR = 90 * 86_400.0
@@ -78,12 +80,12 @@ class Dispatcher:
         sessions: Callable[[], Sessions],
         events: Callable[[str], JobEvents],
         check: Callable[[Job, NamedConnection], None],
-        find_test_connection: Callable[[Driver], sa.Connection | None],
+        find_rollback_fixture: Callable[[], RollbackFixture | None],
     ) -> None:
         self._sessions = sessions
         self._events = events
         self.builder = EnvelopeBuilder(connections, serializer, check)
-        self.pusher = Pusher(events, find_test_connection)
+        self.pusher = Pusher(events, find_rollback_fixture)
 
     def dispatch(self, job: Job, options: Options) -> Dispatched:
         """Push the job, at once or with the commit of the current transaction."""

@@ -21,18 +21,17 @@ from .results import Dispatched, Status
 if TYPE_CHECKING:
     import sqlalchemy as sa
 
+    from .rollback_fixtures import RollbackFixture
+
 
 class Pusher:
-    """Pushes jobs to their drivers. `events` returns the events of a connection, by its name.
-
-    `find_test_connection` returns the connection of a rollback fixture, if a driver can store jobs through it.
-    """
+    """Pushes jobs to their drivers. `events` returns the events of a connection, by its name."""
 
     def __init__(
-        self, events: Callable[[str], JobEvents], find_test_connection: Callable[[Driver], sa.Connection | None]
+        self, events: Callable[[str], JobEvents], find_rollback_fixture: Callable[[], RollbackFixture | None]
     ) -> None:
         self._events = events
-        self._find_test_connection = find_test_connection
+        self._find_rollback_fixture = find_rollback_fixture
 
     def push(self, pending: Sequence[PendingPush]) -> None:
         """Push to one driver, in order. If the driver raises, the jobs before that are stored and reported."""
@@ -145,8 +144,9 @@ class Pusher:
     def _push_group(self, connection: NamedConnection, pending: Sequence[PendingPush]) -> None:
         """Push packages of one type: single jobs all at once, chains and batches one by one."""
         driver = connection.driver
-        if (test_connection := self._find_test_connection(driver)) is not None:
-            self.push_within(test_connection, pending, is_joined=True)
+        fixture = self._find_rollback_fixture()
+        if fixture and (outer := fixture.prepare_push(driver, [push.package for push in pending])):
+            self.push_within(outer, pending, is_joined=True)
             return
         pushes = [push.package for push in pending if isinstance(push.package, Push)]
         if pushes:

@@ -117,6 +117,11 @@ def read_or_default(job: Job | type[Job], name: str) -> Any:
 
 def find_invalid(cls: type[Job], *, only_ignored: bool = False) -> Iterator[str]:
     """Yield a message for each class attribute that is not valid for its option. Evaluates no property or proxy."""
+    for name in _METHODS:
+        value = inspect.getattr_static(cls, name)
+        is_method = callable(value) or (_is_descriptor(value) and not isinstance(value, property | cached_property))
+        if not is_method and value is not None and not _is_argument(cls, name):
+            yield f"{_label(cls, name)} must be a method to act as a job option. Write it with def."
     for name in _CHECKS:
         value = inspect.getattr_static(cls, name, None)
         may_be_own = name in _CLASS_OPTIONS and not issubclass(cls, TaskJob)
@@ -174,8 +179,12 @@ def _is_own(cls: type[Job], name: str) -> bool:
     """Whether the class has this attribute for a purpose of its own: as a field, method or constructor argument."""
     if inspect.getattr_static(cls, name, None) is None:
         return False
+    return _is_field_or_method(cls, name) or _is_argument(cls, name)
+
+
+def _is_argument(cls: type[Job], name: str) -> bool:
     constructors = filter(inspect.isfunction, (vars(base).get("__init__") for base in cls.__mro__))
-    return _is_field_or_method(cls, name) or any(name in signature_of(each).parameters for each in constructors)
+    return any(name in signature_of(each).parameters for each in constructors)
 
 
 def _is_descriptor(value: object) -> bool:
@@ -402,6 +411,8 @@ _DEFAULTS = {name: getattr(Job, name, None) for name in _CHECKS} | {"atomic": Fa
 
 # Newer than the first release, so a job class may use these names for attributes of its own.
 _CLASS_OPTIONS = ("expires", "keep_result", "atomic")
+
+_METHODS = ("middleware", "failed", "tags", "unique_id", "partition_key", "display_name")
 
 # A dispatch may override the other three, so they cannot make a job invalid.
 _INSTANCE_OPTIONS = [name for name in _CHECKS if name not in (*_CLASS_OPTIONS, "queue", "connection", "after_commit")]

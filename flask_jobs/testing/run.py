@@ -194,9 +194,9 @@ def work_one(state: AppState, queues: Sequence[str], connection: str | None) -> 
     for reclaimed in popped.reclaimed:
         state.events(settings.name).lease_expired(reclaimed, retry_after=settings.retry_after)
     if not popped.reservations:
-        if state.find_test_connection(driver) is not None:
-            message = "work_one() cannot see jobs in the transaction of a rollback fixture. Use jobs_fake.drain()."
-            log.write(logger, logging.WARNING, message)
+        if (fixture := state.find_rollback_fixture()) and fixture.find_connection(driver):
+            message = "work_one() found no job. It cannot see those in the transaction of a rollback fixture."
+            log.write(logger, logging.WARNING, "%s Use jobs_fake.drain().", message)
         return None
     with LeaseRenewer(driver, is_wanted=_is_renewed(settings, driver), retry_after=settings.retry_after) as leases:
         (held_job,) = leases.hold(popped.reservations, sent=sent)

@@ -180,3 +180,12 @@ def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: Sh
     jobs_shop.jobs.work_one()
 
     assert jobs_shop.jobs.find_job(dispatched).value == "value"
+
+
+@pytest.mark.parametrize("name", ["middleware", "failed", "tags", "unique_id", "partition_key", "display_name"])
+@pytest.mark.parametrize("value", ["customer:7", ["billing"], property(lambda job: 7)], ids=["text", "list", "property"])
+def test_a_method_written_as_a_value_or_property_warns_at_registration(name: str, value: object) -> None:
+    cls = type("Export", (Job,), {"handle": lambda job: None, name: value})
+
+    with pytest.warns(UserWarning, match=f"Export.{name} must be a method"):
+        Jobs().register("export")(cls)

@@ -38,6 +38,7 @@ def test_sqlalchemy_has_the_internals_that_are_used():
     assert callable(engine.pool.dispatch.connect)
     assert list(engine.dialect.dispatch.do_connect) == []
     assert Session()._flushing is False
+    assert Session()._autobegin_t()._connections == {}
     assert engine.dialect._on_connect_isolation_level is None
     assert sa.select(1)._for_update_arg is None
     assert sa.select(1).with_for_update()._for_update_arg is not None
@@ -89,4 +90,4 @@ def test_postgresql_falls_back_to_cursors_only_without_the_internals_of_psycopg(
 
 
 def test_watching_for_dispose_does_not_make_each_connection_send_events(jobs_shop):
-    assert jobs_shop.engine._has_events is False
+    assert "_has_events" not in vars(jobs_shop.engine)

@@ -28,6 +28,7 @@ def run(code):
 def test_loading_the_entry_points_imports_neither_the_library_nor_its_dependencies():
     modules = (
         "cli",
+        "cli.app_commands",
         "cli.commands",
         "cli.group",
         "migrations",

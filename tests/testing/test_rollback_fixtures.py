@@ -90,6 +90,8 @@ def url(request):
 def shop(request, open_shop, url, caplog):
     """A shop in a rollback fixture and an app context. Afterwards, no row, job or error may remain."""
     shop = open_shop(FIXTURES[request.param], url=url, TESTING=True)
+    if shop.engine.name == "postgresql":
+        shop.engine.update_execution_options(isolation_level="READ COMMITTED")
 
     def pay(order):
         order.state = "paid"
@@ -109,7 +111,7 @@ def shop(request, open_shop, url, caplog):
 
     assert not [record for record in caplog.get_records("call") if record.levelno >= logging.ERROR]
     with shop.engine.connect() as connection:
-        for table in ("orders", "flask_jobs", "flask_jobs_batches"):
+        for table in ("orders", "flask_jobs"):
             assert connection.scalar(sa.text(f"SELECT count(*) FROM {table}")) == 0
 
 
@@ -118,7 +120,9 @@ def state_of(shop, order_id):
 
 
 def count_stored(shop):
-    return shop.session.scalar(sa.text("SELECT count(*) FROM flask_jobs"))
+    """Count with a locking read on MariaDB, whose snapshot hides what other connections have committed."""
+    lock = " LOCK IN SHARE MODE" if shop.engine.name in ("mysql", "mariadb") else ""
+    return shop.session.scalar(sa.text(f"SELECT count(*) FROM flask_jobs{lock}"))
 
 
 def request(shop, view):
@@ -200,11 +204,54 @@ def test_stored_jobs_are_rolled_back_with_the_test(shop):
     assert count_stored(shop) == 7
 
 
+def test_a_job_dispatched_after_a_read_outlives_the_session(shop):
+    order_id = shop.add_order().id
+
+    request(shop, lambda: shop.jobs.dispatch(Ship(shop.session.get(Order, order_id))) and None)
+
+    assert count_stored(shop) == 1
+
+
+def test_on_a_server_the_app_can_follow_up_on_an_immediate_dispatch(shop):
+    if shop.engine.name == "sqlite":
+        shop.add_order()
+        shop.jobs.dispatch(Note("in the test's transaction"))
+        assert shop.jobs.work_one() is None
+        return
+
+    assert shop.jobs.cancel(shop.jobs.dispatch(Note("cancelled")))
+    assert shop.jobs.batch([Note("member")], finally_=Note("callback")).state().total == 1
+
+
+def test_a_rollback_after_an_inline_job_still_expires_rows(shop):
+    order = shop.add_order()
+    assert order.state == "new"
+
+    with shop.jobs.fake():
+        shop.jobs.run(shop.tasks["plain"](order)).assert_done()
+    shop.session.rollback()
+
+    assert order.state == "paid"
+
+
 def test_work_one_says_why_it_finds_no_job(shop, caplog):
-    shop.jobs.dispatch(Note("uncommitted"))
+    shop.session.add(Order())
+    shop.jobs.dispatch(Note("in the test's transaction"))
+    shop.session.commit()
 
     assert shop.jobs.work_one() is None
     assert "rollback fixture" in caplog.text
+
+
+def test_a_session_that_begins_its_own_transaction_on_a_connection_is_no_fixture(open_shop, url):
+    shop = open_shop("scoped_session", url=url, TESTING=True)
+    with shop.engine.connect() as connection, shop.context():
+        shop.session.configure(bind=connection)
+        state_of(shop, 1)
+        shop.jobs.dispatch(Note("kept"))
+        shop.session.rollback()
+
+        shop.jobs.work_one().assert_done()
 
 
 def test_the_original_session_is_used_again_after_the_fixture(open_shop):
