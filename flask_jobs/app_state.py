@@ -25,7 +25,7 @@ from .dispatch.dispatcher import Dispatcher
 from .dispatch.results import Batch, Options
 from .dispatch.session_discovery import sessions_of, watch_from_first_context
 from .dispatch.sessions import NoSessions, Sessions
-from .dispatch.transactions import watch_request_errors
+from .dispatch.transactions import open_connection, watch_request_errors
 from .dispatch.workflows import WorkflowDispatcher
 from .dispatch.write_tracker import start_tracking
 from .driver import (
@@ -371,11 +371,15 @@ class AppState:
             run=partial(self._run_inline, settings.name),
             testing=self.app.testing,
             context=_call_weakly(self._context, default=nullcontext()),
+            app_connection=_call_weakly(self._app_connection, default=None),
             connection=connection,
             consumer=partial(_call_weakly(self._consumer, default=None), settings.name),
             queues=_call_weakly(self._declared_queues, default=set()),
             used_queues=self._used_queues.setdefault(settings.name, set()),
         )
+
+    def _app_connection(self, engine: sa.Engine) -> sa.Connection | None:
+        return open_connection(self.sessions.existing(), lambda each: each.pool is engine.pool)
 
     def _declared_queues(self) -> set[str]:
         return {read_or_default(cls, "queue") for cls in self.registry.jobs().values()} - {None}

@@ -144,10 +144,10 @@ class Pusher:
     def _push_group(self, connection: NamedConnection, pending: Sequence[PendingPush]) -> None:
         """Push packages of one type: single jobs all at once, chains and batches one by one."""
         driver = connection.driver
-        fixture = self._find_rollback_fixture()
-        if fixture and (outer := fixture.prepare_push(driver, [push.package for push in pending])):
-            self.push_within(outer, pending, is_joined=True)
-            return
+        if (fixture := self._find_rollback_fixture()) is not None:
+            within = partial(self.push_within, pending=pending, is_joined=True)
+            if fixture.store(driver, [push.package for push in pending], within):
+                return
         pushes = [push.package for push in pending if isinstance(push.package, Push)]
         if pushes:
             for single, push, answer in zip(pending, pushes, send(connection, driver.push, pushes), strict=True):

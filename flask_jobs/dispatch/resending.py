@@ -16,6 +16,9 @@ T = TypeVar("T")
 # A connection attempt that takes this many seconds to fail has timed out, and so would the next one.
 _CONNECT_FAILS_WITHIN = 1.0
 
+# A silently dropped connection fails within this many seconds. After that, the server or its pooler is not responding.
+_REPLY_FAILS_WITHIN = 11.0
+
 # A resend may wait for a connection and for the reply. The store must remember the id for at least that long.
 _MAX_RESEND_SECONDS = 30.0
 
@@ -43,7 +46,7 @@ def retry_once(request: Callable[[], T]) -> tuple[T, bool]:
         return request(), False
     except ConnectionLost as error:
         may_have_run = error.stored is Stored.UNKNOWN
-        if not may_have_run and clock.monotonic() - started > _CONNECT_FAILS_WITHIN:
+        if clock.monotonic() - started > (_REPLY_FAILS_WITHIN if may_have_run else _CONNECT_FAILS_WITHIN):
             raise
         try:
             return request(), True

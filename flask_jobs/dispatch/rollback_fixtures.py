@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 from ..driver import Driver, Inspectable, Transactional
+from ..drivers.database import DatabaseDriver
+from ..drivers.database.schema import jobs
 from ..errors import JobsError
-from ..pushes import Package, pushes_in
+from ..pushes import Package, Push, pushes_in
 from . import transactions
-from .commit_queue import is_in_transaction
+from .commit_queue import QUEUE, is_in_transaction
+from .statement_events import queues_on
 
 
 class RollbackFixture:
@@ -34,27 +38,44 @@ class RollbackFixture:
             transactions.end_snapshot(self._session)
             self._session._autobegin_t()  # so that the app's next commit() or rollback() still expires its rows
 
-    def prepare_push(self, driver: Driver, packages: Sequence[Package]) -> sa.Connection | None:
-        """Keep these jobs from outliving the test. Return a connection if they must be stored through it.
+    def store(self, driver: Driver, packages: Sequence[Package], within: Callable[[sa.Connection], object]) -> bool:
+        """Keep these jobs from outliving the test, and return whether they were stored by a call of `within`.
 
         Where possible the driver commits them itself, so that the app can read, cancel and run them.
         """
         if (connection := self.find_connection(driver)) is None:
-            return None
-        if getattr(connection.connection.driver_connection, "in_transaction", False):  # SQLite has a single writer
-            self.release_savepoint()
-            return connection
-        ids = [push.envelope.id for package in packages for push in pushes_in(package)]
-
-        def cancel(connection: sa.Connection) -> None:
-            assert isinstance(driver, Inspectable)
-            with suppress(JobsError, sa.exc.SQLAlchemyError, connection.dialect.loaded_dbapi.Error):
-                connection.connection.rollback()  # the event precedes it, and the transaction may hold locks
-                for job_id in ids:
-                    driver.cancel(job_id)
-
+            return False
+        pushes, queues = [push for package in packages for push in pushes_in(package)], queues_on(connection)
+        connection.execution_options(**{QUEUE: ()})  # these statements are not those of any session
+        try:
+            if _would_block(connection, driver, pushes):
+                self.release_savepoint()
+                within(connection)
+                return True
+        finally:
+            connection.execution_options(**{QUEUE: queues})
+        cancel = partial(_cancel, driver, [push.envelope.id for push in pushes])
         sa.event.listen(connection, "rollback", cancel, once=True)
-        return None
+        return False
+
+
+def _would_block(connection: sa.Connection, driver: Driver, pushes: Sequence[Push]) -> bool:
+    """Whether the driver might wait for the test's transaction: for SQLite's write lock, an id or a unique key."""
+    if connection.dialect.name == "sqlite":
+        return bool(getattr(connection.connection.driver_connection, "in_transaction", False))
+    ids = [push.envelope.id for push in pushes if not push.has_new_id]
+    digests = [ties.key.digest for push in pushes if (ties := push.envelope.ties) and ties.key]
+    if not (ids or digests) or not isinstance(driver, DatabaseDriver) or not driver.has_tables():
+        return False
+    return bool(connection.scalar(sa.select(sa.exists().where(jobs.c.id.in_(ids) | jobs.c.unique_key.in_(digests)))))
+
+
+def _cancel(driver: Driver, ids: Sequence[str], connection: sa.Connection) -> None:
+    with suppress(JobsError, sa.exc.SQLAlchemyError, connection.dialect.loaded_dbapi.Error):
+        connection.connection.rollback()  # the event precedes it, and the transaction may hold locks
+        if isinstance(driver, Inspectable):
+            for job_id in ids:
+                driver.cancel(job_id)
 
 
 def _has_begun(session: Session | None, connection: sa.Connection) -> bool:

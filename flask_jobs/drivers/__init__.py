@@ -39,6 +39,7 @@ class Surroundings:
     """Parts of the application that a driver may use.
 
     - `app_engine` returns the app's SQLAlchemy engine, or None.
+    - `app_connection` returns the connection that the app's current session has open on an engine, or None.
     - `run` runs one attempt of a reserved job in this thread, and returns the settlement result and the job's error.
     - `testing` is the app's TESTING setting.
     - `context` opens an app context, which the driver needs to call application code.
@@ -60,6 +61,7 @@ class Surroundings:
     consumer: Callable[[str], Consumer | None] = _no_consumer
     answer_within: float | None = None
     used_queues: set[str] = field(default_factory=set)
+    app_connection: Callable[[sa.Engine], sa.Connection | None] = lambda engine: None
 
 
 class DriverFactory(Protocol):

@@ -183,7 +183,9 @@ def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: Sh
 
 
 @pytest.mark.parametrize("name", ["middleware", "failed", "tags", "unique_id", "partition_key", "display_name"])
-@pytest.mark.parametrize("value", ["customer:7", ["billing"], property(lambda job: 7)], ids=["text", "list", "property"])
+@pytest.mark.parametrize(
+    "value", ["customer:7", ["billing"], property(lambda job: 7)], ids=["text", "list", "property"]
+)
 def test_a_method_written_as_a_value_or_property_warns_at_registration(name: str, value: object) -> None:
     cls = type("Export", (Job,), {"handle": lambda job: None, name: value})
 

@@ -1,6 +1,7 @@
 """Jobs in tests whose fixture wraps each test in a transaction, and rolls it back."""
 
 import logging
+import uuid
 from contextlib import ExitStack, contextmanager
 from unittest import mock
 
@@ -8,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from flask_jobs import current_job
+from flask_jobs import Status, current_job
 from tests.support.apps import Note, Order, Ship
 from tests.support.databases import MARIADB, POSTGRESQL
 
@@ -207,9 +208,27 @@ def test_stored_jobs_are_rolled_back_with_the_test(shop):
 def test_a_job_dispatched_after_a_read_outlives_the_session(shop):
     order_id = shop.add_order().id
 
-    request(shop, lambda: shop.jobs.dispatch(Ship(shop.session.get(Order, order_id))) and None)
+    def view():
+        order = shop.session.get(Order, order_id)
+        shop.jobs.dispatch(Ship(order))
+        shop.jobs.dispatch(Ship(order))
 
-    assert count_stored(shop) == 1
+    request(shop, view)
+
+    assert count_stored(shop) == 2
+
+
+def test_a_unique_key_or_id_in_the_transaction_of_the_test_blocks_no_dispatch(shop):
+    unique, job_id = shop.jobs.task("unique", unique=True)(lambda: None), uuid.uuid4()
+    shop.session.add(Order())
+    shop.jobs.dispatch(unique())
+    shop.jobs.dispatch(Note("first"), id=job_id)
+    shop.session.commit()
+
+    shop.jobs.dispatch(Note("again"), id=job_id)
+
+    assert shop.jobs.dispatch(unique()).status is Status.DUPLICATE
+    assert count_stored(shop) == 2
 
 
 def test_on_a_server_the_app_can_follow_up_on_an_immediate_dispatch(shop):

@@ -13,6 +13,7 @@ from ...config import ConnectionSettings
 from ...config.urls import ENCODE_PASSWORD
 from ...errors import ConfigurationError
 from .. import Surroundings
+from .direct_url import DirectUrl
 from .driver import DatabaseDriver, TableDriver
 from .schema import create_sql, metadata
 from .servers.engines import BUSY_TIMEOUT, SUPPORTED_DRIVERS, engine_beside, open_engine
@@ -72,9 +73,10 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
         notify=flags["notify"],
         app_engine=app_engine,
         owns_engine=engine is not app_engine,
-        # The dashboard's readers store nothing, and must not wait for a connection of the app.
-        is_direct=direct_url is not None and surroundings.answer_within is None,
     )
+    # The dashboard's readers store nothing, and must not wait for a connection of the app.
+    if direct_url is not None and app_engine is not None and surroundings.answer_within is None:
+        driver.direct_url = DirectUrl(driver.dialect, driver.engine, app_engine, surroundings.app_connection)
     # Checked here, so that the dispatch fails and not the later commit of a transaction that the job waits for.
     driver.dialect.check_engine(engine)
     return driver

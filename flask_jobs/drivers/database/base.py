@@ -18,6 +18,7 @@ from ...driver import Driver
 from ...errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 from ...validation import seconds
 from . import schema
+from .direct_url import DirectUrl
 from .notifier import QueueNotifier
 from .partitions import Partitions
 from .rate_limits import RateLimits
@@ -57,11 +58,11 @@ class DatabaseBase(Driver):
     """Opens transactions on the driver's own engine and makes sure that the tables exist.
 
     `clock` is "store" for the server's time or "local" for the time of this process. `wal` lets `prepare` switch on
-    SQLite's write-ahead log. `close` leaves an engine open that the driver does not own. `bypassed` is the app's
-    engine, if `engine` was opened from a `direct_url`.
+    SQLite's write-ahead log. `close` leaves an engine open that the driver does not own.
     """
 
     partitions: Partitions
+    direct_url: DirectUrl | None = None
 
     def __init__(
         self,
@@ -73,7 +74,6 @@ class DatabaseBase(Driver):
         wal: bool = True,
         notify: bool = True,
         owns_engine: bool = True,
-        bypassed: sa.Engine | None = None,
     ) -> None:
         if clock not in ("store", "local"):
             raise ConfigurationError(f"clock must be 'store' or 'local', not {clock!r}.")
@@ -88,8 +88,6 @@ class DatabaseBase(Driver):
         self._connection_cache = ConnectionCache(engine)
         self._wal = wal
         self._owns_engine = owns_engine
-        self._bypassed = bypassed
-        self._is_verified = False
         self._shares_pooler: bool | None = None
         self._ready = False
         self._is_complete = False
@@ -115,7 +113,8 @@ class DatabaseBase(Driver):
             self.dialect.check_engine(self.engine)
             with self.engine.connect() as connection:
                 self.dialect.configure_database(connection, wal=self._wal)
-            self._verify_direct_url()
+            if self.direct_url is not None:
+                self.direct_url.check()
             self._make_tables()
             self._check_server()
             self.dialect.advance_sequences(self.engine)
@@ -126,7 +125,8 @@ class DatabaseBase(Driver):
         try:
             with self.translating(), self._connecting() as connection:
                 self.dialect.check_engine(self.engine)
-                self._verify_direct_url()
+                if self.direct_url is not None:
+                    self.direct_url.check()
                 if self._is_complete:  # comparing all tables takes dozens of statements, and what they have stays
                     self._check_version(schema.read_version(connection))
                     self.dialect.check_writable(connection, schema.jobs)
@@ -153,7 +153,7 @@ class DatabaseBase(Driver):
     def pooler_warnings(self) -> list[str]:
         """Warn if the driver's own connections may have to wait for those of the app's open transactions."""
         # A `direct_url` may lead to a pool of its own.
-        if self._bypassed is not None and _address(self._bypassed.url) != _address(self.engine.url):
+        if self.direct_url is not None and self.direct_url.has_own_address:
             return []
         with self.translating(), self._connecting() as connection:
             if not self.dialect.is_pooled(connection.connection):
@@ -325,7 +325,8 @@ class DatabaseBase(Driver):
         """Use the app's own transaction. Create missing tables in it if the dialect allows that."""
         with self.translating():
             self.dialect.check_engine(self.engine)
-            self._verify_direct_url(connection)
+            if self.direct_url is not None:
+                self.direct_url.verify(connection)
             place = self._find_schema(connection)
             # A rollback of the app removes tables that are created here, so `_ready` stays false.
             if place is None and not self._ready:
@@ -357,28 +358,15 @@ class DatabaseBase(Driver):
     def shares_pooler(self, connection: sa.Connection) -> bool:
         """Whether the driver's own connections go through the same pooler as this connection of the app."""
         if self._shares_pooler is None:
-            self._shares_pooler = self._bypassed is None and self.dialect.is_pooled(connection.connection)
+            self._shares_pooler = self.direct_url is None and self.dialect.is_pooled(connection.connection)
         return self._shares_pooler
-
-    def _verify_direct_url(self, connection: sa.Connection | None = None) -> None:
-        """Raise `ConfigurationError` unless workers would see the jobs that the app's transactions store."""
-        # Jobs never join the transactions of an asyncio driver.
-        if self._bypassed is None or self._is_verified or self._bypassed.dialect.is_async:
-            return
-        with self._bypassed.connect() if connection is None else nullcontext(connection) as of_app:
-            self._is_verified = self.dialect.is_same_database(self.engine, of_app.connection)
-        if not self._is_verified:
-            raise ConfigurationError(
-                f"The direct_url {mask_password(self.engine.url)} leads to another database than the app's "
-                f"{mask_password(self._bypassed.url)}, so workers would miss jobs. Point it at the same database."
-            )
 
     def _find_schema(self, of_app: sa.Connection) -> str | None:
         """Return the schema in which workers find the tables; None if every connection finds the same tables."""
         if self._schema is not None or not self.dialect.has_schemas:
             return self._schema
         # A `direct_url` may have another user, and so another search path.
-        if self._bypassed is None and (
+        if self.direct_url is None and (
             known := self.dialect.schema_within(of_app.connection, is_pooled=self.shares_pooler(of_app))
         ):
             self._check_version(known[1])
@@ -408,6 +396,8 @@ class DatabaseBase(Driver):
         return float(transaction.rows(self._select_now, {})[0][0])
 
     def _ensure_ready(self) -> None:
+        if self.direct_url is not None:
+            self.direct_url.verify()
         if self._ready:
             return
         self.dialect.check_engine(self.engine)
@@ -519,7 +509,3 @@ class DatabaseBase(Driver):
             self._required.clear()
             self._schema = None
         return translated
-
-
-def _address(url: sa.URL) -> tuple[object, ...]:
-    return url.username, url.host, url.port, url.database

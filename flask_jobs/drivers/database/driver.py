@@ -80,8 +80,7 @@ class TableDriver(
     `app_engine` is the app's engine for the same database, if there is one. The app's own transactions can then push
     jobs. `retry_after` is how long a lease lasts. `remember_ids` is how long the driver remembers an id after its push,
     and `keep_failed` how long it keeps a failed job, None for ever.
-    `clock` is "store" for the server's time or "local" for the time of this process. `is_direct` means that `engine`
-    has another URL than `app_engine`, to bypass a connection pooler.
+    `clock` is "store" for the server's time or "local" for the time of this process.
     """
 
     def __init__(
@@ -96,7 +95,6 @@ class TableDriver(
         notify: bool = True,
         app_engine: sa.Engine | None = None,
         owns_engine: bool = True,
-        is_direct: bool = False,
     ) -> None:
         super().__init__(
             engine,
@@ -106,7 +104,6 @@ class TableDriver(
             wal=wal,
             notify=notify,
             owns_engine=owns_engine,
-            bypassed=app_engine if is_direct else None,
         )
         self.keep_failed = keep_failed
         self.ended_jobs = EndedJobs(self.compile, remember_ids=self.remember_ids, retry_after=self.retry_after)

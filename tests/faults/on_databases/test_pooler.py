@@ -260,6 +260,38 @@ def test_a_direct_url_to_another_database_is_refused(open_app, open_driver, engi
     assert all(result.exit_code and "another database" in " ".join(result.output.split()) for result in results)
 
 
+@pytest.mark.parametrize("has_read", [False, True])
+def test_an_immediate_dispatch_is_not_stored_in_another_database(open_app, open_driver, engine, has_read):
+    with own_database(required_server(POSTGRESQL), f"{engine.url.database}_copy") as other:
+        copy, shop = open_driver(other), open_app(direct_url=text(other))
+        copy.prepare()
+        if has_read:
+            shop.orders()
+
+        with pytest.raises(ConfigurationError, match="another database"):
+            shop.jobs.dispatch(shop.mail())
+
+        assert copy.size("default").ready == 0
+
+
+@pytest.mark.parametrize("command", ["check", "init-db"])
+def test_a_direct_url_to_another_schema_is_refused(open_app, direct_url, driver, command):
+    result = open_app(direct_url=f"{direct_url}?options=-csearch_path%3Dinformation_schema").command(command)
+
+    assert result.exit_code
+    assert "does not find the app's job tables" in " ".join(result.output.split())
+
+
+def test_check_reports_that_the_user_of_the_app_cannot_store_jobs(open_app, direct_url, driver):
+    shop = open_app(direct_url=direct_url)
+    sa.event.listen(shop.db.engine, "begin", lambda of_app: of_app.connection.execute("SET LOCAL ROLE pg_monitor"))
+
+    result = shop.command("check")
+
+    assert result.exit_code
+    assert "cannot write to" in " ".join(result.output.split())
+
+
 @pytest.mark.parametrize(
     "connection",
     [

@@ -169,7 +169,7 @@ _CHECK_EVERY = 0.5
 _MARGIN = 0.2
 
 # The thread ends after so many checks without a lent connection.
-_IDLE_CHECKS = 20
+_IDLE_CHECKS = 2
 
 
 class AnswerTimeout:

@@ -1,0 +1,72 @@
+"""Verifies that a `direct_url` leads to the job tables that the app reaches through its pooler."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NoReturn
+
+import sqlalchemy as sa
+
+from ...config.urls import mask_password
+from ...errors import ConfigurationError
+from .servers.dialect import Dialect
+
+_FIND_TABLE = "SELECT to_regclass('flask_jobs')::oid"
+
+
+class DirectUrl:
+    """Compares the driver's `engine` with the app's. `app_connection` is that of `Surroundings`."""
+
+    def __init__(
+        self,
+        dialect: Dialect,
+        engine: sa.Engine,
+        app_engine: sa.Engine,
+        app_connection: Callable[[sa.Engine], sa.Connection | None],
+    ) -> None:
+        self._dialect = dialect
+        self._engine = engine
+        self._app_engine = app_engine
+        self._app_connection = app_connection
+        self._is_verified = app_engine.dialect.is_async  # jobs never join the transactions of an asyncio driver
+
+    @property
+    def has_own_address(self) -> bool:
+        """Whether the URL differs from the app's, so that it does not share the app's pool of server connections."""
+        own, of_app = (
+            (url.username, url.host, url.port, url.database) for url in (self._engine.url, self._app_engine.url)
+        )
+        return own != of_app
+
+    def verify(self, connection: sa.Connection | None = None) -> None:
+        """Raise `ConfigurationError` if the URL leads to another database. Postponed if that might deadlock."""
+        if self._is_verified:
+            return
+        pool = self._app_engine.pool
+        if connection := connection or self._app_connection(self._app_engine):
+            self._compare_databases(connection)
+        elif isinstance(pool, sa.QueuePool) and not pool.checkedout():
+            with self._app_engine.connect() as connection:
+                self._compare_databases(connection)
+
+    def check(self) -> None:
+        """Also compare the schemas and permissions of new connections. The caller must not hold one of the app's."""
+        if self._app_engine.dialect.is_async:
+            return
+        with self._app_engine.connect() as of_app:
+            self.verify(of_app)
+            with self._engine.connect() as own:
+                table = own.exec_driver_sql(_FIND_TABLE).scalar()
+            if of_app.exec_driver_sql(_FIND_TABLE).scalar() not in (None, table):
+                self._refuse("does not find the app's job tables", "Give it the app's user and search_path.")
+            if table and not of_app.exec_driver_sql(f"SELECT has_table_privilege({table}::oid, 'INSERT')").scalar():
+                self._refuse("has job tables that the app's user cannot write to", "Use one user, or grant access.")
+
+    def _compare_databases(self, connection: sa.Connection) -> None:
+        self._is_verified = self._dialect.is_same_database(self._engine, connection.connection)
+        if not self._is_verified:
+            self._refuse("leads to another database, so workers would miss jobs", "Point it at the same database.")
+
+    def _refuse(self, problem: str, advice: str) -> NoReturn:
+        own, of_app = mask_password(self._engine.url), mask_password(self._app_engine.url)
+        raise ConfigurationError(f"The direct_url {own} {problem}. The app uses {of_app}. {advice}")
