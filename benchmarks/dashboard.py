@@ -25,15 +25,15 @@ from flask import Flask
 from werkzeug.test import Client
 
 from flask_jobs import Access
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import After, Envelope, ErrorRecord, Fail, Room
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver, metadata
 from flask_jobs.drivers.database.servers.dialect import Statement
 from flask_jobs.drivers.redis.client import Server
-from flask_jobs.envelope import After, Envelope, ErrorRecord, Fail, Room
-from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.browsing import read_causes
-from flask_jobs.operations.records.queue_sizes import last_counted
-from flask_jobs.pushes import Push
-from flask_jobs.stored import State
+from flask_jobs.operations.notes.queue_sizes import last_counted
 
 from .app import create_app, jobs, nothing
 from .stores import STORES, Store

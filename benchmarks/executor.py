@@ -15,14 +15,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import EXTENSION, AppState
+from flask_jobs.driver.envelope import Counters, Envelope, Reservation
+from flask_jobs.driver.pushes import Push, Pushed
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Counters, Envelope, Reservation
 from flask_jobs.execution.attempt_log import AttemptLog
 from flask_jobs.execution.runner import HeldJob, JobRunner
 from flask_jobs.execution.timeouts import SignalTimer
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push, Pushed
 from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
 from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.scoreboard.writer import ScoreboardWriter

@@ -15,9 +15,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest import mock
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import Driver
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
 
 from .app import Ordered, create_app, jobs, nothing
 from .stores import STORES, Store

@@ -18,7 +18,9 @@ from flask import Flask, appcontext_pushed, current_app, has_app_context, has_re
 from flask.ctx import AppContext
 from flask.globals import app_ctx
 
-from . import config, drivers, log
+from . import config, drivers
+from ._internal import log
+from ._internal.cron import Timing
 from .config import ConnectionSettings
 from .dispatch.builder import NamedConnection
 from .dispatch.dispatcher import Dispatcher
@@ -37,9 +39,11 @@ from .driver import (
     RunsBatches,
     StoresFailedJobs,
 )
+from .driver.envelope import Envelope, Reservation, Settled
+from .driver.locks import Store
+from .driver.pushes import Push, Pushed
 from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
-from .envelope import Envelope, Reservation, Settled
 from .errors import CapabilityMissing, ConfigurationError, InvalidArgument, JobsError
 from .events import JobEvents
 from .execution.executor import Executor
@@ -49,7 +53,6 @@ from .job import Job
 from .middleware.rate_limited import RateLimited
 from .middleware.services import AppServices, LocalServices
 from .migrations import exclude_tables_from_autogenerate
-from .pushes import Push, Pushed
 from .records.checkpoints import Checkpoints, Simulation
 from .records.service import AppRecords
 from .registry.consumers import Message
@@ -61,8 +64,6 @@ from .serializer.late_references import LateReferences
 from .serializer.metadata import JobTick
 from .serializer.serializer import Serializer
 from .serializer.signing import ENVELOPE_SALT, Signer, Unsigned
-from .store import Store
-from .ticks import Timing
 
 if TYPE_CHECKING:
     import sqlalchemy as sa

@@ -10,9 +10,9 @@ import datetime as dt
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
+from importlib.util import module_from_spec
 from typing import TypeVar
-
-from .portability import find_monotonic_clock
 
 A = TypeVar("A")
 
@@ -26,7 +26,17 @@ IMPORTED_AT = now()
 """When the library was imported, which comes before the modules of the application. Forked processes inherit it."""
 
 
-monotonic = find_monotonic_clock()
+def _find_monotonic_clock() -> Callable[[], float]:
+    """Return a monotonic clock that keeps running while a test freezes time."""
+    if hasattr(time, "clock_gettime"):
+        return partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+    # freezegun does not patch a fresh copy of the module. Before Python 3.13, `monotonic` has 16 ms steps on Windows.
+    assert time.__spec__ is not None
+    clock: Callable[[], float] = module_from_spec(time.__spec__).perf_counter
+    return clock
+
+
+monotonic = _find_monotonic_clock()
 """Seconds that never stop and never go back, for measuring and waiting."""
 
 

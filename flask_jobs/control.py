@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, Protocol, TypeVa
 
 from werkzeug.local import LocalProxy
 
-from .envelope import Progress, Reservation
+from ._internal.redaction import redact
+from .driver.envelope import Progress, Reservation
+from .driver.locks import Store
+from .driver.validation import seconds
 from .errors import ConfigurationError, InvalidArgument, JobsError, NoCurrentJob
 from .job import Duration
-from .redaction import redact
 from .registry.limits import Limit
-from .store import Store
-from .validation import seconds
 
 if TYPE_CHECKING:
     from .dispatch.results import Batch

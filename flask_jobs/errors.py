@@ -38,7 +38,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from .packages import Package
+    from .driver.pushes import Package
 
 
 class JobsError(Exception):

@@ -19,12 +19,14 @@ from typing import Any
 from blinker import NamedSignal, Namespace
 from werkzeug.local import LocalProxy
 
-from . import clock, history, log
+from . import clock
+from ._internal import log
 from .control import JobInterrupted, JobTimeout
-from .envelope import Envelope, Reclaimed, Reservation
+from .driver import history
+from .driver.envelope import Envelope, Reclaimed, Reservation
+from .driver.stored import FailedJob, StoredJob
 from .job import Job
 from .serializer.metadata import named
-from .stored import FailedJob, StoredJob
 
 logger = logging.getLogger(__name__)
 lifecycle = logging.getLogger("flask_jobs.lifecycle")

@@ -22,19 +22,19 @@ from .dashboard.access import Authorize
 from .dispatch.listeners import Listeners
 from .dispatch.results import Cancellation, Dispatched, Options
 from .driver import Clearable, Inspectable, Pausable, RunsChains, StoresFailedJobs
+from .driver.pushes import Role
+from .driver.stored import StoredChain
+from .driver.validation import job_id
 from .drivers import DriverFactory, checked
 from .errors import StoreError
 from .job import ConsumerOptions, Duration, Job, Task, TaskOptions
 from .migrations import exclude_tables_from_autogenerate
-from .pushes import Role
 from .records.info import JobInfo, Returns
 from .registry.consumers import Message, check_consumer
 from .registry.hints import explain_foreign_options
 from .registry.limits import LimiterFunction
 from .registry.options import options_of_dispatch
 from .registry.registry import Registry
-from .stored import StoredChain
-from .validation import job_id
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, scoped_session, sessionmaker

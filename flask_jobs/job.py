@@ -11,10 +11,10 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Protocol, TypedDict, TypeVar
 
+from ._internal.introspection import signature_of
+from ._internal.redaction import sensitive_names
+from ._internal.task_calls import VARIADIC, Parameters, warn_if_discarded
 from .errors import InvalidArgument, UnrebuildableJob
-from .introspection import signature_of
-from .redaction import sensitive_names
-from .task_calls import VARIADIC, Parameters, warn_if_discarded
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)

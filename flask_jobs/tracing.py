@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode
 
-from .envelope import Envelope, Reservation
+from ._internal.redaction import redact_error
+from .driver.envelope import Envelope, Reservation
 from .execution.outcome import Done, Interrupted, Released, Skipped
-from .redaction import redact_error
 from .serializer.metadata import read_metadata
 
 if TYPE_CHECKING:

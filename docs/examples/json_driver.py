@@ -12,12 +12,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from flask_jobs import clock, history
+from flask_jobs import clock
 from flask_jobs.config import ConnectionSettings
-from flask_jobs.driver import Driver
-from flask_jobs.drivers import Surroundings
-from flask_jobs.drivers.transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
-from flask_jobs.envelope import (
+from flask_jobs.driver import Driver, history
+from flask_jobs.driver.envelope import (
     Ack,
     After,
     Counters,
@@ -32,9 +30,11 @@ from flask_jobs.envelope import (
     Settlement,
     instant,
 )
-from flask_jobs.pushes import Push, Pushed
-from flask_jobs.stored import Sizes
-from flask_jobs.validation import queue_name
+from flask_jobs.driver.pushes import Push, Pushed
+from flask_jobs.driver.stored import Sizes
+from flask_jobs.driver.validation import queue_name
+from flask_jobs.drivers import Surroundings
+from flask_jobs.drivers.transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
 
 READY, DELAYED, RESERVED = "ready", "delayed", "reserved"
 

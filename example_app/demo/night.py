@@ -15,13 +15,13 @@ import sqlalchemy as sa
 import time_machine
 from flask import Flask
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import KeepsLocks, KeepsNotes
-from flask_jobs.envelope import Room
-from flask_jobs.ids import new_id
-from flask_jobs.operations.records.deploys import DeployLog
-from flask_jobs.operations.records.heartbeats import Marks, RunningJob, SupervisorReport, WorkerDeath, WorkerReport
-from flask_jobs.pushes import Note
+from flask_jobs.driver.envelope import Room
+from flask_jobs.driver.notes import Note
+from flask_jobs.operations.notes.deploys import DeployLog
+from flask_jobs.operations.notes.heartbeats import Marks, RunningJob, SupervisorReport, WorkerDeath, WorkerReport
 
 from ..extensions import db, jobs
 from ..models import Customer, Order, OrderLine, OrderStatus

@@ -14,8 +14,8 @@ from ..driver import KeepsLocks, KeepsTables
 from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..operations.jobs.browsing import group_new_failures
 from ..operations.jobs.fields import job_class, load_model, make_job
-from ..operations.records.audit_log import Action, record_action
-from ..operations.records.remote_control import broadcast_restart
+from ..operations.notes.audit_log import Action, record_action
+from ..operations.notes.control_commands import broadcast_restart
 from ..registry.options import read_option
 from ..worker import stopping
 from . import parameters

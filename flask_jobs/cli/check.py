@@ -10,7 +10,7 @@ from flask import current_app
 from flask.cli import ScriptInfo
 
 from ..app_state import AppState, current_state
-from ..drivers.brokers.intake import Intake
+from ..drivers.brokers.driver import Intake
 from ..errors import JobsError
 from ..operations import documents
 from ..operations.findings import Finding

@@ -13,9 +13,12 @@ from typing import Any
 import click
 
 from .. import clock
-from ..causes import place_of
 from ..driver import StoresFailedJobs
-from ..envelope import ErrorRecord
+from ..driver.causes import place_of
+from ..driver.envelope import ErrorRecord
+from ..driver.operator_capabilities import FindsStoppedPartitions
+from ..driver.stored import FailedJob, FailureCause
+from ..driver.validation import normalized_id
 from ..errors import KeyHeld, SchemaMissing
 from ..operations import documents
 from ..operations.formatting import relative
@@ -26,10 +29,7 @@ from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
 from ..operations.jobs.fields import load_model
 from ..operations.jobs.selection import Selection, select_failed
-from ..operator_capabilities import FindsStoppedPartitions
 from ..serializer.metadata import named
-from ..stored import FailedJob, FailureCause
-from ..validation import normalized_id
 from . import lookup, output, parameters
 from .fields import read_fields
 from .group import jobs_cli

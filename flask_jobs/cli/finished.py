@@ -8,12 +8,12 @@ from itertools import islice
 import click
 
 from .. import clock
-from ..envelope import Envelope
+from ..driver.envelope import Envelope
 from ..operations import documents
 from ..operations.formatting import iso, relative, short
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain_finished
-from ..operations.records.finished import EndedJob, find_finished, finished_body, finished_jobs
+from ..operations.notes.finished import EndedJob, find_finished, finished_body, finished_jobs
 from .output import say, show_facts, show_json, show_json_with, show_lines, show_table
 from .target import CommandTarget
 

@@ -10,20 +10,20 @@ import click
 
 from .. import clock
 from ..driver import Inspectable
-from ..envelope import Hook, Ties
+from ..driver.envelope import Hook, Ties
+from ..driver.stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredRecord
+from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.browsing import AnyJob, stored_jobs
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain
 from ..operations.jobs.lookup import chain_of, find_stop_request, report_on
-from ..operations.records.audit_log import Action
-from ..operations.records.finished import EndedJob
-from ..operations.records.remote_control import Commands, read_commands
+from ..operations.notes.audit_log import Action
+from ..operations.notes.control_commands import Commands, read_commands
+from ..operations.notes.finished import EndedJob
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
-from ..stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredRecord
-from ..validation import normalized_id
 from . import lookup, parameters, workflows
 from .finished import explain_finished_job, list_finished, show_finished, show_record
 from .group import jobs_cli

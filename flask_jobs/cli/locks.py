@@ -8,10 +8,10 @@ import click
 
 from .. import clock
 from ..app_state import current_state
+from ..driver.stored import StoredJob
 from ..operations.formatting import relative
 from ..operations.locks import LockStatus, TurnStatus, find_locks, free_locks, lock_connection, read_locks, read_turns
 from ..serializer.metadata import named
-from ..stored import StoredJob
 from . import output, parameters
 from .group import jobs_cli, without_command
 from .output import (

@@ -8,7 +8,7 @@ from .. import clock
 from ..driver import KeepsNotes
 from ..operations import documents
 from ..operations.formatting import relative
-from ..operations.records.audit_log import Action, read_actions
+from ..operations.notes.audit_log import Action, read_actions
 from . import parameters
 from .group import jobs_cli
 from .output import json_option, say, show_json, show_table

@@ -16,7 +16,8 @@ import click
 from blinker import NamedSignal
 from flask import Flask
 
-from .. import clock, events, history
+from .. import clock, events
+from ..driver import history
 from .output import folded, is_terminal, iso, plain
 
 

@@ -11,13 +11,13 @@ import click
 
 from .. import clock
 from ..driver import PORTION, Inspectable, RunsBatches, RunsChains, StoresFailedJobs
+from ..driver.stored import State, StoredBatch, StoredChain, StoredRecord
+from ..driver.validation import did_you_mean, normalized_id, split_short_id
 from ..operations.jobs.browsing import AnyJob, failed_jobs, stored_jobs
 from ..operations.jobs.explain import explain_unknown
 from ..operations.jobs.lookup import find_record, find_stored_job, first_newer, id_of_retry, trace_job
-from ..operations.records.finished import EndedJob, ended_at, find_finished, finished_jobs
+from ..operations.notes.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
-from ..stored import State, StoredBatch, StoredChain, StoredRecord
-from ..validation import did_you_mean, normalized_id, split_short_id
 from . import output
 from .output import complain
 from .target import CommandTarget

@@ -10,7 +10,7 @@ from typing import TypeVar
 import click
 from click.core import ParameterSource
 
-from .. import validation
+from ..driver import validation
 from ..errors import InvalidArgument
 
 T = TypeVar("T")

@@ -20,9 +20,9 @@ from ..dispatch.dispatcher import REMEMBERED_FOR
 from ..dispatch.recovery import NOT_CANCELLED, NOT_STORED, Record, package_of, read_record
 from ..dispatch.results import CancelStatus, Options, Status
 from ..driver import KeepsLocks
+from ..driver.pushes import Package, pushes_in
 from ..errors import ConnectionLost, InvalidArgument, JobsError
-from ..operations.records.audit_log import Action, record_action
-from ..pushes import Package, pushes_in
+from ..operations.notes.audit_log import Action, record_action
 from . import output
 from .group import jobs_cli
 from .output import Interruption, complain, end_with, json_option, show_json

@@ -8,12 +8,12 @@ import click
 
 from ..dispatch.cancellation import find_latest
 from ..driver import Clearable, Inspectable
+from ..driver.stored import State, StoredJob
+from ..driver.validation import normalized_id
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
 from ..operations.jobs.bulk import cancel_selected
 from ..operations.jobs.search import no_jobs_in
 from ..operations.jobs.selection import Selection, select_waiting
-from ..stored import State, StoredJob
-from ..validation import normalized_id
 from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import (

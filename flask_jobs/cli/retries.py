@@ -16,7 +16,7 @@ from ..operations.jobs.bulk import promote_selected
 from ..operations.jobs.retries import Retry, RetryCause, error_text, group_retries, scan_retries
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection
-from ..operations.records.notes import store_time
+from ..operations.notes.kinds import store_time
 from . import output, parameters
 from .group import jobs_cli
 from .output import Interruption, counted_jobs, end_with, json_option, progress, say, show_json, show_table

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 
 import click
 
+from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations.health.checks import check_declared_schedules, check_store
 from ..operations.schedules import (
@@ -17,7 +18,6 @@ from ..operations.schedules import (
     run_schedule,
 )
 from ..scheduling.state import KEPT_TICKS, Tick
-from ..validation import normalized_id
 from .group import jobs_cli, without_command
 from .output import json_option, say, show_json, show_lines, why_option
 from .target import CommandTarget, connection_option

@@ -13,9 +13,9 @@ from ..execution.attempt_log import DONE, FAILED, RETRIED
 from ..operations.formatting import duration, short
 from ..operations.health.checks import check_server
 from ..operations.health.status import StoreStatus, read_status
+from ..operations.notes.queue_sizes import QueueRates
+from ..operations.notes.stats import JobStats
 from ..operations.queues import QueueStatus
-from ..operations.records.queue_sizes import QueueRates
-from ..operations.records.stats import JobStats
 from . import output
 from .group import jobs_cli
 from .output import end_with, json_option, say, show_json, show_lines, show_table

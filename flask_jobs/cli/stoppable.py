@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from ..background import install_handler, restore_handler
+from .._internal.threads import install_handler, restore_handler
 from ..worker.process import VARIABLE
 from ..worker.signals import handled_stop_signals
 from .group import defer_to_app_command

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from ..background import start_with_signals_blocked
-from ..portability import can_poll
+from .._internal.portability import can_poll
+from .._internal.threads import start_with_signals_blocked
 
 _GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET, errno.ENOTCONN)
 

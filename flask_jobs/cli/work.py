@@ -16,10 +16,10 @@ import click
 from flask.cli import ScriptInfo
 
 from .. import drivers
+from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
 from ..app_state import current_state
 from ..driver import KeepsNotes, Renewable
 from ..errors import ConfigurationError, ConnectionLost, JobsError, StoreRefused
-from ..portability import can_fork_workers, can_supervise, read_peak_memory
 from ..registry.options import WorkerDefaults
 from ..supervisor.spawn.command import own_command_line
 from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early

@@ -12,14 +12,14 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes
 from ..operations.formatting import duration
 from ..operations.jobs.actions import stop_jobs
-from ..operations.records.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
-from ..operations.records.remote_control import (
+from ..operations.notes.control_commands import (
     ControlCommand,
     StopOutcome,
     choose_workers,
     outcome_of_stop,
     send_command,
 )
+from ..operations.notes.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
 from . import lookup, output
 from .group import jobs_cli, without_command
 from .output import complain, end_with, json_option, say, show_json, show_table, why_option

@@ -8,6 +8,7 @@ import click
 
 from .. import clock
 from ..driver import PORTION, RunsBatches, StoresFailedJobs
+from ..driver.stored import FailedJob, StoredBatch, StoredChain
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import cancel_batch
@@ -15,8 +16,7 @@ from ..operations.jobs.browsing import AnyJob
 from ..operations.jobs.explain import batch_state, explain_batch_state
 from ..operations.jobs.lookup import report_on
 from ..operations.jobs.selection import select_failed, select_failed_of_batch
-from ..operations.records.audit_log import Action, record_action
-from ..stored import FailedJob, StoredBatch, StoredChain
+from ..operations.notes.audit_log import Action, record_action
 from . import output, parameters
 from .failed import RetryRun, flush_failed, show_retried
 from .group import jobs_cli, without_command

@@ -10,11 +10,11 @@ from difflib import SequenceMatcher
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
+from .._internal.cron import UTC, time_zone
+from .._internal.introspection import signature_of
+from ..driver.validation import count, did_you_mean, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument
-from ..introspection import signature_of
 from ..job import Middleware, checked_middleware, find_async_middleware
-from ..ticks import UTC, time_zone
-from ..validation import count, did_you_mean, queue_name, seconds
 from .normalize import DriverKeys, normalize
 from .urls import masked_repr, resolve_relative_sqlite
 

@@ -13,9 +13,9 @@ from contextlib import suppress
 from typing import Any
 from zoneinfo import ZoneInfo, available_timezones
 
+from .._internal.cron import UTC, time_zone
+from ..driver.validation import parse_duration
 from ..errors import ConfigurationError, InvalidArgument
-from ..ticks import UTC, time_zone
-from ..validation import parse_duration
 
 DriverKeys = Callable[[str], Collection[str]]
 """Returns the names of a driver's own options, or raises `ConfigurationError` for an unknown driver."""

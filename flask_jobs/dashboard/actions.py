@@ -9,8 +9,8 @@ from functools import partial
 
 from flask import Response, request
 
-from .. import log, validation
-from ..driver import Inspectable, KeepsNotes, RunsBatches, StoresFailedJobs
+from .._internal import log
+from ..driver import Inspectable, KeepsNotes, RunsBatches, StoresFailedJobs, validation
 from ..errors import InvalidArgument
 from ..operations import schedules
 from ..operations.formatting import duration, plain
@@ -30,14 +30,14 @@ from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.jobs.selection import Selection
 from ..operations.locks import find_locks, free_locks
-from ..operations.records.audit_log import Action, record_action
-from ..operations.records.heartbeats import read_heartbeats
-from ..operations.records.notes import HEARTBEATS, store_time
-from ..operations.records.remote_control import ControlCommand, choose_workers, send_command
+from ..operations.notes.audit_log import Action, record_action
+from ..operations.notes.control_commands import ControlCommand, choose_workers, send_command
+from ..operations.notes.heartbeats import read_heartbeats
+from ..operations.notes.kinds import HEARTBEATS, store_time
 from .access import has_bearer_token
-from .answers import Visit, page, wants_json
-from .commands import editable, edited
+from .fields import editable, edited
 from .rendering import browser_zone
+from .responses import Visit, page, wants_json
 
 logger = logging.getLogger("flask_jobs.dashboard")
 

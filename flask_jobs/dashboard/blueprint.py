@@ -10,14 +10,15 @@ from weakref import WeakKeyDictionary
 from flask import Blueprint, Response, current_app, request
 from flask.typing import ResponseReturnValue
 
-from .. import log
+from .._internal import log
 from ..app_state import AppState
 from ..errors import ConfigurationError, InvalidArgument, JobsError, StoreError
 from ..operations.formatting import plain
-from ..operations.records.audit_log import Action, record_action
+from ..operations.notes.audit_log import Action, record_action
 from . import actions, failure_views, job_views, metric_views, retry_views, search_views, views
 from .access import Access, Authorize, is_forged, is_local_request
-from .answers import (
+from .last_known import LastKnown
+from .responses import (
     BACK_URL,
     Refusal,
     Visit,
@@ -29,7 +30,6 @@ from .answers import (
     wants_json,
     without_store,
 )
-from .last_known import LastKnown
 
 logger = logging.getLogger("flask_jobs.dashboard")
 

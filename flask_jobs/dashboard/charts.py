@@ -9,8 +9,8 @@ from markupsafe import Markup
 
 from ..execution.attempt_log import DONE, FAILED, SKIPPED
 from ..operations.formatting import plain
-from ..operations.records.deploys import Deploy
-from ..operations.records.stats import MINUTE, Stats
+from ..operations.notes.deploys import Deploy
+from ..operations.notes.stats import MINUTE, Stats
 
 _MINUTES = 60
 

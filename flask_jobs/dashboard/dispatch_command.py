@@ -13,10 +13,10 @@ from contextlib import suppress
 from dataclasses import is_dataclass
 from enum import Enum
 
+from .._internal.introspection import signature_of
 from ..app_state import BoundConnection
-from ..envelope import Envelope
+from ..driver.envelope import Envelope
 from ..errors import JobsError
-from ..introspection import signature_of
 from ..job import Job, TaskJob, fields_of
 from ..operations.jobs.fields import FieldText, converted
 from ..registry.options import read_option

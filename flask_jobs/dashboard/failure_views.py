@@ -10,21 +10,21 @@ from flask import Response, request
 from markupsafe import Markup
 
 from ..driver import StoresFailedJobs
+from ..driver.operator_capabilities import GroupsFailedJobs, SpreadsRetries
+from ..driver.stored import FailedJob
 from ..execution.attempt_log import FAILED
 from ..operations import documents
 from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_wanted, read_causes, resolve_cause, with_cause
 from ..operations.jobs.retries import error_text
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection
-from ..operations.records.deploys import read_deploys, version_since
-from ..operations.records.notes import store_time
-from ..operations.records.queue_sizes import count_failed
-from ..operations.records.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
-from ..operator_capabilities import GroupsFailedJobs, SpreadsRetries
-from ..stored import FailedJob
-from .answers import Visit, wants_json
+from ..operations.notes.deploys import read_deploys, version_since
+from ..operations.notes.kinds import store_time
+from ..operations.notes.queue_sizes import count_failed
+from ..operations.notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 from .charts import sparkline
 from .rendering import PAGE_ROWS, browser_zone
+from .responses import Visit, wants_json
 
 _CAUSES = 50
 """Rows of each list."""

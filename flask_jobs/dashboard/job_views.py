@@ -11,9 +11,13 @@ from typing import Any
 from flask import Response, request
 
 from .. import clock
-from ..causes import cause_of, place_of
+from .._internal.redaction import HIDDEN
 from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
-from ..envelope import Entry, Envelope, Event
+from ..driver.causes import cause_of, place_of
+from ..driver.envelope import Entry, Envelope, Event
+from ..driver.operator_capabilities import FindsStoppedPartitions, ListsInOrder, Promotable, RemembersEnds
+from ..driver.stored import FailedJob, State, StoredJob
+from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
 from ..operations import documents
 from ..operations.formatting import iso
@@ -25,20 +29,16 @@ from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace
 from ..operations.jobs.retries import latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch
-from ..operations.records.audit_log import Action, actions_on
-from ..operations.records.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
-from ..operations.records.notes import store_time
-from ..operations.records.queue_sizes import count_failed, measure_queues, recent_queue_sizes
-from ..operations.records.remote_control import read_commands
-from ..operator_capabilities import FindsStoppedPartitions, ListsInOrder, Promotable, RemembersEnds
-from ..redaction import HIDDEN
+from ..operations.notes.audit_log import Action, actions_on
+from ..operations.notes.control_commands import read_commands
+from ..operations.notes.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
+from ..operations.notes.kinds import store_time
+from ..operations.notes.queue_sizes import count_failed, measure_queues, recent_queue_sizes
 from ..serializer.metadata import display_name
-from ..stored import FailedJob, State, StoredJob
-from ..validation import normalized_id, split_short_id
-from .answers import Refusal, Visit, wants_json
-from .commands import editable
 from .dispatch_command import dispatch_command
+from .fields import editable
 from .rendering import PAGE_ROWS, browser_zone, link
+from .responses import Refusal, Visit, wants_json
 
 _KEEPS_NO_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
 

@@ -12,11 +12,11 @@ from flask import Response, request
 from .. import clock
 from ..operations.formatting import iso, short
 from ..operations.health.job_metrics import PERIODS, Measures, Period, read_job_metrics
-from ..operations.records.deploys import Deploy, read_deploys
-from ..operations.records.notes import NoteStore, store_time
-from ..operations.records.stats import HOUR, MINUTE
-from .answers import Visit
+from ..operations.notes.deploys import Deploy, read_deploys
+from ..operations.notes.kinds import NoteStore, store_time
+from ..operations.notes.stats import HOUR, MINUTE
 from .rendering import browser_zone
+from .responses import Visit
 
 _DEPLOYS = 200
 

@@ -17,7 +17,7 @@ from markupsafe import Markup, escape
 from .. import clock
 from ..operations.findings import Finding
 from ..operations.formatting import duration, iso, plain, relative, short
-from .commands import as_text
+from .fields import as_text
 
 ZONE_COOKIE = "flask_jobs_zone"
 """The time zone of the browser, such as ``Europe/Berlin``. The script sets it."""

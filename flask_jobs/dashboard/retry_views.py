@@ -7,18 +7,18 @@ from typing import Any
 
 from flask import Response, request
 
-from .. import clock, validation
-from ..driver import PORTION, Inspectable, StoresFailedJobs
+from .. import clock
+from ..driver import PORTION, Inspectable, StoresFailedJobs, validation
+from ..driver.operator_capabilities import Promotable
 from ..execution.attempt_log import RETRIED
 from ..operations.jobs.browsing import SEARCHED_JOBS, first_wanted
 from ..operations.jobs.retries import Retry, group_retries, scan_retries
 from ..operations.jobs.search import Search
-from ..operations.records.heartbeats import read_heartbeats
-from ..operations.records.queue_sizes import count_failed, measure_queues, recent_queue_sizes
-from ..operations.records.stats import HOUR, read_stats, sum_stats
-from ..operator_capabilities import Promotable
-from .answers import Visit, json_answer
+from ..operations.notes.heartbeats import read_heartbeats
+from ..operations.notes.queue_sizes import count_failed, measure_queues, recent_queue_sizes
+from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from .rendering import PAGE_ROWS
+from .responses import Visit, json_answer
 
 _JOBS_PER_CAUSE = 5
 

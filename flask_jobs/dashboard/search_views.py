@@ -10,13 +10,13 @@ from typing import Any
 from flask import Response, request
 
 from ..driver import PORTION, Inspectable, StoresFailedJobs
+from ..driver.operator_capabilities import ListsAllJobs
+from ..driver.validation import split_short_id
 from ..operations.jobs.browsing import first_wanted
 from ..operations.jobs.lookup import find_stored_job, trace_job
-from ..operator_capabilities import ListsAllJobs
-from ..validation import split_short_id
-from .answers import Visit
 from .failure_views import failed_rows
 from .job_views import finished_rows, page_of_id, queued_rows
+from .responses import Visit
 
 # Limits for each of the three sections. Together they cost about as much as searching one list.
 _ROWS, _SECONDS = 20, 0.05

@@ -10,8 +10,10 @@ from typing import Any
 
 from flask import Response, request
 
-from .. import clock, validation
-from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs
+from .. import clock
+from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
+from ..driver.locks import BookedTurn, Hold
+from ..driver.stored import State, StoredJob
 from ..operations import documents
 from ..operations.findings import worst_first
 from ..operations.formatting import iso
@@ -23,18 +25,16 @@ from ..operations.health.status import STATUS_NOTES, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.selection import Selection
 from ..operations.locks import read_locks, read_turns
+from ..operations.notes.audit_log import read_actions
+from ..operations.notes.deploys import READ_DEPLOYS, read_deploys
+from ..operations.notes.heartbeats import SupervisorReport, read_heartbeats
+from ..operations.notes.kinds import DEPLOYS, NoteStore, store_time
+from ..operations.notes.queue_sizes import last_counted, read_rates
+from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, check_queues, read_queue, read_queues
-from ..operations.records.audit_log import read_actions
-from ..operations.records.deploys import READ_DEPLOYS, read_deploys
-from ..operations.records.heartbeats import SupervisorReport, read_heartbeats
-from ..operations.records.notes import DEPLOYS, NoteStore, store_time
-from ..operations.records.queue_sizes import last_counted, read_rates
-from ..operations.records.stats import HOUR, read_stats, sum_stats
 from ..operations.schedules import read_outcomes, read_schedules
-from ..store import BookedTurn, Hold
-from ..stored import State, StoredJob
-from .answers import Visit
 from .charts import Hour
+from .responses import Visit
 
 _TICKS = 3
 """Past ticks of a schedule."""

@@ -7,15 +7,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from .. import clock
+from .._internal.ids import derived_id, new_id
 from ..config import ConnectionSettings
 from ..driver import Driver, HoldsKeys, RunsPartitions
+from ..driver.envelope import NOW, After, At, Envelope, Ties, When, fast_dataclass, instant
+from ..driver.pushes import BatchPush, ChainPush, Push, Role
+from ..driver.validation import job_id, queue_name, when
 from ..drivers.connections import Connections, Subject
 from ..drivers.fake import FakeDriver
-from ..envelope import NOW, After, At, Envelope, Ties, When, fast_dataclass, instant
 from ..errors import CapabilityMissing, InvalidArgument
-from ..ids import derived_id, new_id
 from ..job import Job, require_body, require_job
-from ..pushes import BatchPush, ChainPush, Push, Role
 from ..registry.options import (
     Checker,
     class_expiry,
@@ -28,7 +29,6 @@ from ..registry.options import (
 )
 from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
 from ..serializer.serializer import Serializer
-from ..validation import job_id, queue_name, when
 from .results import Options
 
 

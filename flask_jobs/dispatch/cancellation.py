@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ..driver import CancelsWithin, Driver, Inspectable, KeepsRecords, RunsInline
+from ..driver.pushes import BatchPush, Push, pushes_in
+from ..driver.stored import State, StoredJob
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents
-from ..pushes import BatchPush, Push, pushes_in
-from ..stored import State, StoredJob
 from .builder import NamedConnection
 from .pusher import PendingPush, id_of
 from .results import Cancellation, CancelStatus, Status

@@ -22,16 +22,16 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeVar
 
-from .. import log
+from .._internal import log
 from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsLocks, Transactional
+from ..driver.operator_capabilities import Promotable
+from ..driver.pushes import Package, pushes_in
+from ..driver.validation import job_id as checked_id
 from ..drivers.connections import Connections
 from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefused
 from ..events import JobEvents
 from ..job import Job, require_job
-from ..operator_capabilities import Promotable
-from ..pushes import Package, pushes_in
 from ..serializer.serializer import Serializer
-from ..validation import job_id as checked_id
 from . import cancellation, transactions
 from .builder import EnvelopeBuilder, NamedConnection
 from .cancellation import Pending, PendingCancel, separate

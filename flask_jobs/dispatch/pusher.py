@@ -10,10 +10,10 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
 from ..driver import Driver, HoldsKeys, Inspectable, RunsBatches, RunsChains, RunsInline, Transactional
-from ..envelope import After, Key
+from ..driver.envelope import After, Key
+from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
-from ..pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from .builder import NamedConnection
 from .resending import send
 from .results import Dispatched, Status

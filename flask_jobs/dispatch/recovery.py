@@ -13,12 +13,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..driver import PORTION
-from ..envelope import After, At, Envelope, Key, Partition, Ties, When
+from ..driver.envelope import After, At, Envelope, Key, Partition, Ties, When
+from ..driver.pushes import BatchPush, ChainPush, Package, Push, Role, pushes_in
+from ..driver.validation import job_id, known_fields, queue_name
 from ..errors import InvalidArgument, PushFailed, Stored, StoreError
-from ..pushes import BatchPush, ChainPush, Package, Push, Role, pushes_in
-from ..validation import job_id, known_fields, queue_name
 from .cancellation import Pending, PendingCancel, separate
 from .pusher import PendingPush
 from .results import CancelStatus, Status

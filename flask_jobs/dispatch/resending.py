@@ -7,8 +7,8 @@ from functools import partial
 from typing import TypeVar
 
 from .. import clock
+from ..driver.pushes import Push, Pushed
 from ..errors import ConnectionLost, Stored, StoreError
-from ..pushes import Push, Pushed
 from .builder import NamedConnection
 
 T = TypeVar("T")

@@ -8,10 +8,10 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from ..driver import RunsBatches
-from ..envelope import fast_dataclass
+from ..driver.envelope import fast_dataclass
+from ..driver.stored import StoredBatch
 from ..errors import BatchNotFound
 from ..job import Job
-from ..stored import StoredBatch
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, scoped_session

@@ -10,10 +10,10 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 from ..driver import Driver, Inspectable, Transactional
+from ..driver.pushes import Package, Push, pushes_in
 from ..drivers.database import DatabaseDriver
 from ..drivers.database.schema import jobs
 from ..errors import JobsError
-from ..pushes import Package, Push, pushes_in
 from . import transactions
 from .commit_queue import QUEUE, is_in_transaction
 from .statement_events import queues_on

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from .._internal.ids import new_id
 from ..control import running
 from ..driver import RunsBatches, RunsChains
+from ..driver.pushes import BatchPush, Push, Pushed, Role
 from ..errors import CapabilityMissing, InvalidArgument
 from ..events import JobEvents
-from ..ids import new_id
 from ..job import Job, require_job
-from ..pushes import BatchPush, Push, Pushed, Role
 from . import results
 from .builder import NamedConnection
 from .dispatcher import Dispatcher

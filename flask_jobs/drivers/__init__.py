@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from ..config import ConnectionSettings
 from ..driver import Driver
-from ..envelope import Reservation, Settled
+from ..driver.envelope import Reservation, Settled
+from ..driver.pushes import Push
 from ..errors import ConfigurationError
-from ..pushes import Push
 from ..registry.consumers import Message
 
 if TYPE_CHECKING:

@@ -6,10 +6,12 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..config import ConnectionSettings
-from ..envelope import Settled, Settlement
-from ..pushes import BatchPush, ChainPush, Package, Push, Pushed, ScheduleStep, pushes_in
+from ..driver.envelope import Settled, Settlement
+from ..driver.notes import ScheduleStep
+from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from . import Surroundings
 from .memory.driver import MemoryDriver
 from .memory.store import MemoryStore

@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection, Sequence
 from typing import ClassVar
 
 from .. import clock
+from .._internal.ids import new_id
 from ..config import ConnectionSettings
 from ..driver import PORTION, Driver, HoldsKeys, RunsBatches, RunsChains, RunsInline, RunsPartitions
-from ..envelope import Envelope, Popped, Reservation, Room, Settled, Settlement
-from ..ids import new_id
-from ..pushes import BatchPush, ChainPush, Push, Pushed
-from ..stored import FailedJob, Sizes, State, StoredBatch, StoredChain
+from ..driver.envelope import Envelope, Popped, Reservation, Room, Settled, Settlement
+from ..driver.pushes import BatchPush, ChainPush, Push, Pushed
+from ..driver.stored import FailedJob, Sizes, State, StoredBatch, StoredChain
 from . import Surroundings
 from .memory.driver import MemoryDriver
 from .transitions import End

@@ -8,11 +8,11 @@ from enum import Enum
 from itertools import chain
 from typing import Protocol, TypeVar
 
-from .. import history
-from ..envelope import Ack, Counters, Entry, Envelope, ErrorRecord, Event, Fail
+from ..driver import history
+from ..driver.envelope import Ack, Counters, Entry, Envelope, ErrorRecord, Event, Fail
+from ..driver.pushes import Role
+from ..driver.stored import StoredBatch
 from ..errors import KeyHeld
-from ..pushes import Role
-from ..stored import StoredBatch
 
 RECLAIMED_AT_ONCE = 100
 """Largest number of expired leases that one pop handles."""

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from ..causes import cause_of
-from ..envelope import Ack, Event, Fail, Settled, Settlement
-from ..pushes import LONGEST_NOTE
+from ..driver.causes import cause_of
+from ..driver.envelope import Ack, Event, Fail, Settled, Settlement
+from ..driver.notes import LONGEST_NOTE
 from .executor import Attempt, AttemptAndSettlement
 
 DONE, SKIPPED, FAILED, RETRIED, RELEASED = OUTCOMES = ("done", "skipped", "failed", "retried", "released")

@@ -12,10 +12,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
+from .._internal.redaction import Redactor, current_redactor
 from ..control import JobInterrupted, MiddlewareServices, NoServices, running
 from ..driver import ContextFactory, Driver
-from ..envelope import Envelope, Hook, Progress, Reservation, Settlement
+from ..driver.envelope import Envelope, Hook, Progress, Reservation, Settlement
 from ..errors import (
     ConfigurationError,
     ConnectionLost,
@@ -28,7 +30,6 @@ from ..errors import (
 )
 from ..events import JobEvents, log_fields
 from ..job import Job, Middleware
-from ..redaction import Redactor, current_redactor
 from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override, resolve_retries
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of

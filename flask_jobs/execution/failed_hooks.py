@@ -6,17 +6,17 @@ import logging
 from collections import deque
 from collections.abc import Callable
 
-from .. import log
+from .._internal import log
 from ..control import JobStopped, JobTimeout
 from ..driver import Driver, StoresFailedJobs
-from ..envelope import Fail, Hook, Reservation
+from ..driver.envelope import Fail, Hook, Reservation
+from ..driver.stored import FailedJob
 from ..errors import ConnectionLost, MaxAttemptsExceeded, StoreRefused, WorkerDied
 from ..events import log_fields
 from ..job import Job
 from ..registry.options import WorkerDefaults, override, resolve
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
-from ..stored import FailedJob
 from .executor import Attempt, Executor
 from .outcome import NewerThanWorker, UnknownJobName, Unretryable
 from .pipeline import Timer

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from ..control import JobInterrupted
 from ..driver import Driver
-from ..envelope import Fail, Reservation, Settled
+from ..driver.envelope import Fail, Reservation, Settled
 from ..events import JobEvents
 from ..registry.options import WorkerDefaults
 from . import policy

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..envelope import fast_dataclass
+from ..driver.envelope import fast_dataclass
 from ..errors import MaxAttemptsExceeded, WorkerDied
 
 

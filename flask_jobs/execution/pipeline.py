@@ -14,18 +14,19 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
+from .._internal.cron import time_zone
+from .._internal.redaction import Redactor, redact
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob
 from ..driver import Driver, HoldsKeys
-from ..envelope import Envelope, Event, Progress, Reservation
+from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..errors import ConfigurationError, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
-from ..redaction import Redactor, redact
 from ..registry.options import JobOptions
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
-from ..ticks import time_zone
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 from .skipping import Resumer, SkipRules, row_is_gone

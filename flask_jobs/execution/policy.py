@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import assert_never
 
-from .. import history
-from ..envelope import (
+from ..driver import history
+from ..driver.envelope import (
     NOW,
     Ack,
     After,

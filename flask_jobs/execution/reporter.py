@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import assert_never
 
-from ..envelope import Ack, Fail, Followed, Release, Settled, Settlement, instant
+from .._internal.redaction import redacting
+from ..driver.envelope import Ack, Fail, Followed, Release, Settled, Settlement, instant
 from ..events import JobEvents, has_success_listeners
-from ..redaction import redacting
 from . import policy, sentry
 from .executor import Attempt, AttemptAndSettlement
 from .outcome import Interrupted, Skipped, TimedOut

@@ -9,13 +9,14 @@ from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
+from .._internal.redaction import redacting
 from ..control import JobInterrupted
 from ..driver import Driver, TracksProgress
-from ..envelope import Ack, Fail, Progress, Release, Reservation, Settlement
+from ..driver.envelope import Ack, Fail, Progress, Release, Reservation, Settlement
 from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..events import log_fields
-from ..redaction import redacting
 from ..registry.options import WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from . import policy

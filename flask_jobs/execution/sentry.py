@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
-from ..envelope import Envelope, Reservation
+from .._internal.redaction import HIDDEN, Redactor
+from ..driver.envelope import Envelope, Reservation
 from ..events import lifecycle, log_fields
-from ..redaction import HIDDEN, Redactor
 
 # The parts of an event that contain application data, apart from exceptions and local variables.
 _DATA_KEYS = ("breadcrumbs", "contexts", "extra", "logentry", "message", "request", "spans", "tags", "user")

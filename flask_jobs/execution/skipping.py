@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from .._internal.redaction import redact
 from ..control import JobInterrupted
 from ..driver import Driver, RunsBatches
-from ..envelope import Envelope, Reservation
+from ..driver.envelope import Envelope, Reservation
 from ..errors import CheckpointError, ConnectionLost, ModelNotFound, StoreRefused
 from ..job import Job
-from ..redaction import redact
 from . import policy
 
 

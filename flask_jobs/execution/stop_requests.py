@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ..driver import Driver, KeepsNotes
-from ..envelope import Entry, Event, Reservation
+from ..driver.envelope import Entry, Event, Reservation
+from ..driver.notes import Note
+from ..driver.stored import StoredJob, StoredNote
 from ..errors import SchemaMissing, StoreRefused
-from ..pushes import Note
-from ..stored import StoredJob, StoredNote
 
 # The kind of the remote control commands, so that one poll reads both.
 NOTE_KIND, KEY_PREFIX = "orders", "stop/"

@@ -20,8 +20,9 @@ from functools import partial
 from types import FrameType
 from typing import Any, NoReturn, Self
 
-from .. import clock, log
-from ..background import install_handler, is_installed, restore_handler
+from .. import clock
+from .._internal import log
+from .._internal.threads import install_handler, is_installed, restore_handler
 from ..control import JobInterrupted, JobStopped, JobTimeout
 from .pipeline import Timer
 

@@ -7,10 +7,10 @@ from typing import NoReturn, Self
 
 from .. import clock
 from ..control import DiscardJob, ReleaseJob, Run, current_job
+from ..driver.validation import seconds as as_seconds
+from ..driver.validation import stable_text
 from ..errors import InvalidArgument
 from ..job import Duration
-from ..validation import seconds as as_seconds
-from ..validation import stable_text
 
 
 class ReleasingMiddleware:

@@ -6,14 +6,14 @@ import copy
 from collections.abc import Callable
 from typing import Any, Self
 
+from .._internal.redaction import redact
 from ..control import LockBackend, Run
+from ..driver.locks import Holder, Taken
+from ..driver.validation import count
+from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
 from ..job import Duration
-from ..redaction import redact
 from ..registry.limits import MAX_AMOUNT
-from ..store import Holder, Taken
-from ..validation import count
-from ..validation import seconds as as_seconds
 from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
 # Seconds for which a job is released if `release_after` is None, but the job must not be dropped.

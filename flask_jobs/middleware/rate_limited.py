@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ..control import LockBackend, Run
+from ..driver.locks import Granted, Turn
 from ..errors import InvalidArgument
 from ..job import Duration
 from ..registry.limits import Limit
-from ..store import Granted, Turn
 from .base import ReleasingMiddleware, current_run, utc_text
 
 # Seconds that a clock with milliseconds may be early.

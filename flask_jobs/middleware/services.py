@@ -8,18 +8,19 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from .. import clock, log
-from ..background import start_with_signals_blocked
+from .. import clock
+from .._internal import log
+from .._internal.threads import start_with_signals_blocked
 from ..config import MEMORY
 from ..control import LockBackend
 from ..driver import Driver, KeepsLocks
+from ..driver.locks import Store
 from ..drivers.connections import Connections
 from ..drivers.memory.store import MemoryStore
 from ..errors import ConfigurationError, ConnectionLost, StoreRefused
 from ..job import Job
 from ..registry.limits import Limit
 from ..registry.registry import Registry
-from ..store import Store
 
 logger = logging.getLogger(__name__)
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from ..control import JobStopped, JobTimeout, LockBackend
+from ..driver.locks import Tally
+from ..driver.validation import count
+from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
 from ..job import Duration
-from ..store import Tally
-from ..validation import count
-from ..validation import seconds as as_seconds
 from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
 When = Callable[[BaseException], bool]

@@ -5,22 +5,22 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..causes import place_of
-from ..envelope import Counters, Entry, Envelope, Event, Progress, Ties
+from ..driver.causes import place_of
+from ..driver.envelope import Counters, Entry, Envelope, Event, Progress, Ties
+from ..driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
 from ..execution.attempt_log import OUTCOMES
 from ..execution.stop_requests import StopRequest
 from ..scheduling.state import Tick
 from ..serializer.metadata import display_name, tick_of, trace_id
 from ..serializer.serializer import Description
-from ..stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
 from .findings import Finding
 from .formatting import duration, iso, relative
 from .jobs.lookup import JobReport
+from .notes.audit_log import Action
+from .notes.finished import EndedJob
+from .notes.queue_sizes import QueueRates
+from .notes.stats import JobStats
 from .queues import QueueStatus
-from .records.audit_log import Action
-from .records.finished import EndedJob
-from .records.queue_sizes import QueueRates
-from .records.stats import JobStats
 from .schedules import ScheduleStatus
 
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from .._internal.redaction import HIDDEN
 from ..app_state import AppState, BoundConnection
 from ..config import MEMORY
 from ..driver import Inspectable, KeepsLocks
+from ..driver.locks import BookedTurn, Hold, InspectableStore, stored_key
+from ..driver.stored import StoredJob
 from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.locks import ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
-from ..redaction import HIDDEN
-from ..store import BookedTurn, Hold, InspectableStore, stored_key
-from ..stored import StoredJob
-from .records.audit_log import Action, record_action
+from .notes.audit_log import Action, record_action
 
 SUPERVISOR = "supervisor"
 """The job id under which the leader holds its lock."""

@@ -10,14 +10,14 @@ from functools import partial
 from types import MappingProxyType
 
 from ..driver import Driver, Inspectable, KeepsLocks, Pausable
-from ..stored import Sizes, State, StoredJob
+from ..driver.stored import Sizes, State, StoredJob
 from .findings import Finding
 from .formatting import duration
-from .records.audit_log import Action, latest_pauses
-from .records.heartbeats import SupervisorReport, read_heartbeats, served
-from .records.notes import store_time
-from .records.queue_sizes import QueueRates, measure_queues
-from .records.stats import OTHERS, Stats
+from .notes.audit_log import Action, latest_pauses
+from .notes.heartbeats import SupervisorReport, read_heartbeats, served
+from .notes.kinds import store_time
+from .notes.queue_sizes import QueueRates, measure_queues
+from .notes.stats import OTHERS, Stats
 
 UNSERVED_AFTER = 60.0
 """Seconds for which a job may be due while no worker serves its queue. A worker may start or restart meanwhile."""

@@ -8,22 +8,22 @@ from dataclasses import dataclass, replace
 from itertools import islice, pairwise
 
 from .. import clock
+from .._internal.cron import Timing, oversized_steps
+from .._internal.ids import new_id
 from ..app_state import AppState, BoundConnection
 from ..driver import Driver, Inspectable, KeepsSchedules, StoresFailedJobs
+from ..driver.operator_capabilities import ReportsJobStates
+from ..driver.pushes import Push, Pushed
+from ..driver.stored import State, StoredNote
+from ..driver.validation import did_you_mean
 from ..errors import InvalidArgument, SchemaMissing
-from ..ids import new_id
-from ..operator_capabilities import ReportsJobStates
-from ..pushes import Push, Pushed
 from ..registry.schedules import Schedule
 from ..scheduling.scheduler import CONSTRUCTOR_HANGS, change_schedule, read_notes, report_tick
 from ..scheduling.state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
-from ..stored import State, StoredNote
-from ..ticks import Timing, oversized_steps
-from ..validation import did_you_mean
 from .findings import Finding
 from .formatting import duration
-from .records.audit_log import Action, record_action
-from .records.notes import FAILED_RUNS, NoteStore
+from .notes.audit_log import Action, record_action
+from .notes.kinds import FAILED_RUNS, NoteStore
 
 # How many coming ticks are shown.
 _COMING = 3

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from .. import log
+from .._internal import log
 from ..control import Cursor, DiscardJob, FailJob, JobInterrupted, JobStopped, ReleaseJob
 from ..dispatch import transactions
 from ..errors import (

@@ -11,14 +11,15 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..control import JobInterrupted
 from ..driver import UNFINISHED_RECORD, KeepsRecords, Renewable, WritesRecordsWithin
-from ..envelope import Reservation
+from ..driver.envelope import Reservation
+from ..driver.stored import StoredRecord
 from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreError, StoreRefused
 from ..events import log_fields
 from ..serializer.records import RecordData
-from ..stored import StoredRecord
 from .service import AppRecords
 
 if TYPE_CHECKING:

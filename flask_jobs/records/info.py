@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Generic, Protocol, TypeVar
 
-from ..envelope import Progress
+from ..driver.envelope import Progress
 from ..errors import NoResult
 
 R_co = TypeVar("R_co", covariant=True)

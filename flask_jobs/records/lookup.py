@@ -8,21 +8,21 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .. import clock, history, validation
+from .. import clock
 from ..control import running
 from ..dispatch import transactions
 from ..dispatch.pusher import PendingPush
 from ..dispatch.results import Dispatched, Status
-from ..driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs
+from ..driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs, history, validation
+from ..driver.operator_capabilities import RemembersEnds
+from ..driver.pushes import pushes_in
+from ..driver.stored import FailedJob, State, StoredJob, StoredRecord
 from ..drivers.fake import FakeDriver
 from ..errors import CapabilityMissing, InvalidArgument, MalformedEnvelope, NewerVersion, UnknownJob
 from ..execution.pipeline import JobRun
 from ..job import Job
-from ..operator_capabilities import RemembersEnds
-from ..pushes import pushes_in
 from ..registry.options import read_or_default
 from ..serializer.records import RecordData
-from ..stored import FailedJob, State, StoredJob, StoredRecord
 from .info import JobInfo, JobState
 from .service import require_records, store_of
 

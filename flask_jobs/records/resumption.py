@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.write_tracker import current_tracker
 from ..driver import Driver, KeepsRecords
-from ..envelope import Envelope, Event, Reservation
+from ..driver.envelope import Envelope, Event, Reservation
 from ..errors import MalformedEnvelope, NewerVersion
 from ..job import Job
 from ..serializer.codec import Reference

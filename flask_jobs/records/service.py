@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from ..config import ConnectionSettings
 from ..dispatch.results import Batch
 from ..driver import Driver, KeepsRecords
+from ..driver.stored import StoredRecord
 from ..drivers.sync import SyncDriver
 from ..errors import CapabilityMissing, NoResult, StoreError, UnknownJob
 from ..job import Job, body_of
@@ -19,7 +20,6 @@ from ..registry.registry import ValueCodec
 from ..serializer.codec import Reference
 from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
 from ..serializer.signing import Signing
-from ..stored import StoredRecord
 from .atomic import AtomicRequirements, keep_transaction_open
 from .resumption import Resumption
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from ..driver.validation import is_reload, job_name
 from ..errors import ConfigurationError, InvalidArgument, UnserializableJob
-from ..validation import is_reload, job_name
 
 _STORABLE = (str, int, bool)
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from .._internal.introspection import signature_of
+from ..driver.validation import is_reload, queue_name
 from ..errors import ConfigurationError, InvalidArgument
-from ..introspection import signature_of
 from ..job import Task
-from ..validation import is_reload, queue_name
 
 
 @dataclass(frozen=True)

@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from ..driver.rate_limits import Quota
+from ..driver.validation import count, did_you_mean, is_reload, job_name, require_called, stable_text
+from ..driver.validation import seconds as as_seconds
 from ..errors import ConfigurationError, InvalidArgument
 from ..job import Duration
-from ..turns import Quota
-from ..validation import count, did_you_mean, is_reload, job_name, require_called, stable_text
-from ..validation import seconds as as_seconds
 
 SLICES = 10
 """Number of slices in a rolling window. A freed slot becomes available at the end of its slice."""

@@ -17,12 +17,12 @@ from typing import Any, cast
 
 from werkzeug.local import LocalProxy
 
-from .. import log
-from ..envelope import NOW, Key, Partition, When
+from .._internal import log
+from .._internal.introspection import signature_of
+from ..driver.envelope import NOW, Key, Partition, When
+from ..driver.validation import count, known_fields, queue_name, seconds, when
 from ..errors import InvalidArgument
-from ..introspection import signature_of
 from ..job import Duration, Job, TaskJob, is_set
-from ..validation import count, known_fields, queue_name, seconds, when
 
 logger = logging.getLogger(__name__)
 

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
+from ..driver.validation import did_you_mean, is_reload, require_called
+from ..driver.validation import job_name as checked_name
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered, UnknownJob, UnrebuildableJob
 from ..job import TASK_HOOKS, Job, Task, find_async_middleware, require_no_arguments, task_job
-from ..validation import did_you_mean, is_reload, require_called
-from ..validation import job_name as checked_name
 from .carried import CarriedValues
 from .consumers import Consumers
 from .hints import FOREIGN_OPTIONS, find_misspellings

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from .._internal.cron import UTC, Cron, Interval, Timing, cron_text, time_zone
+from .._internal.introspection import signature_of
+from ..driver.validation import did_you_mean, job_name, seconds
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered
-from ..introspection import signature_of
 from ..job import Job, Task, fields_of
-from ..ticks import UTC, Cron, Interval, Timing, cron_text, time_zone
-from ..validation import did_you_mean, job_name, seconds
 from .options import read_or_default
 
 S = TypeVar("S", bound="type[Job] | Task[..., Any]")

@@ -9,17 +9,19 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from .. import clock, history, log
-from ..background import CallThread, PeriodicThread
-from ..driver import PORTION, KeepsSchedules
-from ..envelope import At
+from .. import clock
+from .._internal import log
+from .._internal.cron import Timing
+from .._internal.ids import derived_id
+from .._internal.threads import CallThread, PeriodicThread
+from ..driver import PORTION, KeepsSchedules, history
+from ..driver.envelope import At
+from ..driver.notes import Note, ScheduleStep
+from ..driver.pushes import Push, Pushed
+from ..driver.stored import StoredNote
 from ..errors import SchemaMissing, StoreRefused
 from ..events import JobEvents
-from ..ids import derived_id
-from ..pushes import Note, Push, Pushed, ScheduleStep
 from ..registry.schedules import Schedule
-from ..stored import StoredNote
-from ..ticks import Timing
 from .state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 
 logger = logging.getLogger(__name__)

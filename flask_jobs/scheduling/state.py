@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any
 
-from ..ticks import Timing
+from .._internal.cron import Timing
 
 KEPT_TICKS = 20
 """The length of a schedule's history."""

@@ -7,7 +7,7 @@ import mmap
 import os
 import zlib
 
-from ..portability import open_shared_memory
+from .._internal.portability import open_shared_memory
 from .layout import (
     BACKENDS_SIZE,
     BUSY,

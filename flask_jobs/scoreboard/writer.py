@@ -7,7 +7,7 @@ import zlib
 from collections.abc import Sequence
 
 from .. import clock
-from ..envelope import Reservation
+from ..driver.envelope import Reservation
 from .layout import (
     BACKENDS_SIZE,
     BUSY,

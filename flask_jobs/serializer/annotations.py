@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from ..introspection import annotations_of
+from .._internal.introspection import annotations_of
 from ..job import TaskJob
 from . import pydantic_models
 

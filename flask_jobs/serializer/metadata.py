@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from ..envelope import Envelope
+from ..driver.envelope import Envelope
 from ..errors import UnserializableJob
 from ..job import Job
 

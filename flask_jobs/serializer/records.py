@@ -6,11 +6,11 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import astuple, dataclass, field
 
-from ..envelope import Progress, Reservation
+from ..driver.envelope import Progress, Reservation
+from ..driver.stored import StoredJob, StoredRecord
+from ..driver.validation import known_fields
 from ..errors import MalformedEnvelope, NewerVersion, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Registry, ValueCodec
-from ..stored import StoredJob, StoredRecord
-from ..validation import known_fields
 from .annotations import RETURN, ReturnAnnotation
 from .codec import JSON, InvalidValue, LoadRows, References
 from .decoding import Decoder, references_in

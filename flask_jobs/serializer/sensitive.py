@@ -6,8 +6,8 @@ import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
+from .._internal.redaction import Redactor, sensitive_names
 from ..job import Job, TaskJob
-from ..redaction import Redactor, sensitive_names
 from .codec import JSON, READ_ERRORS, SCALAR_READERS
 from .describing import names_in
 

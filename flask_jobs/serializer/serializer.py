@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import NoReturn, TypedDict
 
-from ..envelope import Envelope
+from .._internal.redaction import HIDDEN, Redactor, sensitive_names
+from ..driver.envelope import Envelope
 from ..errors import MalformedEnvelope, ModelNotFound, NewerVersion, UnknownJob, UnrebuildableJob, UnserializableJob
 from ..job import Job, TaskJob, fields_of, is_set, rebuild
-from ..redaction import HIDDEN, Redactor, sensitive_names
 from ..registry.options import read_or_default
 from ..registry.registry import Registry
 from .annotations import Annotations

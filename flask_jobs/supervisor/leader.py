@@ -9,23 +9,23 @@ from dataclasses import replace
 from functools import partial
 
 from .. import clock
+from .._internal.ids import new_id
+from .._internal.threads import PeriodicThread, RunsPeriodically
 from ..app_state import BoundConnection
-from ..background import PeriodicThread, RunsPeriodically
 from ..driver import PORTION, Inspectable, KeepsLocks, KeepsNotes, KeepsRecords, KeepsSchedules
+from ..driver.locks import Held, Holder
 from ..errors import SchemaMissing
 from ..events import ConnectionEvents
-from ..ids import new_id
 from ..operations.findings import Finding
 from ..operations.health.checks import check_server
 from ..operations.health.status import StoreStatus, read_findings
 from ..operations.jobs.browsing import group_new_failures
 from ..operations.locks import SUPERVISOR
-from ..operations.records.deploys import DeployLog
-from ..operations.records.notes import OPEN_FINDINGS
-from ..operations.records.queue_sizes import QueueSizeRecorder
-from ..operations.records.stats import roll_up
+from ..operations.notes.deploys import DeployLog
+from ..operations.notes.kinds import OPEN_FINDINGS
+from ..operations.notes.queue_sizes import QueueSizeRecorder
+from ..operations.notes.stats import roll_up
 from ..scheduling.scheduler import expire_removed
-from ..store import Held, Holder
 
 ROUND_EVERY = 10.0
 """Seconds between rounds. Alerts are due within 15 seconds, and their data may reach the store three seconds late."""

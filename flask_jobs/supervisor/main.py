@@ -12,7 +12,8 @@ from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..app_state import BoundConnection
 from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
@@ -20,8 +21,8 @@ from ..execution import sentry
 from ..execution.attempt_log import AttemptLog
 from ..operations.health.checks import check_clock, check_jobs, check_time_limits, collect_warnings
 from ..operations.health.metrics import expected_series, metrics, pool_name
-from ..operations.records.heartbeats import QueueHeartbeat, SupervisorHeartbeat
-from ..operations.records.stats import Stats
+from ..operations.notes.heartbeats import QueueHeartbeat, SupervisorHeartbeat
+from ..operations.notes.stats import Stats
 from ..worker import stopping
 from ..worker.context import WorkerContext
 from ..worker.main import (

@@ -13,8 +13,8 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
-from .. import log
-from ..background import PeriodicThread, start_with_signals_blocked
+from .._internal import log
+from .._internal.threads import PeriodicThread, start_with_signals_blocked
 from ..operations.health.metrics import Answer
 from .probes import Probes
 

@@ -11,8 +11,8 @@ from .. import clock
 from ..operations.formatting import duration
 from ..operations.health.metrics import Answer
 from ..scoreboard.layout import ThreadView
-from .health import HealthRules, is_running_in_time
 from .slots import ProcessSlot
+from .watchdog import HealthRules, is_running_in_time
 
 LIVE_WITHIN = 10.0
 """Seconds without a round of its loop after which a supervisor counts as hung."""

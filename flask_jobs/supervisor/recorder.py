@@ -6,17 +6,18 @@ import logging
 from collections import defaultdict, deque
 from contextlib import suppress
 
-from .. import clock, log
-from ..background import PeriodicThread, RunsPeriodically
+from .. import clock
+from .._internal import log
+from .._internal.ids import new_id
+from .._internal.threads import PeriodicThread, RunsPeriodically
 from ..driver import PORTION, KeepsNotes
+from ..driver.notes import Note
 from ..errors import SchemaMissing
 from ..execution.attempt_log import EndedAttempt, read_attempts
-from ..ids import new_id
-from ..operations.records.finished import MAX_FINISHED, FinishedNotes
-from ..operations.records.heartbeats import read_heartbeats
-from ..operations.records.stats import MINUTE, Stats, raw_note
+from ..operations.notes.finished import MAX_FINISHED, FinishedNotes
+from ..operations.notes.heartbeats import read_heartbeats
+from ..operations.notes.stats import MINUTE, Stats, raw_note
 from ..operations.schedules import record_failed_runs
-from ..pushes import Note
 
 logger = logging.getLogger(__name__)
 

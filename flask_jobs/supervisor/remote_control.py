@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..driver import Driver, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..operations.formatting import plain
-from ..operations.records.heartbeats import supervisor_key
-from ..operations.records.remote_control import (
+from ..operations.notes.control_commands import (
     EVERY_SUPERVISOR,
     Commands,
     ControlCommand,
@@ -23,6 +23,7 @@ from ..operations.records.remote_control import (
     follow_up_stops,
     read_commands,
 )
+from ..operations.notes.heartbeats import supervisor_key
 from ..scoreboard.layout import TIMER_STOPPED, ControlFlag, HeldEntry, ThreadView
 from ..worker.stopping import StopReason
 from .worker_process import WorkerProcess, names_of

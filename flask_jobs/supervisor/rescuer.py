@@ -17,11 +17,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 from functools import partial
 
-from .. import clock, log
-from ..background import CallThread
+from .. import clock
+from .._internal import log
+from .._internal.threads import CallThread
 from ..control import JobTimeout
 from ..driver import Driver, KeepsRecords, StoresFailedJobs
-from ..envelope import Ack, Fail, Hook, Release, Reservation, Settled
+from ..driver.envelope import Ack, Fail, Hook, Release, Reservation, Settled
 from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreRefused, WorkerDied
 from ..events import JobEvents
 from ..execution import policy

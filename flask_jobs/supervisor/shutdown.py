@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..scoreboard.layout import ControlFlag
 from ..worker.signals import stop_message
 from ..worker.stopping import StopReason
-from .health import KillReason
 from .system import SystemdNotifier
+from .watchdog import KillReason
 from .worker_process import WorkerProcess, names_of, running_jobs
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..scoreboard.layout import ControlFlag, ThreadView
 from ..worker.settings import WorkSettings
 from ..worker.stopping import ImportedFiles, StopReason

@@ -12,20 +12,20 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 
-from .. import clock, log
-from ..background import CallThread, PeriodicThread
+from .. import clock
+from .._internal import log
+from .._internal.threads import CallThread, PeriodicThread
 from ..driver import Driver, Renewable
 from ..events import JobEvents
 from ..execution.attempt_log import AttemptLog
-from ..operations.records.heartbeats import SupervisorReport, WorkerDeath, supervisor_key
+from ..operations.notes.heartbeats import SupervisorReport, WorkerDeath, supervisor_key
 from ..scoreboard.layout import ControlFlag, ThreadView
 from ..worker.leases import LeaseHolder, ProcessLeaseRenewer
 from ..worker.outage import sleep
 from ..worker.settings import WorkSettings
 from ..worker.signals import PAUSE_SIGNAL, REPORT_SECONDS, STOP_SIGNALS, pause_message
 from ..worker.stopping import StopReason
-from .health import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
-from .pool import Pool
+from .autoscaler import Pool
 from .probes import Probes
 from .remote_control import RemoteControl
 from .rescuer import DeadWorker, HookQueue, Rescuer
@@ -33,6 +33,7 @@ from .shutdown import LAST_RESCUE_SECONDS, Shutdown
 from .slots import ProcessSlot, Restart, WorkerStarter, next_restart
 from .spawn.fork_server import ForkServer
 from .system import AdoptedProcesses, OomKillCounter, SupervisorSignals, SystemdNotifier
+from .watchdog import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
 from .worker_process import ProcessExit, WorkerProcess, running_jobs
 
 logger = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from types import FrameType
 from typing import Any
 
 from .. import clock
-from ..background import install_handler, restore_handler
+from .._internal.threads import install_handler, restore_handler
 from ..worker.memory import read_control_group
 from ..worker.signals import STOP_SIGNALS, handled_stop_signals, is_hangup
 from ..worker.subprocesses import THIS_THREAD_ONLY, list_processes

@@ -13,20 +13,21 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Protocol
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..execution.attempt_log import count_done
-from ..operations.records.heartbeats import RunningJob, WorkerReport
+from ..operations.notes.heartbeats import RunningJob, WorkerReport
 from ..scoreboard.layout import ControlFlag, HeldEntry, ProcessStatus, ThreadView
 from ..scoreboard.scoreboard import Scoreboard
 from ..worker.memory import memory_of
 from ..worker.process import VARIABLE, SupervisorHandle, stop_request
 from ..worker.stopping import StopReason
 from ..worker.subprocesses import find_process_trees, kill_processes
-from .health import KillReason
 from .spawn.command import initial_directory, initial_environment
 from .spawn.early import take_early_worker
 from .spawn.fork_server import FORK_SERVER_VARIABLE, ForkServer
 from .system import SYSTEMD_VARIABLES
+from .watchdog import KillReason
 
 logger = logging.getLogger(__name__)
 

@@ -10,24 +10,24 @@ from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeVar, cas
 
 from flask import current_app, has_app_context
 
+from .._internal.ids import new_id
 from ..app_state import EXTENSION, AppState
 from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, answered_pushes
 from ..dispatch.transactions import queued_for
 from ..driver import Driver
+from ..driver.envelope import Room, instant
+from ..driver.pushes import BatchPush, ChainPush, Push
+from ..driver.stored import FailedJob
+from ..driver.validation import did_you_mean, when
+from ..driver.validation import seconds as as_seconds
 from ..drivers.connections import Replacement, Subject
 from ..drivers.fake import FakeDriver, Recorded, Recording
-from ..envelope import Room, instant
 from ..errors import ConfigurationError, InvalidArgument, UnknownJob
 from ..execution.runner import HeldJob
-from ..ids import new_id
 from ..job import Job, Task
-from ..pushes import BatchPush, ChainPush, Push
 from ..registry.registry import Registry
 from ..scheduling.scheduler import KIND, ScheduleKeeper, report_tick
-from ..stored import FailedJob
-from ..validation import did_you_mean, when
-from ..validation import seconds as as_seconds
 from .pushed import (
     Condition,
     Expectation,

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, cast
 from sqlalchemy.orm.exc import ObjectDeletedError
 
 from ..app_state import AppState
-from ..envelope import After
+from ..driver.envelope import After
+from ..driver.pushes import BatchPush, Push
 from ..errors import ModelNotFound
 from ..job import Job, fields_of
-from ..pushes import BatchPush, Push
 
 if TYPE_CHECKING:
 

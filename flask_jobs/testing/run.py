@@ -11,29 +11,30 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
+from .._internal.cron import UTC
+from .._internal.ids import new_id
 from ..app_state import AppState
 from ..config import ConnectionSettings
 from ..driver import Driver, Renewable
+from ..driver.envelope import Ack, At, Envelope, ErrorRecord, Fail, Popped, Release, Room, Settlement, instant
+from ..driver.pushes import Push
+from ..driver.validation import count, when
+from ..driver.validation import seconds as as_seconds
 from ..drivers.fake import FakeDriver
 from ..drivers.memory.driver import MemoryDriver
-from ..envelope import Ack, At, Envelope, ErrorRecord, Fail, Popped, Release, Room, Settlement, instant
 from ..errors import ConnectionLost, InvalidArgument, StoreRefused
 from ..execution.executor import Executor
 from ..execution.inline import InlineWorker
 from ..execution.outcome import Interrupted, Outcome, Raised, Skipped, Yielded
 from ..execution.runner import HeldJob
 from ..execution.timeouts import SignalTimer
-from ..ids import new_id
 from ..job import Job, require_job
-from ..pushes import Push
 from ..records.checkpoints import Simulation
 from ..registry.options import WorkerDefaults, check, deadline, read_option
 from ..serializer.metadata import JobTick
 from ..serializer.records import RecordData
-from ..ticks import UTC
-from ..validation import count, when
-from ..validation import seconds as as_seconds
 from ..worker.leases import LeaseRenewer
 from ..worker.settings import safety_margin
 

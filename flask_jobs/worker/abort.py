@@ -12,7 +12,7 @@ from .. import clock
 from ..control import JobInterrupted, JobTimeout
 from ..execution.timeouts import JobTimer
 from ..scoreboard.writer import NullWriter
-from .statements import HeldConnections, StatementCanceller
+from .query_cancellation import HeldConnections, StatementCanceller
 from .subprocesses import (
     Process,
     find_children_of_thread,

@@ -22,9 +22,9 @@ from dataclasses import dataclass, field, replace
 from queue import SimpleQueue
 
 from .. import clock
+from .._internal.ids import new_id
 from ..driver import Driver
-from ..envelope import Exchange, Popped, Reservation, Room, Settled, Settlement
-from ..ids import new_id
+from ..driver.envelope import Exchange, Popped, Reservation, Room, Settled, Settlement
 
 MAX_PREFETCH = 50
 """How many jobs one pop reserves at most."""

@@ -10,10 +10,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from .. import clock, log
-from ..background import PeriodicThread, RunsPeriodically
+from .. import clock
+from .._internal import log
+from .._internal.threads import PeriodicThread, RunsPeriodically
 from ..driver import Driver, Renewable
-from ..envelope import Counters, Envelope, Reservation
+from ..driver.envelope import Counters, Envelope, Reservation
 from ..events import log_fields
 from ..execution.runner import HeldJob
 from ..scoreboard.layout import HeldEntry, ThreadView

@@ -7,19 +7,20 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
+from .._internal.portability import find_green_thread_library
 from ..app_state import BoundConnection
 from ..driver import KeepsSchedules
 from ..errors import ConfigurationError
-from ..portability import find_green_thread_library
 from ..scheduling.scheduler import Scheduler
 from .context import JobBudget, WorkerContext
 from .fetcher import Fetcher
 from .memory import over_fair_share, over_memory_limit
 from .process import SupervisedProcess, SupervisorHandle
+from .query_cancellation import StatementCanceller
 from .settings import WorkSettings
 from .signals import PauseSignals
-from .statements import StatementCanceller
 from .stopping import StopReason, code_changed
 from .threads import WorkerThreads
 from .worker import build_worker

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from .. import clock
-from ..portability import read_peak_memory
+from .._internal.portability import read_peak_memory
 from .stopping import StopReason
 
 _MEGABYTE = 1_048_576

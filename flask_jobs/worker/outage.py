@@ -6,7 +6,8 @@ import logging
 import time
 from collections.abc import Callable
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 
 logger = logging.getLogger(__name__)
 

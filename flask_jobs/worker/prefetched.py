@@ -8,8 +8,9 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 
-from .. import clock, log
-from ..background import start_with_signals_blocked
+from .. import clock
+from .._internal import log
+from .._internal.threads import start_with_signals_blocked
 from ..driver import Driver
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.runner import HeldJob

@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Callable, MutableMapping, Sequence
 from dataclasses import dataclass, replace
 
-from .. import log
-from ..background import start_with_signals_blocked
+from .._internal import log
+from .._internal.threads import start_with_signals_blocked
 from ..execution.attempt_log import AttemptLog
 from ..scoreboard.layout import ControlFlag
 from ..scoreboard.scoreboard import Scoreboard

@@ -6,9 +6,10 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..driver import Driver
-from ..envelope import Ack, Settled, Settlement
+from ..driver.envelope import Ack, Settled, Settlement
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import AttemptLog
 from ..execution.executor import AttemptAndSettlement

@@ -10,10 +10,10 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from .. import log
-from ..background import CallThread, install_handler, is_installed, restore_handler
+from .._internal import log
+from .._internal.portability import block_signals, find_signals, restore_signal_mask
+from .._internal.threads import CallThread, install_handler, is_installed, restore_handler
 from ..events import ConnectionEvents
-from ..portability import block_signals, find_signals, restore_signal_mask
 from ..scoreboard.writer import NullWriter
 
 logger = logging.getLogger(__name__)

@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
-from .. import clock, log
-from ..store import Store
+from .. import clock
+from .._internal import log
+from ..driver.locks import Store
 from .settings import WorkerSettings
 
 logger = logging.getLogger(__name__)

@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from .._internal.portability import can_supervise
 from ..execution.timeouts import SignalTimer, ThreadTimer, can_use_signals
-from ..portability import can_supervise
 from .context import WorkerContext
 from .signals import StopSignals
 from .stopping import StopReason

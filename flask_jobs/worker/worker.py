@@ -9,10 +9,11 @@ import logging
 import random
 from collections.abc import Callable
 
-from .. import clock, log
+from .. import clock
+from .._internal import log
 from ..control import JobStopped
 from ..driver import Driver
-from ..envelope import Popped
+from ..driver.envelope import Popped
 from ..errors import ConnectionLost, StoreRefused
 from ..events import JobEvents
 from ..execution.coroutines import shared_event_loop
@@ -28,10 +29,10 @@ from .fetcher import MAX_PREFETCH, Fetcher, FetchRequest, FetchResult
 from .leases import LeaseRenewer
 from .outage import Outage, sleep
 from .prefetched import PrefetchBuffer
+from .query_cancellation import StatementCanceller
 from .settings import WorkerSettings
 from .settler import Settler
 from .signals import StopSignals
-from .statements import StatementCanceller
 from .stopping import StopReason, WorkerState, reason_to_stop
 
 logger = logging.getLogger(__name__)

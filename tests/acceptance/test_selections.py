@@ -11,15 +11,15 @@ import pytest
 from flask import Flask
 
 from flask_jobs import Job, Jobs
+from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.driver import Inspectable, StoresFailedJobs
-from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
+from flask_jobs.driver.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import InvalidArgument
-from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.bulk import cancel_selected, forget_selected, once, retry_selected
 from flask_jobs.operations.jobs.selection import Selection, select_failed, select_waiting
-from flask_jobs.operations.records.audit_log import read_actions
-from flask_jobs.operations.records.notes import store_time
+from flask_jobs.operations.notes.audit_log import read_actions
+from flask_jobs.operations.notes.kinds import store_time
 from tests.support.servers import own_prefix, required_redis
 
 jobs = Jobs()

@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from example_app.payments import set_outage
-from flask_jobs.stored import State
+from flask_jobs.driver.stored import State
 
 from .conftest import Open, Site
 

@@ -8,7 +8,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Page, ViewportSize
 
-from flask_jobs.operations.records.finished import finished_jobs
+from flask_jobs.operations.notes.finished import finished_jobs
 
 from .conftest import Open, Site
 

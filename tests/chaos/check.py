@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from flask_jobs.envelope import Hook
-from flask_jobs.stored import FailedJob
+from flask_jobs.driver.envelope import Hook
+from flask_jobs.driver.stored import FailedJob
 from tests.chaos.app import PAGES
 from tests.chaos.ledger import Line
 from tests.chaos.story import Story, Told

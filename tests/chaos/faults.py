@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 import psutil
 
-from flask_jobs.store import Store
+from flask_jobs.driver.locks import Store
 from flask_jobs.worker import stopping
 from tests.chaos.command import Command
 from tests.chaos.ledger import Ledger

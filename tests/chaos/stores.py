@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from flask_jobs.store import Holder, Store, Taken
+from flask_jobs.driver.locks import Holder, Store, Taken
 from tests.faults.stores import common_store, own_server, store_on
 from tests.faults.workers import Site
 from tests.support.leftovers import keys_left, tables_left

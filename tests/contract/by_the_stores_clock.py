@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from flask_jobs.store import Granted, Held, Turn
+from flask_jobs.driver.locks import Granted, Held, Turn
+from flask_jobs.driver.rate_limits import Quota
 from flask_jobs.testing import contract
-from flask_jobs.turns import Quota
 
 
 class StoresClock:

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from flask_jobs import clock
-from flask_jobs.envelope import Ack, After, Envelope, Key, Reservation, Ties
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Envelope, Key, Reservation, Ties
+from flask_jobs.driver.pushes import BatchPush, Push, Role
 from flask_jobs.errors import KeyHeld
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import BatchPush, Push, Role
 from flask_jobs.testing.contract.support import fail, pop, release
 
 CALLBACKS = (Role.THEN, Role.CATCH, Role.FINALLY)

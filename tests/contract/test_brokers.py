@@ -2,8 +2,9 @@
 
 import pytest
 
-from flask_jobs.drivers.brokers import intake, sqs
-from flask_jobs.drivers.brokers.intake import through_broker
+from flask_jobs.drivers.brokers import driver as broker_driver
+from flask_jobs.drivers.brokers import sqs
+from flask_jobs.drivers.brokers.driver import through_broker
 from flask_jobs.drivers.database import TableDriver
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.testing import contract
@@ -35,8 +36,8 @@ class ByBroker:
     @pytest.fixture
     def connect(self, queues, transports, monkeypatch):
         """Connect drivers to the broker, one after the other. They wait for its answer even on a busy machine."""
-        monkeypatch.setattr(intake, "_PATIENCE", 30.0)
-        monkeypatch.setattr(intake, "_PATIENCE_WHEN_EMPTY", 30.0)
+        monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
+        monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
         monkeypatch.setattr(sqs, "_PATIENCE", 5.0)
         monkeypatch.setattr(sqs, "_SHORTEST_POLL", 0)  # short polls on moto miss nothing
         queues.empty()

@@ -24,11 +24,11 @@ from hypothesis.stateful import (
 
 from flask_jobs import Job, Limit, RateLimited, Status, clock, current_job
 from flask_jobs.cli import jobs_cli
-from flask_jobs.envelope import Ack
+from flask_jobs.driver.envelope import Ack
+from flask_jobs.driver.stored import State
 from flask_jobs.execution.inline import InlineWorker
 from flask_jobs.execution.pipeline import untimed
 from flask_jobs.execution.runner import HeldJob
-from flask_jobs.stored import State
 from flask_jobs.testing.contract.support import pop
 from tests.contract.model import Model, ModelBatch, Traits
 from tests.support.apps import Order

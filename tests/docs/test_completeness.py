@@ -9,8 +9,9 @@ import pytest
 from blinker import NamedSignal
 
 import flask_jobs
-from flask_jobs import config, driver, errors, events, operator_capabilities
+from flask_jobs import config, driver, errors, events
 from flask_jobs.cli import jobs_cli
+from flask_jobs.driver import operator_capabilities
 from flask_jobs.drivers import BUILT_IN
 from flask_jobs.registry.registry import OPTIONS
 from flask_jobs.testing import FakeQueue, Result, contract

@@ -37,7 +37,7 @@ from flask_jobs import (
     finding_closed,
     finding_opened,
 )
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from flask_jobs.worker.process import VARIABLE
 
 for _place, _value in json.loads(os.environ.get("FAULTS_CONSTANTS", "{}")).items():

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import PORTION
+from flask_jobs.driver.envelope import Ack, Envelope
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.database import DatabaseDriver, metadata
-from flask_jobs.envelope import Ack, Envelope
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import fail, pop, room_for
 
 from .app import Brief, jobs

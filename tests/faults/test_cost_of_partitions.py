@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs.driver.envelope import Ack, After
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.database import driver as module
-from flask_jobs.envelope import Ack, After
 from flask_jobs.testing.contract.partitions import partitioned, run_all
 from flask_jobs.testing.contract.support import pop_one, push, release
 

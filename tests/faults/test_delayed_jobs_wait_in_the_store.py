@@ -2,9 +2,9 @@
 
 import time
 
-from flask_jobs.envelope import After, Room
-from flask_jobs.ids import new_id
-from flask_jobs.stored import Sizes
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import After, Room
+from flask_jobs.driver.stored import Sizes
 
 from .support import answer, job, open_driver, start
 

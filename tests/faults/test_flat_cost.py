@@ -8,11 +8,11 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Room
+from flask_jobs.driver.notes import Note
+from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver, metadata, open_engine
-from flask_jobs.envelope import Ack, After, Room
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Note
-from flask_jobs.stored import State
 
 from .support import count, job, open_driver
 

@@ -11,8 +11,8 @@ import freezegun
 import pytest
 import time_machine
 
-from flask_jobs.envelope import Room
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
 from tests.support.apps import Note, Shop, worker
 
 FUTURE = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)

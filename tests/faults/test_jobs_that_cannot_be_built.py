@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Envelope, Event
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope, Event
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import State
 from flask_jobs.serializer.signing import Signer
-from flask_jobs.stored import State
 
 from .app import Brief, jobs
 from .workers import Site, wait_for

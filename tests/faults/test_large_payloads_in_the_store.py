@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
-from flask_jobs.envelope import Counters, Envelope, ErrorRecord, Fail, Room
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Counters, Envelope, ErrorRecord, Fail, Room
+from flask_jobs.driver.history import CHARACTERS
+from flask_jobs.driver.pushes import Push
 from flask_jobs.errors import UnserializableJob
-from flask_jobs.history import CHARACTERS
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
 from tests.support.memory import peak_of
 
 from .app import Broken, Weigh

@@ -7,10 +7,10 @@ import pytest
 import time_machine
 
 from benchmarks.dashboard import counted
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.envelope import Ack, After, Room
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import pop, pop_one
 from tests.support.databases import MARIADB, POSTGRESQL

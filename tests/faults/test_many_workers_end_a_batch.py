@@ -2,12 +2,12 @@
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope, Ties
+from flask_jobs.driver.pushes import BatchPush, Push, Role
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.envelope import Envelope, Ties
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import BatchPush, Push, Role
-from flask_jobs.stored import Sizes
 from tests.faults.support import answer, start
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis, wait_until

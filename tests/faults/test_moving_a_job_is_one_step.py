@@ -2,10 +2,10 @@
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import ErrorRecord, Fail, Room
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import ErrorRecord, Fail, Room
-from flask_jobs.ids import new_id
-from flask_jobs.stored import Sizes
 
 from .support import answer, job, open_driver, start
 

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from flask_jobs import clock
-from flask_jobs.envelope import Room
+from flask_jobs.driver.envelope import Room
 
 from .support import answer, job, open_driver, start
 

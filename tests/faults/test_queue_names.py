@@ -4,10 +4,10 @@ import unicodedata
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Room
 from flask_jobs.errors import InvalidArgument
-from flask_jobs.ids import new_id
 
 from .support import job, open_driver
 

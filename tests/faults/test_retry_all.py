@@ -4,8 +4,8 @@ import sqlite3
 
 import pytest
 
-from flask_jobs.envelope import ErrorRecord, Fail, Room
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import ErrorRecord, Fail, Room
 
 from .support import answer, job, open_driver, start
 

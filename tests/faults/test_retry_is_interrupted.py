@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Counters, ErrorRecord, Fail, Room
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Counters, ErrorRecord, Fail, Room
 
 from .app import Brief, Broken
 from .workers import Site, wait_for

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Envelope
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import UnserializableJob
-from flask_jobs.ids import new_id
 from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.references import ModelReferences
 from flask_jobs.serializer.serializer import Serializer

@@ -5,10 +5,10 @@ import sqlite3
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
-from flask_jobs.stored import Sizes
 
 from .support import job
 

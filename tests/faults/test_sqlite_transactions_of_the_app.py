@@ -6,9 +6,9 @@ import threading
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.drivers.database import DatabaseDriver, engine_beside
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
 from tests.faults.support import count, job, open_driver
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit before Python 3.12")

@@ -4,10 +4,10 @@ import threading
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope
 from flask_jobs.testing.contract.unique_keys import digest, keyed
 from tests.support.databases import MARIADB, POSTGRESQL

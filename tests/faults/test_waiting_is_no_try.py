@@ -6,8 +6,8 @@ from collections import Counter, defaultdict
 
 import pytest
 
-from flask_jobs.envelope import NOW, After, Counters, Entry, Event, Release, Room
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import NOW, After, Counters, Entry, Event, Release, Room
 
 from .app import Brief, Limited, Throttled, current_job, jobs
 from .workers import Site, wait_for

@@ -15,11 +15,11 @@ import pytest
 from flask import Flask, current_app
 
 from flask_jobs import CapabilityMissing, ConfigurationError, Job, Jobs, PushFailed, Status, job_processed
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import Driver
+from flask_jobs.driver.envelope import Envelope, Key, Ties
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Envelope, Key, Ties
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
 from tests.factory_app import create_app, ledger
 from tests.factory_app.billing.work import Bill, Customer, Flaky, Mark
 from tests.factory_app.extensions import db, jobs

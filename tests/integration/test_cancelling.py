@@ -9,10 +9,10 @@ from unittest import mock
 import pytest
 
 from flask_jobs import CancelStatus, InvalidArgument, Job, PushFailed, Status, StoreRefused, job_discarded
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Room
-from flask_jobs.ids import new_id
-from flask_jobs.stored import Sizes
 from tests.support.apps import Note, Order, Shop, note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis

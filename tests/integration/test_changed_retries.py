@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from flask_jobs import InvalidArgument
+from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
-from flask_jobs.ids import new_id
+from flask_jobs.driver.stored import FailedJob
 from flask_jobs.operations.jobs.edit import retry_edited
-from flask_jobs.stored import FailedJob
 from tests.support.apps import Burst, Shop
 
 

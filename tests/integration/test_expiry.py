@@ -10,8 +10,8 @@ import pytest
 import time_machine
 
 from flask_jobs import InvalidArgument, Job, ReleaseJob, current_job
+from flask_jobs._internal.ids import new_id
 from flask_jobs.control import JobInterrupted
-from flask_jobs.ids import new_id
 from flask_jobs.testing import FakeQueue
 from tests.support.apps import Burst, Note, Ship, Shop, attempts, note
 

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from flask_jobs import Job, Limit, RateLimited, log
+from flask_jobs import Job, Limit, RateLimited
+from flask_jobs._internal import log
 from tests.support.apps import Note, Ship, Shop
 
 

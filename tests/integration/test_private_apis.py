@@ -12,9 +12,9 @@ from flask.cli import ScriptInfo
 from packaging.requirements import Requirement
 from sqlalchemy.orm import Session
 
+from flask_jobs.driver.envelope import Ack
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import pop_one, push
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import plain_client, required_redis

@@ -14,14 +14,14 @@ import time_machine
 from flask_jobs import Access, Message, clock
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import PORTION
+from flask_jobs.driver.envelope import Ack, After
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.brokers import amqp_connection, rabbitmq
-from flask_jobs.drivers.brokers.intake import through_broker
+from flask_jobs.drivers.brokers.driver import through_broker
 from flask_jobs.drivers.brokers.transport import Parcel, Unsure
 from flask_jobs.drivers.database import DatabaseDriver, TableDriver, open_engine
-from flask_jobs.envelope import Ack, After
 from flask_jobs.errors import ConnectionLost, StoreRefused
-from flask_jobs.pushes import Push
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import envelope, pop, pop_ids, pop_one, push, release, room_for
 from flask_jobs.worker.context import WorkerContext
 from tests.support.apps import Note, note

@@ -8,7 +8,8 @@ import pytest
 
 from flask_jobs import Message
 from flask_jobs.cli import jobs_cli
-from flask_jobs.drivers.brokers import amqp_publisher, intake
+from flask_jobs.drivers.brokers import amqp_publisher
+from flask_jobs.drivers.brokers import driver as broker_driver
 from flask_jobs.drivers.brokers.amqp_connection import Address, AmqpConnection
 from flask_jobs.drivers.brokers.transport import NotSent, Parcel, Unsure
 from flask_jobs.drivers.database import TableDriver, open_engine
@@ -41,8 +42,8 @@ class LimitedStore(TableDriver):
 
 @pytest.fixture
 def queues(monkeypatch):
-    monkeypatch.setattr(intake, "_PATIENCE", 30.0)
-    monkeypatch.setattr(intake, "_PATIENCE_WHEN_EMPTY", 30.0)
+    monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
+    monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
     with own_queues() as queues:
         yield queues
 
@@ -67,7 +68,7 @@ def declare(channel, queues):
 
 @pytest.fixture
 def driver(tmp_path, queues):
-    driver = intake.through_broker(LimitedStore)(open_engine(f"sqlite:///{tmp_path / 'jobs.db'}"))
+    driver = broker_driver.through_broker(LimitedStore)(open_engine(f"sqlite:///{tmp_path / 'jobs.db'}"))
     driver.use_broker(queues.transport(), queues=lambda: {"default"}, remember_ids=600.0)
     yield driver
     driver.close()

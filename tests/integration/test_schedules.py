@@ -15,8 +15,8 @@ from flask import Flask, current_app
 
 from flask_jobs import Job, Jobs, current_job
 from flask_jobs.cli import jobs_cli
-from flask_jobs.envelope import At
-from flask_jobs.pushes import Note
+from flask_jobs.driver.envelope import At
+from flask_jobs.driver.notes import Note
 from flask_jobs.scheduling.scheduler import Scheduler, expire_removed
 from tests.acceptance.shop import wait_for
 

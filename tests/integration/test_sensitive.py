@@ -16,9 +16,9 @@ import sqlalchemy as sa
 
 from flask_jobs import Access, DiscardJob, Job, ReleaseJob, StoreError, WithoutOverlapping, current_job, job_failed
 from flask_jobs.cli import jobs_cli
-from flask_jobs.operations.records.notes import FINISHED_BODIES
-from flask_jobs.pushes import Note
-from flask_jobs.store import Holder
+from flask_jobs.driver.locks import Holder
+from flask_jobs.driver.notes import Note
+from flask_jobs.operations.notes.kinds import FINISHED_BODIES
 from tests.faults.workers import wait_for
 from tests.support.apps import Shop, note
 

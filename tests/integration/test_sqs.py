@@ -3,10 +3,10 @@
 import pytest
 
 from flask_jobs import Message
-from flask_jobs.drivers.brokers.intake import through_broker
+from flask_jobs.driver.pushes import Push
+from flask_jobs.drivers.brokers.driver import through_broker
 from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import InvalidArgument
-from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope, pop_ids, push
 from tests.support.apps import Note, note
 from tests.support.sqs import own_sqs_queues

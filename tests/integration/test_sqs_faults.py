@@ -9,7 +9,8 @@ from botocore.exceptions import ClientError
 
 from flask_jobs import clock
 from flask_jobs.cli import jobs_cli
-from flask_jobs.drivers.brokers import intake, sqs_client
+from flask_jobs.drivers.brokers import driver as broker_driver
+from flask_jobs.drivers.brokers import sqs_client
 from flask_jobs.drivers.brokers.transport import NotSent, Parcel, Unsure
 from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import ConnectionLost, StoreRefused
@@ -42,8 +43,8 @@ def faults(monkeypatch):
 
     monkeypatch.setattr(BaseClient, "_make_api_call", call)
     monkeypatch.setattr(sqs_client, "_RETRY_PAUSES", (0.0, 0.0))
-    monkeypatch.setattr(intake, "_PATIENCE", 30.0)
-    monkeypatch.setattr(intake, "_PATIENCE_WHEN_EMPTY", 30.0)
+    monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
+    monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
     return faults
 
 
@@ -60,7 +61,7 @@ def transport(queues):
 
 @pytest.fixture
 def driver(tmp_path, transport):
-    driver = intake.through_broker(TableDriver)(open_engine(f"sqlite:///{tmp_path / 'jobs.db'}"))
+    driver = broker_driver.through_broker(TableDriver)(open_engine(f"sqlite:///{tmp_path / 'jobs.db'}"))
     driver.use_broker(transport, queues=lambda: {"default"}, remember_ids=600.0)
     yield driver
     driver.close()

@@ -56,7 +56,7 @@ def _defined(module: ModuleType) -> list[str]:
     return [
         name
         for name, value in vars(module).items()
-        if getattr(value, "__module__", module.__name__) == module.__name__
+        if getattr(value, "__module__", "flask_jobs").startswith(("flask_jobs", "types"))
         and not name.startswith("_")
         and name not in ("annotations", "TYPE_CHECKING")
         and not inspect.ismodule(value)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from flask import Flask
 
+from flask_jobs.driver.notes import Note
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, metadata, open_engine
-from flask_jobs.pushes import Note
-from flask_jobs.stored import Sizes
 from tests.stored.shop import create_app, db, jobs
 from tests.stored.test_stored import EXAMPLES, flask
 

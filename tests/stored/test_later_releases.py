@@ -8,12 +8,12 @@ from dataclasses import asdict
 
 import pytest
 
-from flask_jobs import history
+from flask_jobs._internal.ids import new_id
 from flask_jobs.dispatch.recovery import read_record
-from flask_jobs.envelope import Entry, Event, Key, Partition, Ties
+from flask_jobs.driver import history
+from flask_jobs.driver.envelope import Entry, Event, Key, Partition, Ties
 from flask_jobs.execution.attempt_log import EndedAttempt, count_done, read_attempts
-from flask_jobs.ids import new_id
-from flask_jobs.operations.records.stats import Stats
+from flask_jobs.operations.notes.stats import Stats
 from flask_jobs.registry.options import JobOptions
 
 

@@ -11,30 +11,30 @@ import time_machine
 from flask import Flask
 
 from flask_jobs import finding_closed
-from flask_jobs.drivers.brokers.intake import SENT_AND_STORED
+from flask_jobs.driver.envelope import At
+from flask_jobs.driver.notes import Note
+from flask_jobs.driver.stored import Sizes
+from flask_jobs.drivers.brokers.driver import SENT_AND_STORED
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import At
 from flask_jobs.events import ConnectionEvents
 from flask_jobs.execution.stop_requests import StopRequest
 from flask_jobs.operations.jobs.lookup import id_of_retry
-from flask_jobs.operations.records.audit_log import read_actions
-from flask_jobs.operations.records.deploys import Deploy, read_deploys
-from flask_jobs.operations.records.finished import EndedJob, finished_body, finished_jobs
-from flask_jobs.operations.records.heartbeats import (
+from flask_jobs.operations.notes.audit_log import read_actions
+from flask_jobs.operations.notes.control_commands import read_commands
+from flask_jobs.operations.notes.deploys import Deploy, read_deploys
+from flask_jobs.operations.notes.finished import EndedJob, finished_body, finished_jobs
+from flask_jobs.operations.notes.heartbeats import (
     RunningJob,
     SupervisorReport,
     WorkerDeath,
     WorkerReport,
     read_heartbeats,
 )
-from flask_jobs.operations.records.notes import NoteStore
-from flask_jobs.operations.records.queue_sizes import read_queue_sizes
-from flask_jobs.operations.records.remote_control import read_commands
-from flask_jobs.operations.records.stats import read_rows, read_stats, sum_rows, sum_stats
-from flask_jobs.pushes import Note
+from flask_jobs.operations.notes.kinds import NoteStore
+from flask_jobs.operations.notes.queue_sizes import read_queue_sizes
+from flask_jobs.operations.notes.stats import read_rows, read_stats, sum_rows, sum_stats
 from flask_jobs.scheduling.scheduler import read_notes
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
-from flask_jobs.stored import Sizes
 from flask_jobs.supervisor.leader import FindingWatch
 
 NOTES = [json.loads(line) for line in Path(__file__).with_name("notes.jsonl").read_text().splitlines()]

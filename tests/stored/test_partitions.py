@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Reservation, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.database import driver as module
 from flask_jobs.drivers.redis import driver as redis_module
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.drivers.redis.scripts import Scripts
-from flask_jobs.envelope import Ack, Reservation, Room
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import pop, pop_one
 from tests.stored.test_stored import EXAMPLES

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from flask_jobs import clock
-from flask_jobs.envelope import Counters, Envelope, Reservation
+from flask_jobs.driver.envelope import Counters, Envelope, Reservation
 from flask_jobs.scoreboard.layout import MAGIC, ControlFlag, HeldEntry, JobStage, ProcessStatus, Running, ThreadView
 from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.worker.stopping import StopReason

@@ -20,8 +20,8 @@ import sqlalchemy as sa
 from flask import Flask
 
 from flask_jobs.cli import jobs_cli
+from flask_jobs.driver.envelope import Ack, After
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, After
 from flask_jobs.testing.contract.support import fail, pop_one, push, release
 from tests.stored.shop import VALUES, Fails, Order, Unique, compare, create_app, db, jobs, note, note_later
 
@@ -67,7 +67,7 @@ def fill(app: Flask) -> None:
 
 def limit_of_one() -> Any:
     """Room for a single job."""
-    from flask_jobs.envelope import Room
+    from flask_jobs.driver.envelope import Room
 
     return Room(1)
 

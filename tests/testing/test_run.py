@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob, current_job, job_failed
-from flask_jobs.envelope import Counters, Envelope, ErrorRecord, Fail, Reservation
+from flask_jobs.driver.envelope import Counters, Envelope, ErrorRecord, Fail, Reservation
 from flask_jobs.execution.outcome import Done, Raised, Released, TimedOut, Unretryable
 from tests.support.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from flask_jobs import ConnectionLost, InvalidArgument, Job, current_job, lease_expired
-from flask_jobs.envelope import Room
-from flask_jobs.stored import State
+from flask_jobs.driver.envelope import Room
+from flask_jobs.driver.stored import State
 from tests.support.apps import Burst, Note, Shop, note
 
 Open = Callable[..., Shop]

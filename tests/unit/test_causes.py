@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from flask_jobs import history
-from flask_jobs.causes import cause_of, place_of
-from flask_jobs.envelope import ErrorRecord
+from flask_jobs.driver import history
+from flask_jobs.driver.causes import cause_of, place_of
+from flask_jobs.driver.envelope import ErrorRecord
 
 LIBRARY = '  File "/srv/venv/lib/python3.11/site-packages/requests/api.py", line 59, in get\n    return request()\n'
 

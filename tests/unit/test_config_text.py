@@ -14,8 +14,8 @@ from flask import Flask
 from flask_jobs import ConfigurationError, Jobs
 from flask_jobs.cli import parameters
 from flask_jobs.config import COMMON, KEYS, Config
+from flask_jobs.driver.validation import parse_duration
 from flask_jobs.drivers import BUILT_IN
-from flask_jobs.validation import parse_duration
 
 
 def read(environment: dict[str, str] | None = None, jobs: Jobs | None = None, **settings: object) -> Config:

@@ -10,7 +10,7 @@ from werkzeug.local import LocalProxy
 
 from flask_jobs import events
 from flask_jobs.control import JobTimeout
-from flask_jobs.envelope import Reclaimed
+from flask_jobs.driver.envelope import Reclaimed
 from flask_jobs.events import ConnectionEvents, JobEvents
 from flask_jobs.job import Job
 

@@ -8,7 +8,7 @@ from urllib.parse import quote, quote_plus
 
 import pytest
 
-from flask_jobs.redaction import HIDDEN, Redactor
+from flask_jobs._internal.redaction import HIDDEN, Redactor
 
 
 def spellings(value):

@@ -10,11 +10,11 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from flask_jobs import clock
+from flask_jobs.driver.locks import Granted, Turn
+from flask_jobs.driver.rate_limits import SEEN_AT_ONCE, Line, Quota, earliest
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.memory.store import MemoryStore
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.store import Granted, Turn
-from flask_jobs.turns import SEEN_AT_ONCE, Line, Quota, earliest
 from tests.support.servers import own_prefix, required_redis
 
 EPOCH = 1_700_000_000.0

@@ -10,10 +10,10 @@ from freezegun import freeze_time
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flask_jobs import history, validation
-from flask_jobs.envelope import After, At, Entry, Event
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver import history, validation
+from flask_jobs.driver.envelope import After, At, Entry, Event
 from flask_jobs.errors import InvalidArgument
-from flask_jobs.ids import new_id
 
 NAMES_REFUSED = ["a:b", "a,b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", "*", "{x}", "a ", "a\n", None, 7]
 

@@ -13,7 +13,7 @@ from ...config import ConnectionSettings
 from ...driver import Driver
 from ...errors import ConfigurationError
 from .. import Surroundings, database, redis
-from .intake import Intake, through_broker
+from .driver import Intake, through_broker
 from .transport import Transport
 
 

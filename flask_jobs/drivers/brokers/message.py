@@ -9,9 +9,9 @@ import uuid
 from typing import Any
 
 from ... import clock
-from ...envelope import At, Envelope, instant
-from ...ids import new_id
-from ...pushes import Push
+from ..._internal.ids import new_id
+from ...driver.envelope import At, Envelope, instant
+from ...driver.pushes import Push
 from .transport import Parcel
 
 VERSION = 1

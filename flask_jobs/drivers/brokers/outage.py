@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from ... import clock, log
+from ... import clock
+from ..._internal import log
 
 logger = logging.getLogger(__name__)
 

@@ -14,11 +14,11 @@ from functools import partial
 from amqp import spec
 from amqp.exceptions import ChannelError
 
+from ..._internal.ids import new_id
+from ..._internal.portability import wait_readable
 from ...config import ConnectionSettings
 from ...driver import Driver
 from ...errors import ConfigurationError
-from ...ids import new_id
-from ...portability import wait_readable
 from .. import Surroundings
 from . import QueueNames, queue_names
 from . import create as create_through

@@ -11,8 +11,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from ... import clock, log
-from ...background import start_with_signals_blocked
+from ... import clock
+from ..._internal import log
+from ..._internal.threads import start_with_signals_blocked
 from ...errors import JobsError, StoreRefused
 from .outage import RECEIVE_BACKOFF, BrokerOutage
 from .transport import BrokerAway, Parcel, Transport

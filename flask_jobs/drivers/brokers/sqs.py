@@ -12,8 +12,9 @@ from urllib.parse import urlsplit
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ... import clock, log
-from ...background import start_with_signals_blocked
+from ... import clock
+from ..._internal import log
+from ..._internal.threads import start_with_signals_blocked
 from ...config import ConnectionSettings
 from ...config.urls import has_unescaped_password
 from ...driver import Driver

@@ -23,7 +23,8 @@ from botocore.exceptions import (
     NoCredentialsError,
 )
 
-from ... import clock, log
+from ... import clock
+from ..._internal import log
 from ...errors import ConfigurationError, InvalidArgument
 from . import QueueNames
 from .transport import BrokerAway, NotAccepted, NotSent, Parcel, Unsure

@@ -12,11 +12,11 @@ import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
 from ... import clock as clocks
-from ... import log
+from ..._internal import log
 from ...config.urls import mask_password
 from ...driver import Driver
+from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
-from ...validation import seconds
 from . import schema
 from .direct_url import DirectUrl
 from .notifier import QueueNotifier

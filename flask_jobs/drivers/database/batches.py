@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from ...envelope import Followed
-from ...pushes import BatchPush, Push, Pushed, Role
-from ...stored import StoredBatch
+from ...driver.envelope import Followed
+from ...driver.pushes import BatchPush, Push, Pushed, Role
+from ...driver.stored import StoredBatch
 from ..transitions import End, callbacks_due, counted
 from .chains import JobEnd, PlannedJobs
 from .push import JobInserter, UniqueKeys

@@ -9,10 +9,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ... import log
-from ...envelope import Ack, Fail, Followed, Ties
-from ...pushes import ChainPush, Push, Pushed, Role
-from ...stored import StoredChain
+from ..._internal import log
+from ...driver.envelope import Ack, Fail, Followed, Ties
+from ...driver.pushes import ChainPush, Push, Pushed, Role
+from ...driver.stored import StoredChain
 from ..transitions import End, has_failed_before
 from .push import JobInserter, join_partitions
 from .rows import dump_push, load_push, load_ties

@@ -8,9 +8,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...envelope import Envelope
-from ...operator_capabilities import FindsStoppedPartitions, JobState, ReportsJobStates
-from ...stored import StoppedPartition
+from ...driver.envelope import Envelope
+from ...driver.operator_capabilities import FindsStoppedPartitions, JobState, ReportsJobStates
+from ...driver.stored import StoppedPartition
 from .base import DatabaseBase
 from .schema import RESERVED, WAITING, failed, jobs, partitions
 from .statements import Compiler, constant, padded, parameter, placeholders

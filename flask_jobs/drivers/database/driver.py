@@ -11,7 +11,7 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from ... import clock as clocks
-from ...background import start_with_signals_blocked
+from ..._internal.threads import start_with_signals_blocked
 from ...driver import (
     PORTION,
     CancelsWithin,
@@ -20,14 +20,14 @@ from ...driver import (
     Renewable,
     TracksProgress,
 )
-from ...envelope import Exchange, Partition, Popped, Progress, Reservation, Room, Settled, Settlement
+from ...driver.envelope import Exchange, Partition, Popped, Progress, Reservation, Room, Settled, Settlement
+from ...driver.pushes import Package, Push, Pushed, pushes_in
+from ...driver.stored import StoredJob
+from ...driver.validation import checked_queues
 from ...errors import JobsError, StoreRefused
-from ...pushes import Package, Push, Pushed, pushes_in
-from ...stored import StoredJob
-from ...validation import checked_queues
+from .admin import Operators
 from .failed import FailedJobs
 from .notes import Notes
-from .operators import Operators
 from .partitions import Partitions
 from .pop import JobReserver, QueueSummary
 from .push import JobInserter, check_names, have_ties

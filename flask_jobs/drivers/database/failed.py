@@ -8,13 +8,12 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from ... import history
-from ...causes import cause_of
-from ...driver import PORTION
-from ...envelope import Counters, ErrorRecord, Hook
-from ...operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
-from ...stored import FailedJob, FailureCause
-from ...validation import queue_name, seconds
+from ...driver import PORTION, history
+from ...driver.causes import cause_of
+from ...driver.envelope import Counters, ErrorRecord, Hook
+from ...driver.operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
+from ...driver.stored import FailedJob, FailureCause
+from ...driver.validation import queue_name, seconds
 from ..transitions import key_held, moved_deadline, retried
 from .chains import ends_of_forgotten
 from .diagnostics import Diagnostics

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
+from ...driver.operator_capabilities import ListsInOrder
+from ...driver.stored import State, StoredJob
+from ...driver.validation import queue_name
 from ...errors import InvalidArgument
-from ...operator_capabilities import ListsInOrder
-from ...stored import State, StoredJob
-from ...validation import queue_name
 from .base import DatabaseBase
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, WAITING, jobs

@@ -8,8 +8,8 @@ from typing import Any
 import sqlalchemy as sa
 
 from ... import clock
+from ...driver.locks import Held, Hold, Holder, Taken
 from ...errors import StoreRefused
-from ...store import Held, Hold, Holder, Taken
 from .base import DatabaseBase
 from .schema import RESERVED, jobs, locks
 from .servers.errors import retry_on_conflict

@@ -13,9 +13,10 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver import PORTION, KeepsSchedules
-from ...envelope import instant
-from ...pushes import Note, Pushed, ScheduleStep
-from ...stored import StoredNote
+from ...driver.envelope import instant
+from ...driver.notes import Note, ScheduleStep
+from ...driver.pushes import Pushed
+from ...driver.stored import StoredNote
 from .base import DatabaseBase
 from .push import JobInserter, check_names
 from .schema import notes as table

@@ -17,8 +17,8 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver import PORTION
-from ...envelope import Partition, Ties
-from ...stored import PlaceInLine
+from ...driver.envelope import Partition, Ties
+from ...driver.stored import PlaceInLine
 from .notifier import QueueNotifier
 from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, WAITING, failed, jobs, partitions

@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 
 import sqlalchemy as sa
 
-from ... import history
-from ...envelope import Popped, Reclaimed, Room
+from ...driver import history
+from ...driver.envelope import Popped, Reclaimed, Room
 from ..transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, jobs, paused

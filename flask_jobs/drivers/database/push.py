@@ -10,9 +10,9 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver import PORTION
-from ...envelope import After, Envelope, Key, Ties
-from ...pushes import Push, Pushed
-from ...validation import queue_name
+from ...driver.envelope import After, Envelope, Key, Ties
+from ...driver.pushes import Push, Pushed
+from ...driver.validation import queue_name
 from .base import DatabaseBase
 from .receipts import EndedJobs
 from .rows import dump_ties

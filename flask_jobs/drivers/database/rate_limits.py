@@ -10,8 +10,8 @@ from typing import Any
 import sqlalchemy as sa
 
 from ... import clock
-from ...store import BookedTurn, Granted, Place, Turn
-from ...turns import Line, Quota, earliest, is_now, reopens, turn_begins
+from ...driver.locks import BookedTurn, Granted, Place, Turn
+from ...driver.rate_limits import Line, Quota, earliest, is_now, reopens, turn_begins
 from .schema import bookings, limits, slices
 from .statements import (
     Compiler,

@@ -12,7 +12,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...envelope import Reservation
+from ...driver.envelope import Reservation
 from .base import DatabaseBase
 from .schema import RESERVED, ended, jobs
 from .servers.dialect import Statement

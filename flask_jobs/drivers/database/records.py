@@ -10,11 +10,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from ..._internal.ids import new_id as new_stamp
 from ...driver import PORTION, POSTPONE_RECORD, UNFINISHED_RECORD, WritesRecordsWithin
-from ...envelope import Reservation
+from ...driver.envelope import Reservation
+from ...driver.stored import StoredRecord
 from ...errors import SchemaMissing
-from ...ids import new_id as new_stamp
-from ...stored import StoredRecord
 from .base import DatabaseBase
 from .receipts import IS_LIVE, receipt_parameters
 from .schema import RESERVED, batches, chains, failed, jobs

@@ -9,8 +9,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from ... import history, log
-from ...envelope import (
+from ..._internal import log
+from ...driver import history
+from ...driver.envelope import (
     After,
     At,
     Counters,
@@ -25,8 +26,8 @@ from ...envelope import (
     Ties,
     When,
 )
-from ...pushes import Push
-from ...stored import FailedJob, State, StoredJob
+from ...driver.pushes import Push
+from ...driver.stored import FailedJob, State, StoredJob
 from .schema import COUNTERS, DELAYED, RESERVED, WAITING, failed, jobs
 
 logger = logging.getLogger(__name__)

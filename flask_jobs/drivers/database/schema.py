@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
 
-from ...store import READABLE
+from ...driver.locks import READABLE
 
 # SQLite numbers rows by itself only if the column has exactly this type.
 SEQUENCE = sa.BigInteger().with_variant(sa.Integer(), "sqlite")

@@ -12,7 +12,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...envelope import Ack, Fail, Hook, Progress, Release, Reservation, Settled, Settlement
+from ...driver.envelope import Ack, Fail, Hook, Progress, Release, Reservation, Settled, Settlement
 from .chains import JobEnd
 from .notifier import QueueNotifier
 from .pop import LEASE_STEP

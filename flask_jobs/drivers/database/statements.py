@@ -18,7 +18,7 @@ from sqlalchemy.engine.interfaces import DBAPICursor
 from sqlalchemy.pool import PoolProxiedConnection
 
 from ... import clock
-from ...envelope import After, At, When
+from ...driver.envelope import After, At, When
 from .schema import metadata
 from .servers.dialect import NOW, BoundStatement, Dialect, Parameters, Statement, StatementResult
 

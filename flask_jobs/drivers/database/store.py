@@ -10,8 +10,7 @@ from typing import Any, ClassVar
 import sqlalchemy as sa
 
 from ... import clock
-from ...errors import StoreRefused
-from ...store import (
+from ...driver.locks import (
     BookedTurn,
     Granted,
     Held,
@@ -24,8 +23,9 @@ from ...store import (
     Turn,
     stored_key,
 )
-from ...turns import Quota
-from ...validation import seconds as length
+from ...driver.rate_limits import Quota
+from ...driver.validation import seconds as length
+from ...errors import StoreRefused
 from .base import DatabaseBase
 from .locks import Locks
 from .schema import tallies

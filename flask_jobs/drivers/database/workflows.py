@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsPartitions
-from ...envelope import Followed, Partition
-from ...pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
-from ...stored import StoredBatch, StoredChain
-from ...validation import seconds
+from ...driver.envelope import Followed, Partition
+from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
+from ...driver.stored import StoredBatch, StoredChain
+from ...driver.validation import seconds
 from ..transitions import End
 from .base import DatabaseBase
 from .batches import Batches

@@ -7,9 +7,9 @@ from dataclasses import replace
 from itertools import chain, islice
 from typing import ClassVar
 
-from ... import clock, history, validation
-from ...driver import PORTION, Clearable, Pausable, Renewable, TracksProgress
-from ...envelope import (
+from ... import clock
+from ...driver import PORTION, Clearable, Pausable, Renewable, TracksProgress, history, validation
+from ...driver.envelope import (
     Ack,
     Fail,
     Followed,
@@ -23,10 +23,10 @@ from ...envelope import (
     Settlement,
     instant,
 )
-from ...operator_capabilities import MeasuresQueues, Promotable, RemembersEnds
-from ...pushes import Push, Pushed
-from ...stored import Levels, Sizes, State, StoredJob
-from ...validation import queue_name, seconds
+from ...driver.operator_capabilities import MeasuresQueues, Promotable, RemembersEnds
+from ...driver.pushes import Push, Pushed
+from ...driver.stored import Levels, Sizes, State, StoredJob
+from ...driver.validation import queue_name, seconds
 from ..transitions import RECLAIMED_AT_ONCE, End, in_turn, storable, taken_in
 from .failed import FailedJobs
 from .notes import Notes

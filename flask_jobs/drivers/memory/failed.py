@@ -6,11 +6,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 
-from ... import history, validation
-from ...causes import cause_of
-from ...driver import PORTION
-from ...envelope import Envelope, Hook
-from ...operator_capabilities import (
+from ...driver import PORTION, history, validation
+from ...driver.causes import cause_of
+from ...driver.envelope import Envelope, Hook
+from ...driver.operator_capabilities import (
     FindsStoppedPartitions,
     GroupsFailedJobs,
     JobState,
@@ -18,8 +17,8 @@ from ...operator_capabilities import (
     RetriesInPlace,
     SpreadsRetries,
 )
-from ...stored import FailedJob, FailureCause, State, StoppedPartition
-from ...validation import queue_name
+from ...driver.stored import FailedJob, FailureCause, State, StoppedPartition
+from ...driver.validation import queue_name
 from ..transitions import key_held, moved_deadline, retried
 from .records import Records
 from .storage import FailedRecord, JobRecord

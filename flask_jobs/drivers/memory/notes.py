@@ -7,10 +7,11 @@ from dataclasses import replace
 from heapq import nlargest
 
 from ...driver import PORTION, KeepsSchedules
-from ...envelope import instant
-from ...pushes import Note, Pushed, ScheduleStep
-from ...stored import StoredNote
-from ...validation import queue_name
+from ...driver.envelope import instant
+from ...driver.notes import Note, ScheduleStep
+from ...driver.pushes import Pushed
+from ...driver.stored import StoredNote
+from ...driver.validation import queue_name
 from .storage import MemoryBase
 
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from heapq import nsmallest
 
+from ..._internal.ids import new_id as new_stamp
 from ...driver import PORTION, POSTPONE_RECORD, UNFINISHED_RECORD, KeepsRecords
-from ...envelope import Reservation
-from ...ids import new_id as new_stamp
-from ...stored import StoredRecord
+from ...driver.envelope import Reservation
+from ...driver.stored import StoredRecord
 from .workflows import Workflows
 
 

@@ -10,7 +10,7 @@ from itertools import count
 from typing import NamedTuple
 
 from ...driver import KeepsLocks, RunsPartitions
-from ...envelope import (
+from ...driver.envelope import (
     After,
     Counters,
     Entry,
@@ -22,8 +22,8 @@ from ...envelope import (
     Reservation,
     instant,
 )
-from ...pushes import Push, Pushed
-from ...stored import FailedJob, PlaceInLine, State, StoredJob, StoredNote
+from ...driver.pushes import Push, Pushed
+from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredNote
 from .store import MemoryStore
 
 

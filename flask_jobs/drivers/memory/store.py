@@ -8,8 +8,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
 from ... import clock
-from ...envelope import Reservation
-from ...store import (
+from ...driver.envelope import Reservation
+from ...driver.locks import (
     BookedTurn,
     Granted,
     Held,
@@ -22,8 +22,8 @@ from ...store import (
     Turn,
     stored_key,
 )
-from ...turns import Line, Quota, earliest, is_now, reopens, turn_begins
-from ...validation import seconds as length
+from ...driver.rate_limits import Line, Quota, earliest, is_now, reopens, turn_begins
+from ...driver.validation import seconds as length
 
 _CALLS_PER_SWEEP = 100
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from ... import validation
-from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains
-from ...envelope import Envelope, Followed, Ties
-from ...pushes import BatchPush, ChainPush, Push, Pushed, Role
-from ...stored import StoredBatch, StoredChain
-from ...validation import queue_name
+from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, validation
+from ...driver.envelope import Envelope, Followed, Ties
+from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role
+from ...driver.stored import StoredBatch, StoredChain
+from ...driver.validation import queue_name
 from ..transitions import End, callbacks_due, counted, has_failed_before
 from .storage import JobRecord, MemoryBase
 

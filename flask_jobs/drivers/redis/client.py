@@ -35,7 +35,7 @@ from redis.exceptions import (
 
 from ... import clock
 from ...errors import ConfigurationError, ConnectionLost, Stored, StoreRefused
-from ..wakeful import InterruptibleWait
+from ..interruptible_wait import InterruptibleWait
 from .topology import ClusterTopology, PoolTopology, Topology, find_topology
 
 # Seconds to wait after each try while a Cluster moves the keys. Meanwhile some keys are on the old node and some on the

@@ -10,19 +10,19 @@ from typing import Any
 from redis import Redis, RedisCluster
 
 from ... import clock as time
-from ... import log
+from ..._internal import log
 from ...config import Clock, ConnectionSettings
 from ...driver import PORTION, KeepsLocks, Renewable, TracksProgress
-from ...envelope import Exchange, Popped, Progress, Reservation, Room, Settled, Settlement
+from ...driver.envelope import Exchange, Popped, Progress, Reservation, Room, Settled, Settlement
+from ...driver.pushes import Push, Pushed
+from ...driver.stored import Sizes
+from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
-from ...pushes import Push, Pushed
-from ...stored import Sizes
-from ...validation import queue_name
 from . import DEFAULT_PREFIX, DEFAULT_URL
+from .admin import RedisOperators
 from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
-from .operators import RedisOperators
 from .records import RedisRecords
 from .scripts import SEPARATOR, Argument, KeyNames, Scripts, member
 from .store import RedisStore

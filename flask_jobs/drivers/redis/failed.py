@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any
 
-from ...causes import cause_of
 from ...driver import PORTION
-from ...envelope import Hook
-from ...operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
-from ...stored import FailedJob, FailureCause
-from ...validation import queue_name
+from ...driver.causes import cause_of
+from ...driver.envelope import Hook
+from ...driver.operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
+from ...driver.stored import FailedJob, FailureCause
+from ...driver.validation import queue_name
 from ..transitions import key_held
 from .client import Server
 from .scripts import KeyNames, Scripts

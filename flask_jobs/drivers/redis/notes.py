@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from ...driver import PORTION, KeepsSchedules
-from ...pushes import Note, Pushed, ScheduleStep
-from ...stored import StoredNote
-from ...validation import queue_name
+from ...driver.notes import Note, ScheduleStep
+from ...driver.pushes import Pushed
+from ...driver.stored import StoredNote
+from ...driver.validation import queue_name
 from .scripts import SEPARATOR, Argument, Scripts
 from .values import decoded, instant_text, push_one_arguments
 from .workflows import pushed_as

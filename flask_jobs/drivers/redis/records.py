@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ..._internal.ids import new_id as new_stamp
 from ...driver import PORTION, POSTPONE_RECORD, UNFINISHED_RECORD, KeepsRecords
-from ...envelope import Reservation
-from ...ids import new_id as new_stamp
-from ...stored import StoredRecord
+from ...driver.envelope import Reservation
+from ...driver.stored import StoredRecord
 from .scripts import Scripts, member
 from .values import decoded
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from ...driver import PORTION
-from ...store import (
+from ...driver.locks import (
     BookedTurn,
     Granted,
     Held,
@@ -18,8 +18,8 @@ from ...store import (
     Turn,
     stored_key,
 )
-from ...turns import Quota, reopens
-from ...validation import seconds as length
+from ...driver.rate_limits import Quota, reopens
+from ...driver.validation import seconds as length
 from .scripts import Argument, Scripts, member
 from .values import decoded
 

@@ -12,9 +12,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 
-from ... import history
-from ...driver import PORTION
-from ...envelope import (
+from ...driver import PORTION, history
+from ...driver.envelope import (
     Ack,
     After,
     Counters,
@@ -35,11 +34,11 @@ from ...envelope import (
     Ties,
     When,
 )
+from ...driver.history import extended
+from ...driver.pushes import Push
+from ...driver.stored import FailedJob, PlaceInLine, State, StoredBatch, StoredChain, StoredJob
+from ...driver.validation import checked_queues
 from ...errors import InvalidArgument
-from ...history import extended
-from ...pushes import Push
-from ...stored import FailedJob, PlaceInLine, State, StoredBatch, StoredChain, StoredJob
-from ...validation import checked_queues
 from ..transitions import End, storable
 from .scripts import SEPARATOR, Argument
 

@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsPartitions
-from ...envelope import Reservation
+from ...driver.envelope import Reservation
+from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role
+from ...driver.stored import StoredBatch, StoredChain
+from ...driver.validation import queue_name, seconds
 from ...errors import ConnectionLost, StoreRefused
-from ...pushes import BatchPush, ChainPush, Push, Pushed, Role
-from ...stored import StoredBatch, StoredChain
-from ...validation import queue_name, seconds
 from .client import Server
 from .scripts import Argument, KeyNames, Scripts, member
 from .values import decoded, planned_text, push_arguments, split_pushes, stored_batch, stored_chain

@@ -6,15 +6,15 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from ...causes import place_of
 from ...driver import Driver
-from ...stored import FailureCause
+from ...driver.causes import place_of
+from ...driver.stored import FailureCause
 from ..findings import Finding
 from ..formatting import duration
 from ..jobs.browsing import read_causes
-from ..records.heartbeats import LONG_RUN, SupervisorReport
-from ..records.notes import NoteStore
-from ..records.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
+from ..notes.heartbeats import LONG_RUN, SupervisorReport
+from ..notes.kinds import NoteStore
+from ..notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
 """A spike is at least this many failures in ten minutes, and this multiple of the usual number."""

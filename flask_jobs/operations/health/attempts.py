@@ -8,14 +8,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ... import history
-from ...driver import Inspectable
+from ...driver import Inspectable, history
+from ...driver.stored import State, StoredJob
 from ...execution.attempt_log import DONE, RETRIED
-from ...stored import State, StoredJob
 from ..findings import Finding
 from ..jobs.browsing import PAGE, listed_jobs
+from ..notes.stats import MINUTE, OTHERS, Stats
 from ..queues import QueueStatus
-from ..records.stats import MINUTE, OTHERS, Stats
 
 MIN_ATTEMPTS = 10
 """How many failed or successful attempts it takes to judge a job."""

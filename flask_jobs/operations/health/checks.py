@@ -8,17 +8,17 @@ from contextlib import suppress
 from functools import partial
 
 from ... import clock
+from ..._internal.introspection import signature_of
 from ...app_state import AppState, BoundConnection
 from ...driver import Driver, Inspectable, Renewable
 from ...errors import CapabilityMissing, ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
-from ...introspection import signature_of
 from ...job import Job
 from ...registry import options
 from ...registry.hints import find_misspellings
 from ...registry.registry import Registry
 from ...worker.settings import check_timeouts, job_timeouts
 from ..findings import Finding
-from ..records.notes import store_time
+from ..notes.kinds import store_time
 from ..schedules import check_cron_steps
 
 CLOCK_TOLERANCE = 5.0

@@ -19,7 +19,7 @@ from prometheus_client.registry import Collector
 
 from ...execution.attempt_log import OUTCOMES
 from ..findings import KINDS
-from ..records.stats import BOUNDS, Histogram, JobStats, Stats
+from ..notes.stats import BOUNDS, Histogram, JobStats, Stats
 from .status import StoreStatus
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from .. import documents
-from ..records.notes import NoteStore
-from ..records.stats import HOUR, MINUTE, JobStats, Row, read_rows, sum_rows
+from ..notes.kinds import NoteStore
+from ..notes.stats import HOUR, MINUTE, JobStats, Row, read_rows, sum_rows
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ from http import HTTPStatus
 from ... import clock
 from ...app_state import BoundConnection
 from ...registry.options import read_or_default
-from ..records.notes import NoteStore
-from ..records.stats import HOUR, MOST_JOBS, Stats, prefetch_limits, read_stats, sum_stats
+from ..notes.kinds import NoteStore
+from ..notes.stats import HOUR, MOST_JOBS, Stats, prefetch_limits, read_stats, sum_stats
 from .checks import check_server
 from .status import STATUS_NOTES, StoreStatus, read_status
 

@@ -10,12 +10,12 @@ from itertools import groupby
 from operator import attrgetter
 
 from ...driver import Driver, Inspectable, StoresFailedJobs
-from ...operator_capabilities import FindsStoppedPartitions
-from ...stored import StoppedPartition
+from ...driver.operator_capabilities import FindsStoppedPartitions
+from ...driver.stored import StoppedPartition
 from ..findings import Finding
 from ..formatting import relative
+from ..notes.kinds import STOPPED_PARTITIONS, NoteStore
 from ..queues import QueueStatus, read_queues
-from ..records.notes import STOPPED_PARTITIONS, NoteStore
 
 SCANNED = 1_000
 """If more jobs than this wait in partitions, pages and commands use the result of the leader's latest scan."""

@@ -11,15 +11,15 @@ from ... import clock
 from ...app_state import BoundConnection
 from ...config import ConnectionSettings
 from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
+from ...driver.stored import Sizes
 from ...execution.attempt_log import FAILED
-from ...stored import Sizes
 from .. import documents
 from ..findings import Finding, worst_first
+from ..notes.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
+from ..notes.kinds import HEARTBEATS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
+from ..notes.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
+from ..notes.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
 from ..queues import QueueStatus, active_queues, check_queues, read_queues
-from ..records.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
-from ..records.notes import HEARTBEATS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
-from ..records.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
-from ..records.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
 from ..schedules import check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .attempts import check_attempts

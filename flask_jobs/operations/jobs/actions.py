@@ -9,18 +9,17 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
-from ... import validation
+from ..._internal.ids import new_id
 from ...app_state import BoundConnection
 from ...dispatch.cancellation import find_latest
-from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs
+from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs, validation
+from ...driver.operator_capabilities import Promotable
+from ...driver.stored import State, StoredJob
 from ...errors import InvalidArgument, KeyHeld
 from ...execution.stop_requests import was_released
-from ...ids import new_id
-from ...operator_capabilities import Promotable
-from ...stored import State, StoredJob
 from ..formatting import duration
-from ..records.audit_log import Action, record_action, subject_of
-from ..records.remote_control import request_stops
+from ..notes.audit_log import Action, record_action, subject_of
+from ..notes.control_commands import request_stops
 
 RUNS = "The job is running."
 """The reason why `cancel_jobs` or `promote_jobs` keeps a job."""

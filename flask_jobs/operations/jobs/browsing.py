@@ -11,11 +11,11 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from ... import clock, validation
-from ...driver import PORTION, Driver, Inspectable, StoresFailedJobs
+from ... import clock
+from ...driver import PORTION, Driver, Inspectable, StoresFailedJobs, validation
+from ...driver.operator_capabilities import GroupsFailedJobs, ListsAllJobs, ListsInOrder
+from ...driver.stored import FailedJob, FailureCause, State, StoredJob
 from ...errors import InvalidArgument, SchemaMissing, StoreRefused
-from ...operator_capabilities import GroupsFailedJobs, ListsAllJobs, ListsInOrder
-from ...stored import FailedJob, FailureCause, State, StoredJob
 
 T = TypeVar("T")
 

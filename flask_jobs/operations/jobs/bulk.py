@@ -12,14 +12,14 @@ from itertools import compress
 from typing import Any
 
 from ... import clock
+from ..._internal.ids import new_id
 from ...app_state import BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
+from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, SpreadsRetries
+from ...driver.stored import State, StoredJob
 from ...errors import InvalidArgument
-from ...ids import new_id
-from ...operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, SpreadsRetries
-from ...stored import State, StoredJob
-from ..records.audit_log import Action, record_action
-from ..records.notes import store_time
+from ..notes.audit_log import Action, record_action
+from ..notes.kinds import store_time
 from .actions import forget_jobs, retry_jobs
 from .browsing import PAGE, failed_jobs, stored_jobs, with_cause
 from .lookup import record_retries

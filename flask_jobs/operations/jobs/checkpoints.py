@@ -7,15 +7,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..._internal.redaction import HIDDEN
 from ...app_state import BoundConnection
 from ...driver import UNFINISHED_RECORD, Driver, KeepsRecords, StoresFailedJobs
-from ...envelope import Envelope
+from ...driver.envelope import Envelope
+from ...driver.stored import StoredJob, StoredRecord
 from ...errors import MalformedEnvelope, NewerVersion, UnknownJob
-from ...redaction import HIDDEN
 from ...serializer.describing import readable
 from ...serializer.records import RecordData
-from ...stored import StoredJob, StoredRecord
-from ..records.finished import finished_body
+from ..notes.finished import finished_body
 from .browsing import AnyJob
 from .lookup import find_record
 

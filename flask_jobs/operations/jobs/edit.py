@@ -9,14 +9,14 @@ from dataclasses import dataclass, replace
 from ...app_state import BoundConnection
 from ...dispatch.results import Options
 from ...driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs
+from ...driver.envelope import Envelope
+from ...driver.operator_capabilities import RetriesInPlace
+from ...driver.pushes import Push
+from ...driver.stored import FailedJob
 from ...drivers.transitions import key_held
-from ...envelope import Envelope
 from ...errors import InvalidArgument
 from ...job import Job, TaskJob, advice_on_missing_field, fields_of, rebuild
-from ...operator_capabilities import RetriesInPlace
-from ...pushes import Push
-from ...stored import FailedJob
-from ..records.audit_log import Action, record_action
+from ..notes.audit_log import Action, record_action
 from .fields import FieldText, converted, converted_like, is_annotated_as
 
 

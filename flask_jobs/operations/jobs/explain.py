@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import assert_never
 
-from ...envelope import Counters, Entry, Event, Hook
+from ...driver.envelope import Counters, Entry, Event, Hook
+from ...driver.stored import FailedJob, State, StoredBatch, StoredJob
 from ...errors import MalformedEnvelope
 from ...execution.attempt_log import DONE
 from ...serializer.metadata import tick_of
-from ...stored import FailedJob, State, StoredBatch, StoredJob
 from ..formatting import duration, plain, relative, short
+from ..notes.finished import EndedJob
 from ..queues import Pause
-from ..records.finished import EndedJob
 
 
 @dataclass(frozen=True, slots=True)

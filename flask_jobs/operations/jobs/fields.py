@@ -19,8 +19,8 @@ from itertools import repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ..._internal.introspection import annotations_of, signature_of
 from ...errors import InvalidArgument, ModelNotFound, UnknownJob, UnrebuildableJob
-from ...introspection import annotations_of, signature_of
 from ...job import Job, TaskJob, attributes_of, rebuild
 from ...registry.registry import Registry
 from ...serializer import pydantic_models

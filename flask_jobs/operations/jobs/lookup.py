@@ -9,18 +9,18 @@ from dataclasses import dataclass
 from typing import Any
 
 from ... import clock
+from ..._internal.ids import new_id
 from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsChains, StoresFailedJobs
-from ...envelope import Event
+from ...driver.envelope import Event
+from ...driver.stored import State, StoredChain, StoredJob, StoredRecord
 from ...errors import ConnectionLost, StoreRefused
 from ...execution.stop_requests import StopRequest
-from ...ids import new_id
-from ...stored import State, StoredChain, StoredJob, StoredRecord
+from ..notes.audit_log import Action, actions_on
+from ..notes.control_commands import read_commands
+from ..notes.finished import EndedJob, find_finished
+from ..notes.heartbeats import is_served
+from ..notes.kinds import RETRIED_IDS, NoteStore
 from ..queues import read_pauses, similar_served_queue
-from ..records.audit_log import Action, actions_on
-from ..records.finished import EndedJob, find_finished
-from ..records.heartbeats import is_served
-from ..records.notes import RETRIED_IDS, NoteStore
-from ..records.remote_control import read_commands
 from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 

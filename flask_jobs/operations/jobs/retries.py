@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ...causes import cause_of, place_of
 from ...driver import Inspectable
-from ...envelope import ErrorRecord, Event
-from ...stored import State, StoredJob
+from ...driver.causes import cause_of, place_of
+from ...driver.envelope import ErrorRecord, Event
+from ...driver.stored import State, StoredJob
 from ..formatting import iso
 from .browsing import listed_jobs
 from .search import ReadFields, Search

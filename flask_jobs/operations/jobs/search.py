@@ -8,17 +8,16 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 
-from ... import validation
 from ...app_state import BoundConnection
-from ...driver import Inspectable, StoresFailedJobs
-from ...envelope import Envelope
+from ...driver import Inspectable, StoresFailedJobs, validation
+from ...driver.envelope import Envelope
+from ...driver.validation import parse_duration
 from ...registry.options import read_or_default
 from ...serializer.codec import JSON
 from ...serializer.describing import has_value
 from ...serializer.metadata import display_name, read_metadata
-from ...validation import parse_duration
+from ..notes.heartbeats import read_heartbeats
 from ..queues import served_queues, similar_queue
-from ..records.heartbeats import read_heartbeats
 
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""

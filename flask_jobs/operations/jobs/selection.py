@@ -8,13 +8,12 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from ... import validation
-from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
+from ..._internal.ids import new_id
+from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs, validation
+from ...driver.operator_capabilities import SpreadsRetries
 from ...errors import CapabilityMissing, InvalidArgument
-from ...ids import new_id
-from ...operator_capabilities import SpreadsRetries
 from ..formatting import duration
-from ..records.notes import store_time
+from ..notes.kinds import store_time
 from .browsing import PAGE, resolve_cause, with_cause
 from .search import Search
 

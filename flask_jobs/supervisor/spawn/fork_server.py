@@ -18,7 +18,7 @@ import traceback
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 
-from ... import log
+from ..._internal import log
 from ...worker.process import SupervisorHandle
 from .fork_safety import detach_from_parent, flush_streams, renew_random_state, reopen_files
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ... import log
+from ..._internal import log
 from ...errors import ConfigurationError
 from ...worker.process import SupervisorHandle
 from .fork_safety import close_idle_connections, find_obstacles, find_shared_resources

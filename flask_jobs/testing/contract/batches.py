@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from ..._internal.ids import new_id
 from ...driver import Driver, RunsBatches, StoresFailedJobs
-from ...envelope import Ack, After, Key, Reservation, Ties
-from ...ids import new_id
-from ...pushes import BatchPush, Push, Pushed, Role
-from ...stored import StoredBatch
+from ...driver.envelope import Ack, After, Key, Reservation, Ties
+from ...driver.pushes import BatchPush, Push, Pushed, Role
+from ...driver.stored import StoredBatch
 from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for, without_now
 
 CALLBACKS = {Role.THEN: "shop.then", Role.CATCH: "shop.catch", Role.FINALLY: "shop.finally"}

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from ..._internal.ids import new_id
 from ...driver import Driver, RunsChains, StoresFailedJobs
-from ...envelope import Ack, After, Envelope, Followed, Key, Reservation, Room, Ties
-from ...ids import new_id
-from ...pushes import ChainPush, Push, Pushed
+from ...driver.envelope import Ack, After, Envelope, Followed, Key, Reservation, Room, Ties
+from ...driver.pushes import ChainPush, Push, Pushed
 from .support import Advance, Contract, envelope, fail, pop, pop_one, release, without_now
 
 

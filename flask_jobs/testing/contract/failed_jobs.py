@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from ... import clock
+from ..._internal.ids import new_id
 from ...driver import PORTION, Inspectable, StoresFailedJobs
-from ...envelope import Ack, After, Counters, ErrorRecord, Event, Hook
+from ...driver.envelope import Ack, After, Counters, ErrorRecord, Event, Hook
+from ...driver.operator_capabilities import GroupsFailedJobs, SpreadsRetries
+from ...driver.pushes import Push
+from ...driver.stored import FailedJob, Sizes, State
 from ...errors import InvalidArgument
-from ...ids import new_id
-from ...operator_capabilities import GroupsFailedJobs, SpreadsRetries
-from ...pushes import Push
-from ...stored import FailedJob, Sizes, State
 from .support import BAD_NAMES, ERROR, Advance, Contract, envelope, fail, pop, pop_one, push, room_for
 
 

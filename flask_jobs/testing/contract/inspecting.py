@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from ..._internal.ids import new_id
 from ...driver import Inspectable, TracksProgress
-from ...envelope import Ack, After, At, Counters, Progress
+from ...driver.envelope import Ack, After, At, Counters, Progress
+from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds, ReportsJobStates
+from ...driver.pushes import Push
+from ...driver.stored import Levels, Sizes, State, StoredJob
 from ...errors import InvalidArgument
-from ...ids import new_id
-from ...operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds, ReportsJobStates
-from ...pushes import Push
-from ...stored import Levels, Sizes, State, StoredJob
 from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for
 
 

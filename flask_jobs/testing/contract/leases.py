@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ..._internal.ids import new_id
 from ...driver import Driver, Renewable
-from ...envelope import Ack, After, At, Counters, Event
-from ...ids import new_id
-from ...stored import Sizes
+from ...driver.envelope import Ack, After, At, Counters, Event
+from ...driver.stored import Sizes
 from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, release, room_for, without_now
 
 

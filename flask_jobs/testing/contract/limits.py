@@ -6,8 +6,9 @@ from collections import Counter
 
 import pytest
 
-from ... import clock, ids
-from ...store import Granted, Store, Turn
+from ... import clock
+from ..._internal import ids
+from ...driver.locks import Granted, Store, Turn
 from .support import OWNER, THREADS, Advance, StoreFixtures, book, in_parallel
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ... import clock
+from ...driver.locks import Held, Holder, Store, Taken
 from ...errors import InvalidArgument
-from ...store import Held, Holder, Store, Taken
 from .support import Advance, StoreFixtures, holder, in_parallel
 
 

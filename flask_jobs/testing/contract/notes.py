@@ -7,10 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from ...driver import KeepsNotes, KeepsSchedules
-from ...envelope import NOW, After, At, Envelope, Key, Ties, When
+from ...driver.envelope import NOW, After, At, Envelope, Key, Ties, When
+from ...driver.notes import LONGEST_NOTE, Note, ScheduleStep
+from ...driver.pushes import Push, Pushed
+from ...driver.stored import Sizes
 from ...errors import InvalidArgument
-from ...pushes import LONGEST_NOTE, Note, Push, Pushed, ScheduleStep
-from ...stored import Sizes
 from .support import THREADS, Advance, Contract, envelope, pop, pop_ids, push, until
 
 BAD_NOTES = [

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from ...driver import PORTION, Clearable, Driver, Pausable
-from ...envelope import Ack, After
+from ...driver.envelope import Ack, After
+from ...driver.operator_capabilities import Promotable
+from ...driver.pushes import Push
+from ...driver.stored import Sizes
 from ...errors import InvalidArgument
-from ...operator_capabilities import Promotable
-from ...pushes import Push
-from ...stored import Sizes
 from .popping import seconds_waited
 from .support import Advance, Contract, envelope, pop, pop_ids, pop_one, push, release, room_for
 

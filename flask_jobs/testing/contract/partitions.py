@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from ..._internal.ids import new_id
 from ...driver import (
     Clearable,
     Driver,
@@ -17,11 +18,10 @@ from ...driver import (
     RunsPartitions,
     StoresFailedJobs,
 )
-from ...envelope import Ack, After, Key, Partition, Reservation, Ties
-from ...ids import new_id
-from ...operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
-from ...pushes import BatchPush, ChainPush, Push, Role
-from ...stored import PlaceInLine, Sizes, State
+from ...driver.envelope import Ack, After, Key, Partition, Reservation, Ties
+from ...driver.operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
+from ...driver.pushes import BatchPush, ChainPush, Push, Role
+from ...driver.stored import PlaceInLine, Sizes, State
 from .support import (
     Advance,
     Contract,

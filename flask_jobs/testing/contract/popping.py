@@ -9,8 +9,8 @@ import pytest
 
 from ... import clock
 from ...driver import Driver
-from ...envelope import Ack, After, At, Room
-from ...stored import Sizes
+from ...driver.envelope import Ack, After, At, Room
+from ...driver.stored import Sizes
 from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, release, room_for, until
 
 

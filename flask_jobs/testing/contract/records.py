@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 import sqlalchemy as sa
 
-from ... import ids
+from ..._internal import ids
 from ...driver import (
     POSTPONE_RECORD,
     UNFINISHED_RECORD,
@@ -19,9 +19,9 @@ from ...driver import (
     StoresFailedJobs,
     WritesRecordsWithin,
 )
-from ...envelope import NOW, Ack, After, Reservation, Ties
-from ...pushes import BatchPush, ChainPush, Push, Role
-from ...stored import StoredRecord
+from ...driver.envelope import NOW, Ack, After, Reservation, Ties
+from ...driver.pushes import BatchPush, ChainPush, Push, Role
+from ...driver.stored import StoredRecord
 from .support import Advance, Contract, envelope, fail, pop_one, push, release
 
 _DAY = 86_400.0

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from ..._internal.ids import new_id
 from ...driver import Driver, Inspectable, StoresFailedJobs
-from ...envelope import Ack, After, At, Counters, Entry, Event, Release, Reservation
-from ...ids import new_id
-from ...pushes import Push
-from ...stored import Sizes
+from ...driver.envelope import Ack, After, At, Counters, Entry, Event, Release, Reservation
+from ...driver.pushes import Push
+from ...driver.stored import Sizes
 from .support import (
     KINDS,
     Advance,

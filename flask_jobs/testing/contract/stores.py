@@ -6,8 +6,8 @@ import pytest
 
 from ... import clock
 from ...driver import Clearable, Inspectable, KeepsLocks, Renewable, StoresFailedJobs
-from ...envelope import Ack, After, Settlement
-from ...store import Held, InspectableStore, Store, Taken, Turn, stored_key
+from ...driver.envelope import Ack, After, Settlement
+from ...driver.locks import Held, InspectableStore, Store, Taken, Turn, stored_key
 from ...worker import stopping
 from .limits import LimitContract
 from .locks import LockContract

@@ -10,10 +10,11 @@ from typing import ClassVar, TypeVar
 
 import pytest
 
-from ... import clock, ids, operator_capabilities
+from ... import clock
 from ... import driver as port
-from ...driver import Driver, KeepsLocks
-from ...envelope import (
+from ..._internal import ids
+from ...driver import Driver, KeepsLocks, operator_capabilities
+from ...driver.envelope import (
     Ack,
     Counters,
     Entry,
@@ -29,9 +30,9 @@ from ...envelope import (
     Ties,
     When,
 )
-from ...pushes import Push
-from ...store import Granted, Holder, Store, Turn
-from ...turns import Quota
+from ...driver.locks import Granted, Holder, Store, Turn
+from ...driver.pushes import Push
+from ...driver.rate_limits import Quota
 
 Advance = Callable[[float], None]
 

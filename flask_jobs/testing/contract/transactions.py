@@ -20,10 +20,10 @@ from ...driver import (
     RunsPartitions,
     Transactional,
 )
-from ...envelope import NOW, Ack, After
+from ...driver.envelope import NOW, Ack, After
+from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed
+from ...driver.stored import Sizes
 from ...errors import InvalidArgument
-from ...pushes import BatchPush, ChainPush, Package, Push, Pushed
-from ...stored import Sizes
 from . import batches, chains, partitions, unique_keys
 from .support import Contract, envelope, pop, pop_ids, pop_one, push, settle, until
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from ..._internal.ids import new_id
 from ...driver import Clearable, Driver, HoldsKeys, Inspectable, StoresFailedJobs
-from ...envelope import Ack, After, Key, Ties
+from ...driver.envelope import Ack, After, Key, Ties
+from ...driver.pushes import Push, Pushed
 from ...errors import KeyHeld
-from ...ids import new_id
-from ...pushes import Push, Pushed
 from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for, without_now
 
 

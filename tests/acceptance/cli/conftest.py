@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 from click.testing import Result
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
-from flask_jobs.envelope import Counters, ErrorRecord, Fail, Reservation, Room
-from flask_jobs.ids import new_id
+from flask_jobs.driver.envelope import Counters, ErrorRecord, Fail, Reservation, Room
 
 HERE = Path(__file__).parent
 

@@ -16,7 +16,7 @@ import pytest
 from click.testing import Result
 
 from flask_jobs.cli import jobs_cli
-from flask_jobs.envelope import Counters, ErrorRecord, Fail
+from flask_jobs.driver.envelope import Counters, ErrorRecord, Fail
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.cli import jobs_cli
-from flask_jobs.operations.records.heartbeats import SupervisorHeartbeat, SupervisorReport
+from flask_jobs.operations.notes.heartbeats import SupervisorHeartbeat, SupervisorReport
 from tests.support.processes import wait_until
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import finding_opened
-from flask_jobs.operations.records.stats import read_stats, sum_stats
+from flask_jobs.operations.notes.stats import read_stats, sum_stats
 from flask_jobs.supervisor import leader
 from tests.support.processes import wait_until
 

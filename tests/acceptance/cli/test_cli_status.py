@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from flask_jobs.operations.records.deploys import read_deploys
+from flask_jobs.operations.notes.deploys import read_deploys
 from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.cli import workers as module
-from flask_jobs.envelope import NOW, Ack, Counters, Entry, Event, Release
+from flask_jobs.driver.envelope import NOW, Ack, Counters, Entry, Event, Release
 from tests.support.servers import own_prefix, required_redis
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"

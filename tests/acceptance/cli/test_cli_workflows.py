@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Hook
+from flask_jobs.driver.envelope import Hook
 from tests.acceptance.shop import wait_for
 
 

@@ -4,9 +4,9 @@ import threading
 
 import pytest
 
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
-from flask_jobs.stored import Sizes
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
+from flask_jobs.driver.stored import Sizes
 from tests.faults.on_databases.test_what_servers_do_differently import waiting
 from tests.faults.support import job
 from tests.support.processes import wait_until

@@ -7,10 +7,10 @@ import pymysql
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
 from flask_jobs.drivers.database import DatabaseDriver, engine_beside
-from flask_jobs.envelope import Room
 from flask_jobs.errors import ConfigurationError
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.unique_keys import keyed

@@ -5,10 +5,10 @@ import os
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, ErrorRecord, Event, Progress, Room
+from flask_jobs.driver.pushes import BatchPush
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, ErrorRecord, Event, Progress, Room
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import BatchPush
 from flask_jobs.testing.contract.support import fail, release
 from tests.faults.on_databases.test_what_servers_do_differently import execute
 from tests.faults.support import job

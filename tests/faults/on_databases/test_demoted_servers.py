@@ -3,11 +3,11 @@
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
 from flask_jobs.drivers.database import driver as driver_module
 from flask_jobs.drivers.database.servers import connection_cache
-from flask_jobs.envelope import Room
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
 from flask_jobs.operations.health.checks import check_server
 from tests.faults.stores import own_server
 from tests.faults.support import job

@@ -3,9 +3,9 @@
 import pytest
 
 from flask_jobs import StoreRefused
-from flask_jobs.envelope import Ack, Ties
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import BatchPush, ChainPush, Push
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Ties
+from flask_jobs.driver.pushes import BatchPush, ChainPush, Push
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import envelope, fail, pop_one, push
 from flask_jobs.testing.contract.unique_keys import keyed

@@ -5,8 +5,8 @@ import threading
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.stored import Sizes
 from tests.faults.stores import own_server
 from tests.faults.support import job
 from tests.support.databases import an_apps_engine

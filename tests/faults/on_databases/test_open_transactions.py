@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import fail

@@ -10,11 +10,11 @@ import pymysql.cursors
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Room
+from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver
 from flask_jobs.drivers.database.servers.postgresql.sessions import transaction_settings
-from flask_jobs.envelope import Ack, After, Room
-from flask_jobs.ids import new_id
-from flask_jobs.stored import State
 from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import fail

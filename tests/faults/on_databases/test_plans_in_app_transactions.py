@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import After
 from flask_jobs.drivers.database.schema import metadata
-from flask_jobs.envelope import After
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.partitions import partitioned

@@ -10,12 +10,12 @@ from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 
 from flask_jobs import Jobs, current_job
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
+from flask_jobs.driver.envelope import Ack, At
 from flask_jobs.drivers.database.servers import engines
 from flask_jobs.drivers.database.servers.postgresql import dialect
-from flask_jobs.envelope import Ack, At
 from flask_jobs.errors import ConfigurationError, ConnectionLost, SchemaMissing
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.support import pop_one
 from flask_jobs.testing.contract.unique_keys import keyed
 from tests.faults.support import job

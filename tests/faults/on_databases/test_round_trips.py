@@ -8,16 +8,16 @@ import psycopg2.extensions
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Partition, Room, Ties
+from flask_jobs.driver.locks import Granted, Held, Turn
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.rate_limits import Quota
 from flask_jobs.drivers.database.store import DatabaseStore
-from flask_jobs.envelope import Ack, After, Partition, Room, Ties
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
-from flask_jobs.store import Granted, Held, Turn
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import book, envelope, fail, holder, in_parallel, pop, pop_one, push, until
 from flask_jobs.testing.contract.unique_keys import keyed
-from flask_jobs.turns import Quota
 from tests.support.databases import POSTGRESQL
 
 pytestmark = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)

@@ -4,12 +4,12 @@ from contextlib import contextmanager
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Counters, Entry, Envelope, ErrorRecord, Event, Fail, Release, Room
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database.servers.mysql import dialect
-from flask_jobs.envelope import Ack, After, Counters, Entry, Envelope, ErrorRecord, Event, Fail, Release, Room
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
-from flask_jobs.stored import Sizes
 from tests.faults.support import count, job
 from tests.support.databases import MARIADB
 

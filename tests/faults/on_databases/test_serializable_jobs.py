@@ -8,7 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import Job, current_job
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from flask_jobs.testing.contract.support import pop_one
 from tests.faults.on_databases.test_plans_in_app_transactions import analyze
 from tests.faults.support import job

@@ -10,13 +10,13 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.database.servers import engines
 from flask_jobs.drivers.database.servers.postgresql import dialect
-from flask_jobs.envelope import Ack, Room
 from flask_jobs.errors import ConnectionLost, SchemaMissing, Stored
-from flask_jobs.ids import new_id
-from flask_jobs.stored import Sizes
 from tests.faults.support import job
 from tests.support.databases import own_database, required_server
 from tests.support.proxy import proxy_to

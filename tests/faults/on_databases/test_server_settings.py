@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs.driver.envelope import Ack, At
 from flask_jobs.drivers.database import DatabaseDriver, metadata
-from flask_jobs.envelope import Ack, At
 from flask_jobs.testing.contract.partitions import ids_of, run_all
 from flask_jobs.testing.contract.support import pop_one
 from tests.faults.support import job

@@ -9,13 +9,13 @@ from unittest import mock
 import psycopg
 import pytest
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import PORTION
+from flask_jobs.driver.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.drivers.database import statements
 from flask_jobs.drivers.database.servers.connection_cache import AT_MOST
 from flask_jobs.drivers.database.servers.postgresql import sessions
-from flask_jobs.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
 from tests.faults.support import job
 from tests.support.databases import POSTGRESQL
 

@@ -7,11 +7,11 @@ which has changed since its snapshot.
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
+from flask_jobs.driver.pushes import BatchPush
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver
-from flask_jobs.envelope import Room
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import BatchPush
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.batches import member
 from flask_jobs.testing.contract.unique_keys import digest, keyed
 from tests.faults.support import job

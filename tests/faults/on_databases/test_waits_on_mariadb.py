@@ -7,10 +7,10 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, Room
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.unique_keys import keyed
 from tests.faults.support import count, job
 from tests.support.databases import MARIADB

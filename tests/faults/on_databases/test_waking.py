@@ -11,11 +11,11 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import clock
-from flask_jobs.drivers import wakeful
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Room
+from flask_jobs.drivers import interruptible_wait
 from flask_jobs.drivers.database import DatabaseDriver, notifier
 from flask_jobs.drivers.database.servers.postgresql import watch
-from flask_jobs.envelope import Ack, After, Room
-from flask_jobs.ids import new_id
 from tests.faults.app import Brief, Row, create_app, db, jobs
 from tests.faults.support import job
 from tests.support.databases import MARIADB, POSTGRESQL
@@ -326,7 +326,7 @@ class TestListening:
 
     def test_a_signal_ends_the_wait_of_the_main_thread(self, driver, monkeypatch):
         driver.wait(["default"], timeout=0.1, stopping=lambda: False)  # the first look takes longer
-        monkeypatch.setattr(wakeful, "WOKEN", LIMIT)
+        monkeypatch.setattr(interruptible_wait, "WOKEN", LIMIT)
         told = []
         previous = signal.signal(signal.SIGALRM, lambda number, frame: told.append(clock.monotonic()))
         signal.setitimer(signal.ITIMER_REAL, 0.15)

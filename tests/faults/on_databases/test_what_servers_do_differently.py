@@ -10,13 +10,14 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Envelope, Progress, Room
+from flask_jobs.driver.notes import Note
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, metadata, open_engine
 from flask_jobs.drivers.database.schema import missing_sql
-from flask_jobs.envelope import Ack, After, Envelope, Progress, Room
 from flask_jobs.errors import ConfigurationError, SchemaMissing, StoreRefused
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Note, Push
-from flask_jobs.stored import Sizes
 from tests.faults.support import count, job
 from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
 from tests.support.processes import wait_until

@@ -11,8 +11,8 @@ from threading import Thread
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs.envelope import NOW, Ack, Counters, Entry, Event, Release, Room
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import NOW, Ack, Counters, Entry, Event, Release, Room
 from tests.faults.support import count, job
 from tests.faults.workers import wait_for
 from tests.support.databases import MARIADB

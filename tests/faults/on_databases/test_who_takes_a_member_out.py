@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.support import fail, pop_one
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import After, Progress
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.envelope import After, Progress
 from flask_jobs.errors import StoreRefused
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.support import fail, pop, pop_one, push
 from tests.support.servers import redis_cluster, redis_server
 

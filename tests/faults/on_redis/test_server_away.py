@@ -7,11 +7,11 @@ import time
 import pytest
 import redis
 
+from flask_jobs.driver.envelope import After, Room
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.redis import topology
-from flask_jobs.envelope import After, Room
 from flask_jobs.errors import ConnectionLost, Stored, StoreRefused
-from flask_jobs.pushes import Push
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.batches import batch
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, pop_one, push

@@ -8,11 +8,11 @@ from contextlib import suppress
 import pytest
 import redis
 
-from flask_jobs.envelope import Ack
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import ConnectionLost, StoreRefused
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.support import envelope, id_list, pop, pop_one, push, room_for
 from tests.support.proxy import proxy_to
 from tests.support.servers import free_port, redis_server, wait_until

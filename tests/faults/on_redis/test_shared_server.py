@@ -5,13 +5,13 @@ import logging
 import pytest
 
 from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOverlapping
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Counters, Hook, Progress, Release
+from flask_jobs.driver.locks import Held, Holder
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.envelope import Ack, After, Counters, Hook, Progress, Release
 from flask_jobs.errors import ConfigurationError, StoreRefused
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
-from flask_jobs.store import Held, Holder
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for

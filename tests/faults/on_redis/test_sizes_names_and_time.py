@@ -11,12 +11,13 @@ import tracemalloc
 import pytest
 import time_machine
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import PORTION
-from flask_jobs.envelope import At, Envelope, ErrorRecord, Fail
+from flask_jobs.driver.envelope import At, Envelope, ErrorRecord, Fail
+from flask_jobs.driver.notes import Note
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import InvalidArgument
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Note, Push
-from flask_jobs.stored import Sizes
 from flask_jobs.testing.contract.partitions import partitioned
 from flask_jobs.testing.contract.support import BAD_NAMES, envelope, fail, pop, pop_ids, pop_one, push, room_for
 
@@ -181,9 +182,9 @@ def test_instants_do_not_depend_on_the_zone_of_any_process(driver, redis_url, pr
         """
         import sys, datetime as dt
         from flask_jobs.drivers.redis.driver import RedisDriver
-        from flask_jobs.envelope import *
-        from flask_jobs.pushes import *
-        from flask_jobs.ids import new_id
+        from flask_jobs.driver.envelope import *
+        from flask_jobs.driver.pushes import *
+        from flask_jobs._internal.ids import new_id
         url, prefix, queue = sys.argv[1:]
         driver = RedisDriver(url, prefix=prefix, connection="redis")
         third = dt.timezone(dt.timedelta(hours=9, minutes=30))

@@ -11,9 +11,9 @@ import time
 
 import pytest
 
+from flask_jobs.driver.envelope import After
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.redis import driver as redis_driver
-from flask_jobs.envelope import After
-from flask_jobs.pushes import Push
 from flask_jobs.testing.contract.support import envelope, pop, pop_one, push, room_for
 from tests.support.servers import wait_until
 
@@ -266,9 +266,9 @@ def test_a_push_from_another_process_is_picked_up_in_a_few_milliseconds(driver, 
         """
         import sys, time
         from flask_jobs.drivers.redis.driver import RedisDriver
-        from flask_jobs.envelope import Envelope
-        from flask_jobs.pushes import Push
-        from flask_jobs.ids import new_id
+        from flask_jobs.driver.envelope import Envelope
+        from flask_jobs.driver.pushes import Push
+        from flask_jobs._internal.ids import new_id
         driver = RedisDriver(sys.argv[1], prefix=sys.argv[2], connection="redis")
         for _ in range(60):
             time.sleep(0.01)

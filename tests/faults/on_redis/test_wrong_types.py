@@ -2,9 +2,9 @@
 
 import pytest
 
-from flask_jobs.envelope import NOW, Ack, After, Room
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import NOW, Ack, After, Room
 from flask_jobs.errors import ConnectionLost, Stored
-from flask_jobs.ids import new_id
 from flask_jobs.testing.contract.support import pop_one, push, settle
 from tests.faults.app import Brief
 from tests.faults.workers import wait_for

@@ -6,9 +6,9 @@ import sys
 import threading
 import time
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
 
 file = sys.argv[1]
 driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))

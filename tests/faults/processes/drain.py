@@ -4,9 +4,9 @@ import json
 import sys
 import time
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, Room
-from flask_jobs.ids import new_id
 
 file, lease, pause = sys.argv[1], float(sys.argv[2]), float(sys.argv[3])
 driver = DatabaseDriver(open_engine(f"sqlite:///{file}"), retry_after=lease)

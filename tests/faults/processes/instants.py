@@ -6,11 +6,11 @@ import sys
 import time
 import zoneinfo
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.validation import when
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Envelope
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
-from flask_jobs.validation import when
 
 file, clock, action = sys.argv[1:4]
 driver = DatabaseDriver(open_engine(f"sqlite:///{file}"), clock=clock)

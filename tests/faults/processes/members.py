@@ -7,10 +7,10 @@ import json
 import sys
 import threading
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, ErrorRecord, Fail, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.envelope import Ack, ErrorRecord, Fail, Room
-from flask_jobs.ids import new_id
 
 url, prefix, threads = sys.argv[1], sys.argv[2], int(sys.argv[3])
 engine = None if url.startswith("redis:") else open_engine(url)

@@ -3,8 +3,8 @@
 import json
 import sys
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.ids import new_id
 from tests.support.memory import peak_of
 
 file, upto, portions = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])

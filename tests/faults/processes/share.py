@@ -10,9 +10,9 @@ import time
 
 import sqlalchemy as sa
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Counters, Entry, Event, Release, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.envelope import Ack, After, Counters, Entry, Event, Release, Room
-from flask_jobs.ids import new_id
 
 url, threads, whose = sys.argv[1], int(sys.argv[2]), sys.argv[3]
 engine = open_engine(url) if whose == "own" else sa.create_engine(url, pool_size=threads)

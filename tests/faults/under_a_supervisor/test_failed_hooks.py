@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from flask_jobs.envelope import Hook
+from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import DiesAgain, Hard, SlowHook
 from tests.faults.workers import Site, wait_for

@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from flask_jobs.driver.envelope import Hook
 from flask_jobs.drivers.redis.scripts import load
-from flask_jobs.envelope import Hook
 from tests.faults.app import Brief, Broken, Gated
 from tests.faults.hard_jobs import FailsAtAGate, Hard, Risky, Uninterrupted
 from tests.faults.workers import Site, wait_for

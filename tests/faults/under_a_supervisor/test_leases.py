@@ -8,7 +8,7 @@ import signal
 import psutil
 import pytest
 
-from flask_jobs.stored import State
+from flask_jobs.driver.stored import State
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
 from tests.faults.workers import Site, wait_for

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from flask_jobs.envelope import Counters
+from flask_jobs.driver.envelope import Counters
 from tests.faults.hard_jobs import Hard, SlowHook
 from tests.faults.workers import Site, Worker, wait_for
 

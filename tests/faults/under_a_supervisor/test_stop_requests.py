@@ -7,8 +7,8 @@ import signal
 
 import pytest
 
-from flask_jobs.envelope import Ack, After, Entry, Event, Release, Room
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Ack, After, Entry, Event, Release, Room
 from flask_jobs.testing.contract.support import pop_one
 
 from ..app import Brief, jobs

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from flask_jobs.stored import State
+from flask_jobs.driver.stored import State
 from tests.faults.app import Brief, Gated, Shelling
 from tests.faults.hard_jobs import Hard
 from tests.faults.workers import Site, wait_for

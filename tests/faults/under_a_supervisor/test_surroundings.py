@@ -13,8 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import FILE, DatabaseDriver, open_engine
-from flask_jobs.stored import Sizes
 
 from ..workers import wait_for
 

@@ -8,7 +8,7 @@ import signal
 import psutil
 import pytest
 
-from flask_jobs.envelope import Hook
+from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
 from tests.faults.workers import Site, Worker, wait_for

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs.envelope import Hook
+from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated, Row
 from tests.faults.hard_jobs import Hard, HardToPutOff, Lifting
 from tests.faults.workers import Site, wait_for

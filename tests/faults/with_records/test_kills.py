@@ -7,8 +7,8 @@ import signal
 import pytest
 import sqlalchemy as sa
 
+from flask_jobs.driver.envelope import Ack, Counters
 from flask_jobs.drivers.database import schema
-from flask_jobs.envelope import Ack, Counters
 from flask_jobs.testing.contract.support import pop_one
 from tests.faults import workers
 from tests.faults.workers import wait_for

@@ -9,8 +9,8 @@ import pytest
 from flask import Flask, abort, redirect, request
 
 from flask_jobs import Access
+from flask_jobs._internal.ids import new_id
 from flask_jobs.errors import InvalidArgument
-from flask_jobs.ids import new_id
 from tests.support.apps import Burst, Shop
 
 from .conftest import Browser

@@ -11,16 +11,17 @@ from urllib.parse import urljoin
 
 import pytest
 
-from flask_jobs import job_retried, pushes
+from flask_jobs import job_retried
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli.dashboard import private_app
-from flask_jobs.envelope import At, Room
-from flask_jobs.ids import new_id
+from flask_jobs.driver import pushes
+from flask_jobs.driver.envelope import At, Room
+from flask_jobs.driver.locks import Holder
+from flask_jobs.driver.stored import State
 from flask_jobs.operations.jobs.bulk import once
-from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerReport
-from flask_jobs.operations.records.notes import HEARTBEATS, store_time
-from flask_jobs.operations.records.remote_control import ControlCommand, read_commands
-from flask_jobs.store import Holder
-from flask_jobs.stored import State
+from flask_jobs.operations.notes.control_commands import ControlCommand, read_commands
+from flask_jobs.operations.notes.heartbeats import SupervisorReport, WorkerReport
+from flask_jobs.operations.notes.kinds import HEARTBEATS, store_time
 from tests.support.apps import Burst, Note, Shop
 
 from .conftest import Browser

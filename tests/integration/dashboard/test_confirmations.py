@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
-from flask_jobs.ids import new_id
+from flask_jobs.driver.locks import Holder
 from flask_jobs.operations.jobs.selection import Selection
-from flask_jobs.operations.records import queue_sizes
-from flask_jobs.operations.records.notes import store_time
-from flask_jobs.store import Holder
+from flask_jobs.operations.notes import queue_sizes
+from flask_jobs.operations.notes.kinds import store_time
 from tests.support.apps import Burst, Note, Shop
 
 from .conftest import Browser

@@ -9,16 +9,16 @@ import pytest
 
 from benchmarks.dashboard import counted
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
-from flask_jobs.envelope import At
+from flask_jobs.driver.envelope import At
+from flask_jobs.driver.notes import Note as StoredNote
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.ids import new_id
 from flask_jobs.operations.health import partitions
 from flask_jobs.operations.health.status import read_findings
-from flask_jobs.operations.records.notes import DEPLOYS, HOUR_STATS
-from flask_jobs.operations.records.stats import HOUR, MINUTE, Stats, raw_note, roll_up
-from flask_jobs.pushes import Note as StoredNote
+from flask_jobs.operations.notes.kinds import DEPLOYS, HOUR_STATS
+from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note, roll_up
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
 from tests.support.apps import Note, Shop
 

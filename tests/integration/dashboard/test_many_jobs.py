@@ -11,15 +11,15 @@ import pytest
 from benchmarks.app import create_app, jobs, nothing
 from benchmarks.dashboard import Amounts, addresses, counted, fill
 from flask_jobs import Access, clock
+from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
-from flask_jobs.causes import cause_of
-from flask_jobs.envelope import After, Entry, Event, Release, Room
+from flask_jobs.driver.causes import cause_of
+from flask_jobs.driver.envelope import After, Entry, Event, Release, Room
 from flask_jobs.execution.attempt_log import FAILED, EndedAttempt
-from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.actions import pause_queue
 from flask_jobs.operations.jobs.bulk import once
-from flask_jobs.operations.records.queue_sizes import QueueSizeRecorder
-from flask_jobs.operations.records.stats import MINUTE, Stats, raw_note
+from flask_jobs.operations.notes.queue_sizes import QueueSizeRecorder
+from flask_jobs.operations.notes.stats import MINUTE, Stats, raw_note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 

@@ -15,16 +15,17 @@ from werkzeug.exceptions import NotFound
 from werkzeug.middleware.dispatcher import DispatcherMiddleware
 from werkzeug.test import TestResponse
 
-from flask_jobs import Access, Job, clock, pushes
+from flask_jobs import Access, Job, clock
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
+from flask_jobs.driver import pushes
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.execution.attempt_log import DONE, FAILED, RETRIED, EndedAttempt
-from flask_jobs.ids import new_id
 from flask_jobs.operations.jobs.browsing import read_causes
-from flask_jobs.operations.records.deploys import DeployLog
-from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
-from flask_jobs.operations.records.queue_sizes import QueueSizeRecorder
-from flask_jobs.operations.records.stats import MINUTE, Stats, raw_note
+from flask_jobs.operations.notes.deploys import DeployLog
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.notes.queue_sizes import QueueSizeRecorder
+from flask_jobs.operations.notes.stats import MINUTE, Stats, raw_note
 from tests.support.apps import Burst, Note, Shop
 
 from .conftest import Browser

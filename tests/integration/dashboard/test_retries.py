@@ -11,7 +11,7 @@ from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
 from flask_jobs.operations.jobs.bulk import promote_selected
 from flask_jobs.operations.jobs.selection import Selection
-from flask_jobs.operations.records.notes import store_time
+from flask_jobs.operations.notes.kinds import store_time
 from tests.support.apps import Shop
 
 from .conftest import Browser

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs import ConcurrencyLimit, Limit, RateLimited, WithoutOverlapping
-from flask_jobs.store import Held, Holder
+from flask_jobs.driver.locks import Held, Holder
 
 from .test_on_each_store import DAYS, register
 

@@ -18,7 +18,7 @@ from flask_jobs import (
     current_job,
 )
 from flask_jobs.cli import jobs_cli
-from flask_jobs.envelope import Event
+from flask_jobs.driver.envelope import Event
 from tests.support.apps import Draft, note, worker
 from tests.support.servers import wait_until
 

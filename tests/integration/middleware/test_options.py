@@ -22,8 +22,8 @@ from flask_jobs import (
     ThrottlesExceptions,
     WithoutOverlapping,
 )
+from flask_jobs.driver.envelope import Event
 from flask_jobs.drivers.memory.store import MemoryStore
-from flask_jobs.envelope import Event
 from tests.support.apps import note
 
 from .test_on_each_store import DAYS, register, stored

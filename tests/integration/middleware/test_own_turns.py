@@ -9,7 +9,7 @@ import pytest
 import time_machine
 
 from flask_jobs import Limit, RateLimited
-from flask_jobs.envelope import Event
+from flask_jobs.driver.envelope import Event
 
 from .conftest import STORES
 from .test_on_each_store import register

@@ -11,9 +11,9 @@ from flask import Flask
 from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 
 from flask_jobs import CheckpointError, ConfigurationError, Job, Jobs, JobTimeout, current_job
-from flask_jobs.envelope import Room
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
 from flask_jobs.execution.outcome import Interrupted
-from flask_jobs.ids import new_id
 from tests.integration.records.conftest import SERVERS, SQL, add, command, committed, drain, on
 from tests.support.apps import KINDS, Note, Order, note
 from tests.support.brokers import own_queues, required_rabbitmq

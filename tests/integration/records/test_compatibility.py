@@ -13,9 +13,9 @@ import time_machine
 from flask import Flask
 
 from flask_jobs import CapabilityMissing, Jobs, SchemaMissing, current_job
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import WritesRecordsWithin
-from flask_jobs.envelope import Progress
-from flask_jobs.ids import new_id
+from flask_jobs.driver.envelope import Progress
 from flask_jobs.testing.contract.support import pop_one
 from tests.integration.records.conftest import SERVERS, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Burst, Note

@@ -10,7 +10,7 @@ from enum import Enum
 import pytest
 
 from flask_jobs import InvalidArgument, Job, NoResult, UnserializableJob, current_job
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from tests.integration.records.conftest import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Note, Order
 from tests.support.leftovers import keys_left, tables_left

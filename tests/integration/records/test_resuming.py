@@ -16,7 +16,7 @@ from flask_jobs import (
     WithoutOverlapping,
     current_job,
 )
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from tests.integration.records.conftest import QUEUED, add, committed, drain, on
 from tests.support.apps import Note, Order, note
 

@@ -24,9 +24,9 @@ from flask_jobs import (
     clock,
     current_job,
 )
-from flask_jobs.envelope import Counters
-from flask_jobs.ids import new_id
-from flask_jobs.operations.records.stats import read_stats
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Counters
+from flask_jobs.operations.notes.stats import read_stats
 from flask_jobs.records import claim
 from tests.integration.records.conftest import (
     EVERYWHERE,

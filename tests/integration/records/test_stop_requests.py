@@ -18,10 +18,10 @@ from flask_jobs import (
     clock,
     current_job,
 )
-from flask_jobs.envelope import After, Entry, Event, Release
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import After, Entry, Event, Release
+from flask_jobs.driver.notes import Note as NewNote
 from flask_jobs.execution import pipeline
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Note as NewNote
 from flask_jobs.testing.contract.support import pop_one
 from tests.support.apps import Burst, Note, note
 from tests.support.brokers import own_queues, required_rabbitmq

@@ -6,9 +6,9 @@ from sqlalchemy.exc import IntegrityError
 
 from flask_jobs.dispatch import transactions
 from flask_jobs.dispatch.commit_queue import Reason
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
+from flask_jobs.driver.pushes import Push
 from flask_jobs.errors import PushFailed
-from flask_jobs.pushes import Push
 
 
 def not_stored(name):

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import Batch, BatchNotFound, InvalidArgument, Job, Status, StoreRefused, batch_cancelled, current_job
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from tests.support.apps import Draft, Order, Tidy, note
 
 from .conftest import Once, Stage, Step

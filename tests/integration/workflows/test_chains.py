@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import InvalidArgument, Job, Status, current_job
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
 from tests.support.apps import Draft, Note, Order, Ship, Shop, Tidy, note
 
 from .conftest import Once, Stage, Step

@@ -7,7 +7,7 @@ import pytest
 from flask_jobs import Access
 from flask_jobs.cli import jobs_cli
 from flask_jobs.operations.jobs.selection import Selection
-from flask_jobs.operations.records.notes import store_time
+from flask_jobs.operations.notes.kinds import store_time
 
 from .conftest import Stage, Step
 

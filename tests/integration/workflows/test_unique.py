@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from flask_jobs import InvalidArgument, Job, KeyHeld, Status, current_job, job_discarded
+from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
-from flask_jobs.ids import new_id
 from tests.support.apps import Order, Ship, Shop, note
 
 from .conftest import Once, Stage, UntilRunning

@@ -7,7 +7,7 @@ from flask import Flask
 
 from flask_jobs import Jobs
 from flask_jobs.drivers.brokers.amqp_connection import Address
-from flask_jobs.drivers.brokers.intake import Intake
+from flask_jobs.drivers.brokers.driver import Intake
 from flask_jobs.errors import ConfigurationError
 
 DAY = 86_400.0

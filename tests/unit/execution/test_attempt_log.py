@@ -4,13 +4,25 @@ from typing import Any
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import (
+    NOW,
+    Ack,
+    Entry,
+    Envelope,
+    ErrorRecord,
+    Event,
+    Fail,
+    Release,
+    Room,
+    Settled,
+    Settlement,
+)
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import NOW, Ack, Entry, Envelope, ErrorRecord, Event, Fail, Release, Room, Settled, Settlement
 from flask_jobs.execution.attempt_log import AttemptLog, EndedAttempt, read_attempts
 from flask_jobs.execution.executor import Attempt
 from flask_jobs.execution.outcome import Done
-from flask_jobs.ids import new_id
-from flask_jobs.pushes import Push
 from flask_jobs.registry.options import WorkerDefaults, resolve
 from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
 

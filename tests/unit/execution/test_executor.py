@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.control import DiscardJob, FailJob, JobInterrupted, JobTimeout, ReleaseJob, current_job
-from flask_jobs.envelope import Hook, Progress
+from flask_jobs.driver.envelope import Hook, Progress
 from flask_jobs.errors import (
     InvalidArgument,
     MalformedEnvelope,

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.job import Job
-from flask_jobs.stored import Sizes
 from tests.unit.support.worker_harness import Bench
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

@@ -7,9 +7,20 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from flask_jobs import history
 from flask_jobs.control import JobTimeout
-from flask_jobs.envelope import Ack, After, Counters, Entry, Event, Fail, Release, Reservation, Settlement, instant
+from flask_jobs.driver import history
+from flask_jobs.driver.envelope import (
+    Ack,
+    After,
+    Counters,
+    Entry,
+    Event,
+    Fail,
+    Release,
+    Reservation,
+    Settlement,
+    instant,
+)
 from flask_jobs.errors import MalformedEnvelope, MaxAttemptsExceeded, NewerVersion, UnknownJob, WorkerDied
 from flask_jobs.execution import policy
 from flask_jobs.execution.outcome import (

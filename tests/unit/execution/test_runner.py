@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from flask_jobs import clock
-from flask_jobs.envelope import Fail
+from flask_jobs.driver.envelope import Fail
 from flask_jobs.execution.runner import HeldJob, JobRunner
 from tests.unit.support.values import NOW, reservation
 from tests.unit.support.worker_harness import Bench

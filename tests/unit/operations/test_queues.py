@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.operations.findings import Finding, worst_first
+from flask_jobs.operations.notes.heartbeats import SupervisorReport
+from flask_jobs.operations.notes.queue_sizes import rates
+from flask_jobs.operations.notes.stats import Stats
 from flask_jobs.operations.queues import QueueStatus, check_queues, read_queue
-from flask_jobs.operations.records.heartbeats import SupervisorReport
-from flask_jobs.operations.records.queue_sizes import rates
-from flask_jobs.operations.records.stats import Stats
-from flask_jobs.stored import Sizes
 
 
 def queue(name: str = "mail", waiting: float = 400.0, **state: Any) -> QueueStatus:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import After, At
+from flask_jobs.driver.envelope import After, At
 from flask_jobs.errors import InvalidArgument
 from flask_jobs.job import Job
 from flask_jobs.registry import options

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job, Jobs
+from flask_jobs._internal.cron import Cron, Interval
 from flask_jobs.errors import ConfigurationError, InvalidArgument, NotRegistered
-from flask_jobs.ticks import Cron, Interval
 
 
 class Report(Job):

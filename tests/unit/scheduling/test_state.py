@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from flask_jobs._internal.cron import Cron, Interval
 from flask_jobs.scheduling.state import KEPT_TICKS, StoredSchedule, Tick, TickResult, next_state
-from flask_jobs.ticks import Cron, Interval
 
 AT_7, AT_8 = Cron("0 7 * * *"), Cron("0 8 * * *")
 

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flask_jobs.envelope import Reservation
+from flask_jobs.driver.envelope import Reservation
 from flask_jobs.scoreboard.layout import (
     HEADER_SIZE,
     MAGIC,

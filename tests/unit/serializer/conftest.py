@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from flask_jobs.envelope import Envelope
-from flask_jobs.ids import new_id
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.job import Job
 from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.references import ModelReferences

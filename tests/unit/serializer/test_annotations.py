@@ -18,7 +18,7 @@ from typing import (
 
 import pytest
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import UnrebuildableJob, UnserializableJob
 from flask_jobs.job import Job
 from flask_jobs.registry.registry import Registry

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import UnserializableJob
 from flask_jobs.job import Job
 from flask_jobs.registry.registry import Registry

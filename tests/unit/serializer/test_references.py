@@ -13,7 +13,7 @@ from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import Mapped, Session, mapped_column, relationship
 from werkzeug.local import LocalProxy
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from flask_jobs.registry.registry import Registry
 from flask_jobs.serializer.references import ModelReferences

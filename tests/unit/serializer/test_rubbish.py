@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from sqlalchemy import orm
 from sqlalchemy.orm import Mapped, Session, mapped_column
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import MalformedEnvelope, ModelNotFound, UnknownJob, UnrebuildableJob
 from flask_jobs.job import Job
 from flask_jobs.registry.registry import Registry

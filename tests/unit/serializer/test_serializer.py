@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import (
     InvalidArgument,
     MalformedEnvelope,

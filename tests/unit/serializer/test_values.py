@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import UnrebuildableJob, UnserializableJob
 from flask_jobs.job import Job
 from flask_jobs.registry.registry import Registry

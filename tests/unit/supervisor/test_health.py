@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs.scoreboard.layout import TIMER_STOPPED, JobStage, ThreadView
-from flask_jobs.supervisor.health import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
+from flask_jobs.supervisor.watchdog import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
 
 from .views import running, view
 

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from flask_jobs.supervisor.health import KillReason
 from flask_jobs.supervisor.rescuer import HookQueue
+from flask_jobs.supervisor.watchdog import KillReason
 from flask_jobs.supervisor.worker_process import WorkerProcess
 from flask_jobs.worker.outage import sleep
 

@@ -11,17 +11,17 @@ from dataclasses import replace
 import pytest
 
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import Driver
+from flask_jobs.driver.envelope import Envelope
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Envelope
 from flask_jobs.errors import ConnectionLost
-from flask_jobs.ids import new_id
-from flask_jobs.operations.records.heartbeats import SupervisorReport, WorkerReport
-from flask_jobs.pushes import Push
+from flask_jobs.operations.notes.heartbeats import SupervisorReport, WorkerReport
 from flask_jobs.scoreboard.layout import ControlFlag, HeldEntry, JobStage, ThreadView
-from flask_jobs.stored import Sizes
-from flask_jobs.supervisor import pool as pool_module
-from flask_jobs.supervisor.pool import ENOUGH_FOR, Pool
+from flask_jobs.supervisor import autoscaler as pool_module
+from flask_jobs.supervisor.autoscaler import ENOUGH_FOR, Pool
 from flask_jobs.supervisor.slots import ProcessSlot
 from flask_jobs.worker.settings import PoolRules, WorkerSettings, WorkSettings
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.supervisor.pool_size import Backlog, BusyThread, MeanRunTimes, enough_jobs, share, wanted_processes
+from flask_jobs.supervisor.scaling import Backlog, BusyThread, MeanRunTimes, enough_jobs, share, wanted_processes
 from flask_jobs.worker.settings import PoolRules
 
 BY_TIME = PoolRules(1, 20, clear_in=30)

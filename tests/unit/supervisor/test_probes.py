@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from flask_jobs import clock
-from flask_jobs.envelope import Counters, Envelope, Reservation
+from flask_jobs.driver.envelope import Counters, Envelope, Reservation
 from flask_jobs.scoreboard.scoreboard import Scoreboard
-from flask_jobs.supervisor.health import HealthRules
 from flask_jobs.supervisor.probes import Probes
 from flask_jobs.supervisor.slots import ProcessSlot
+from flask_jobs.supervisor.watchdog import HealthRules
 
 RULES = HealthRules(retry_after=90.0, timeout=60.0)
 

@@ -9,17 +9,17 @@ from dataclasses import replace
 import pytest
 
 from flask_jobs import clock
-from flask_jobs.background import CallThread
+from flask_jobs._internal.threads import CallThread
+from flask_jobs.driver.envelope import Envelope, Fail, Room, Settled, Settlement
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Envelope, Fail, Room, Settled, Settlement
 from flask_jobs.errors import ConnectionLost, WorkerDied
 from flask_jobs.events import JobEvents, job_failed
 from flask_jobs.execution.outcome import Died, Unretryable
 from flask_jobs.execution.policy import decide
-from flask_jobs.pushes import Push
 from flask_jobs.registry.options import JobOptions, WorkerDefaults
 from flask_jobs.scoreboard.layout import TIMER_STOPPED, HeldEntry, JobStage, Running, ThreadView
-from flask_jobs.stored import Sizes
 from flask_jobs.supervisor.rescuer import DeadWorker, Rescuer
 from flask_jobs.worker.outage import sleep
 

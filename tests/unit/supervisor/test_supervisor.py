@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from flask_jobs import clock
+from flask_jobs.driver.envelope import Envelope, Room
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Envelope, Room
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.events import JobEvents, worker_interrupted, worker_paused, worker_resumed
-from flask_jobs.operations.records.heartbeats import SupervisorReport
-from flask_jobs.pushes import Push
+from flask_jobs.operations.notes.heartbeats import SupervisorReport
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.supervisor import slots
 from flask_jobs.supervisor import supervisor as module
@@ -94,7 +94,7 @@ def test_the_command_ends_at_once_when_all_is_settled(caplog: pytest.LogCaptureF
 
 LAZY = """
 import os, sys, time
-from flask_jobs.envelope import Counters, Envelope, Reservation
+from flask_jobs.driver.envelope import Counters, Envelope, Reservation
 from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.worker.process import SupervisorHandle
 from flask_jobs.worker.stopping import StopReason
@@ -303,7 +303,7 @@ def test_receivers_hear_in_the_supervisors_process_that_its_workers_pause_and_ar
 
 BUSY = """
 import time
-from flask_jobs.envelope import Counters, Envelope, Reservation
+from flask_jobs.driver.envelope import Counters, Envelope, Reservation
 from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.worker.process import SupervisorHandle
 

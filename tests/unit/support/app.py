@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from flask_jobs.envelope import Envelope
+from flask_jobs.driver.envelope import Envelope
 from flask_jobs.errors import UnknownJob
 from flask_jobs.events import JobEvents
 from flask_jobs.execution.executor import Attempt, Executor

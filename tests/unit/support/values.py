@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask_jobs.envelope import Counters, Entry, Envelope, Event, Reservation
+from flask_jobs.driver.envelope import Counters, Entry, Envelope, Event, Reservation
 from flask_jobs.registry.options import JobOptions
 
 NOW = 1_700_000_000.0

@@ -11,12 +11,12 @@ from typing import Any
 from blinker import NamedSignal
 
 from flask_jobs import clock, events
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope, Exchange, Popped, Reservation, Room, Settled, Settlement
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Envelope, Exchange, Popped, Reservation, Room, Settled, Settlement
 from flask_jobs.errors import ConnectionLost
-from flask_jobs.ids import new_id
 from flask_jobs.job import Job
-from flask_jobs.pushes import Push
 from flask_jobs.worker.context import JobBudget, WorkerContext
 from flask_jobs.worker.fetcher import Fetcher
 from flask_jobs.worker.settings import WorkerSettings

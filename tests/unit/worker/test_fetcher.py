@@ -8,11 +8,11 @@ from collections.abc import Sequence
 import pytest
 
 from flask_jobs.control import current_job
-from flask_jobs.envelope import Ack, Exchange, Popped, Reservation, Room, Settlement
+from flask_jobs.driver.envelope import Ack, Exchange, Popped, Reservation, Room, Settlement
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import StoreRefused
 from flask_jobs.scoreboard.layout import HEADER_SIZE, SECTION_SIZE
 from flask_jobs.scoreboard.scoreboard import Scoreboard
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.fetcher import Fetcher, FetchRequest, FetchResult
 from flask_jobs.worker.stopping import StopReason

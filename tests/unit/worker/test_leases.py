@@ -8,12 +8,12 @@ from collections.abc import Sequence
 import pytest
 
 from flask_jobs import clock
+from flask_jobs.driver.envelope import Reservation, Room
+from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Reservation, Room
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.execution.runner import HeldJob
 from flask_jobs.job import Job
-from flask_jobs.pushes import Push
 from flask_jobs.worker.leases import LeaseRenewer
 from tests.unit.support.worker_harness import Bench, eventually, lost
 
@@ -98,7 +98,7 @@ def test_leases_are_renewed_though_the_apps_logging_raises_when_that_failed_once
     driver = Away(retry_after=0.3, now=lambda: NOW)
     driver.push([Push(envelope())])
     (held,) = driver.pop(["default"], "token", Room()).reservations
-    logger = logging.getLogger("flask_jobs.background")
+    logger = logging.getLogger("flask_jobs._internal.threads")
     logger.addFilter(cannot)
     try:
         with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:

@@ -8,9 +8,9 @@ import time
 import pytest
 
 from flask_jobs.control import JobInterrupted, current_job
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.stopping import StopReason
 from tests.unit.support.worker_harness import Bench, aside, eventually, lost
 

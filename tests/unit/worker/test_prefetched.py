@@ -10,10 +10,10 @@ import pytest
 
 from flask_jobs import job_processed
 from flask_jobs.control import current_job
-from flask_jobs.envelope import Counters
+from flask_jobs.driver.envelope import Counters
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.scoreboard.layout import HEADER_SIZE, SECTION_SIZE, JobStage
 from flask_jobs.scoreboard.scoreboard import Scoreboard
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.fetcher import MAX_PREFETCH, RunTimes
 from flask_jobs.worker.stopping import StopReason

@@ -10,10 +10,10 @@ import threading
 import pytest
 
 from flask_jobs.control import current_job
-from flask_jobs.envelope import Room
+from flask_jobs.driver.envelope import Room
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.stopping import StopReason
 from tests.unit.support.worker_harness import Bench, eventually, fail, lost
 

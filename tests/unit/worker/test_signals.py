@@ -11,8 +11,8 @@ import pytest
 
 from flask_jobs import clock
 from flask_jobs.control import current_job
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.job import Job
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.stopping import StopReason
 from tests.unit.support.worker_harness import Bench
 

@@ -6,9 +6,9 @@ import pytest
 
 from flask_jobs import clock
 from flask_jobs.control import current_job
-from flask_jobs.envelope import After, Counters
+from flask_jobs.driver.envelope import After, Counters
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.job import Job
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.stopping import StopReason, WorkerState, reason_to_stop
 from flask_jobs.worker.worker import Worker

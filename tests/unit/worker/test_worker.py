@@ -16,14 +16,14 @@ import time_machine
 
 from flask_jobs import clock
 from flask_jobs.control import ReleaseJob, current_job
-from flask_jobs.envelope import NOW as AT_ONCE
-from flask_jobs.envelope import After, Event, Hook, Reservation, Room
+from flask_jobs.driver.envelope import NOW as AT_ONCE
+from flask_jobs.driver.envelope import After, Event, Hook, Reservation, Room
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import MalformedEnvelope
 from flask_jobs.execution.policy import UNKNOWN_JOB_DELAYS
 from flask_jobs.job import Job
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.scoreboard.writer import NullWriter
-from flask_jobs.stored import Sizes
 from flask_jobs.worker.context import JobBudget, WorkerContext
 from flask_jobs.worker.stopping import StopReason
 from tests.unit.support.worker_harness import Bench, eventually, fail, lost

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import cache
 
-from .... import history
+from ....driver import history
 from ..statements import Compiler, OwnTransaction, Transaction
 
 # The servers' names of character sets and their names in Python. PostgreSQL's WIN1252 and the like are code pages, too.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
-from ....envelope import fast_dataclass
+from ....driver.envelope import fast_dataclass
 from ....errors import JobsError, Stored
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from sqlalchemy.engine.interfaces import DBAPIConnection
 from sqlalchemy.pool import ConnectionPoolEntry
 
 from .... import clock
+from ...._internal.portability import wait_readable
 from ....config.urls import mask_password
 from ....errors import ConfigurationError
-from ....portability import wait_readable
 from . import connection_cache
 from .app_connections import AppConnections, Arguments, Context, Limit, connect_options
 from .connection_cache import AT_MOST, KEPT_OPEN, IsUsable, check_on_checkout

@@ -20,9 +20,10 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy.engine.interfaces import DBAPIConnection
 from sqlalchemy.pool import PoolProxiedConnection
 
-from .... import clock, log
+from .... import clock
+from ...._internal import log
+from ...._internal.portability import can_poll, wait_readable
 from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
-from ....portability import can_poll, wait_readable
 from .dialect import NO_CHANGE, OnConflictDialect, Select, SingleStatement, StatementResult, Watch
 
 logger = logging.getLogger(__name__)

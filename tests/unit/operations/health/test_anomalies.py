@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
+from flask_jobs.driver.envelope import ErrorRecord
+from flask_jobs.driver.stored import FailureCause
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import ErrorRecord
 from flask_jobs.events import ConnectionEvents, finding_closed, finding_opened
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.anomalies import Baseline, check_failures, check_runs, compute_baseline, deployed_ago
-from flask_jobs.operations.records.heartbeats import RunningJob, SupervisorReport, WorkerReport
-from flask_jobs.operations.records.stats import HOUR, Stats
-from flask_jobs.stored import FailureCause
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.notes.stats import HOUR, Stats
 from flask_jobs.supervisor import leader
 from flask_jobs.supervisor.leader import FindingWatch
 

@@ -8,15 +8,15 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from flask_jobs import clock
+from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.ids import new_id
 from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.metrics import metrics, metrics_of_all_hosts
 from flask_jobs.operations.health.status import StoreStatus
+from flask_jobs.operations.notes.stats import Stats, raw_note
 from flask_jobs.operations.queues import QueueStatus
-from flask_jobs.operations.records.stats import Stats, raw_note
-from flask_jobs.stored import Sizes
 from flask_jobs.supervisor.leader import LeaderTasks
 from tests.support.apps import Note, Shop
 from tests.support.processes import wait_until

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from flask_jobs.envelope import Counters, Entry, Envelope, ErrorRecord, Event, Hook
+from flask_jobs.driver.envelope import Counters, Entry, Envelope, ErrorRecord, Event, Hook
+from flask_jobs.driver.stored import FailedJob, State, StoredJob
 from flask_jobs.operations.formatting import duration, relative
 from flask_jobs.operations.jobs.explain import explain, transition
 from flask_jobs.operations.queues import Pause
-from flask_jobs.stored import FailedJob, State, StoredJob
 
 NOW = 1_900_000_000.0
 ENVELOPE = Envelope("01890000-0000-7000-8000-000000000000", "shop.note", "mail", "{}.x")

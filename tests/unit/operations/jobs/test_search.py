@@ -7,9 +7,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from hypothesis import given, settings
 
+from flask_jobs.driver.validation import is_queue_name
 from flask_jobs.operations.jobs.browsing import first_wanted
 from flask_jobs.operations.jobs.search import Search
-from flask_jobs.validation import is_queue_name
 from tests.support.searches import any_search
 from tests.unit.support.values import envelope
 

@@ -4,12 +4,12 @@ from collections import Counter
 
 import pytest
 
+from flask_jobs.driver.envelope import ErrorRecord
+from flask_jobs.driver.stored import FailureCause
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import ErrorRecord
-from flask_jobs.operations.records.deploys import Deploy, DeployLog, read_deploys, version_since
-from flask_jobs.operations.records.heartbeats import SupervisorReport
-from flask_jobs.operations.records.stats import HOUR, Stats
-from flask_jobs.stored import FailureCause
+from flask_jobs.operations.notes.deploys import Deploy, DeployLog, read_deploys, version_since
+from flask_jobs.operations.notes.heartbeats import SupervisorReport
+from flask_jobs.operations.notes.stats import HOUR, Stats
 
 
 def supervisor(version: str | None, up: float = 5.0, ago: float = 0.0) -> SupervisorReport:

@@ -6,7 +6,7 @@ import pytest
 
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.operations.records.finished import (
+from flask_jobs.operations.notes.finished import (
     MAX_FINISHED,
     FinishedBodies,
     FinishedNotes,

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from flask_jobs.driver.notes import Note
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.operations.queues import read_queues
-from flask_jobs.operations.records.heartbeats import (
+from flask_jobs.operations.notes.heartbeats import (
     RunningJob,
     SupervisorHeartbeat,
     SupervisorReport,
@@ -16,7 +16,7 @@ from flask_jobs.operations.records.heartbeats import (
     check_heartbeats,
     read_heartbeats,
 )
-from flask_jobs.pushes import Note
+from flask_jobs.operations.queues import read_queues
 from tests.support.processes import wait_until
 
 

@@ -4,14 +4,16 @@ from collections.abc import Mapping
 
 import pytest
 
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Envelope
+from flask_jobs.driver.pushes import Push
+from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from flask_jobs.envelope import Envelope
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.ids import new_id
-from flask_jobs.operations.records import queue_sizes
-from flask_jobs.operations.records.heartbeats import SupervisorReport
-from flask_jobs.operations.records.notes import store_time
-from flask_jobs.operations.records.queue_sizes import (
+from flask_jobs.operations.notes import queue_sizes
+from flask_jobs.operations.notes.heartbeats import SupervisorReport
+from flask_jobs.operations.notes.kinds import store_time
+from flask_jobs.operations.notes.queue_sizes import (
     QueueRates,
     QueueSizeRecorder,
     count_failed,
@@ -20,9 +22,7 @@ from flask_jobs.operations.records.queue_sizes import (
     read_queue_sizes,
     read_rates,
 )
-from flask_jobs.operations.records.stats import Stats
-from flask_jobs.pushes import Push
-from flask_jobs.stored import Sizes
+from flask_jobs.operations.notes.stats import Stats
 from flask_jobs.testing.contract.failed_jobs import failed_jobs
 
 

@@ -5,9 +5,10 @@ import marshal
 import pytest
 
 from flask_jobs import clock
+from flask_jobs.driver.notes import LONGEST_NOTE
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.operations.records.stats import (
+from flask_jobs.operations.notes.stats import (
     HOUR,
     MOST_JOBS,
     OTHERS,
@@ -18,7 +19,6 @@ from flask_jobs.operations.records.stats import (
     roll_up,
     sum_stats,
 )
-from flask_jobs.pushes import LONGEST_NOTE
 from flask_jobs.supervisor.recorder import Recorder
 from tests.support.processes import wait_until
 

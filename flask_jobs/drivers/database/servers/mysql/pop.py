@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 import sqlalchemy as sa
 
-from .....envelope import Room
+from .....driver.envelope import Room
 from ...pop import LEASE_STEP, QUEUE, JobReserver, QueueState, paused_until
 from ...rows import JobRow
 from ...schema import COUNTERS, DELAYED, RESERVED, jobs

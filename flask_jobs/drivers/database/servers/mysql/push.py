@@ -10,9 +10,9 @@ from collections.abc import Iterator, Sequence
 
 import sqlalchemy as sa
 
-from .....envelope import Envelope
+from .....driver.envelope import Envelope
+from .....driver.pushes import Push, Pushed
 from .....errors import StoreRefused
-from .....pushes import Push, Pushed
 from ...base import DatabaseBase
 from ...push import (
     JobInserter,

@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import cast
 
-from .....envelope import Ack, Popped, Room, Settled, Settlement
+from .....driver.envelope import Ack, Popped, Room, Settled, Settlement
 from ...base import DatabaseBase
 from ...notifier import QueueNotifier
 from ...pop import MANY_QUEUES, JobReserver

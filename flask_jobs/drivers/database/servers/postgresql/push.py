@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .....driver import PORTION
-from .....pushes import Push, Pushed
+from .....driver.pushes import Push, Pushed
 from ...base import DatabaseBase
 from ...push import JobInserter, have_ties, have_unused_ids, push_rows, wanted_digests
 from ...receipts import EndedJobs

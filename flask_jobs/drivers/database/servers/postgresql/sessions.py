@@ -19,7 +19,7 @@ from typing import Any
 from sqlalchemy.pool import ConnectionPoolEntry, PoolProxiedConnection
 
 from ..... import clock
-from .....portability import wait_readable
+from ....._internal.portability import wait_readable
 from .. import connection_cache
 from ..errors import POOL_EXHAUSTED, driver_error
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from .....store import Granted, Held, Holder, Place, Taken, Turn
-from .....turns import Quota
+from .....driver.locks import Granted, Held, Holder, Place, Taken, Turn
+from .....driver.rate_limits import Quota
 from ...base import DatabaseBase
 from ...locks import Locks
 from ...store import DatabaseStore

@@ -15,8 +15,8 @@ import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
 from ..... import clock
-from .....portability import wait_readable
-from ....wakeful import InterruptibleWait
+from ....._internal.portability import wait_readable
+from ....interruptible_wait import InterruptibleWait
 from ..connection_cache import ConnectionOrigin
 
 logger = logging.getLogger(__name__)

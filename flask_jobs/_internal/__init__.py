@@ -1,0 +1,1 @@
+"""Utilities that know nothing about jobs. Not part of the public API."""

@@ -1,0 +1,283 @@
+"""When schedules are due: cron texts, intervals, time zones, and what happens when clocks change. Pure functions.
+
+A tick is an instant at which a schedule is due, in whole epoch seconds. cronsim reads the cron text and finds matching
+times of a clock that never changes. The functions here decide which instants these times are in a time zone.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+import zoneinfo
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from difflib import get_close_matches
+from functools import cached_property, lru_cache
+from itertools import takewhile
+
+from cronsim import CronSim, CronSimError
+
+from ..errors import InvalidArgument
+
+UTC = "UTC"
+
+_HOUR, _DAY = 3_600, 86_400
+
+# Intervals are counted from this instant, the beginning of a Monday in UTC.
+_FIRST_MONDAY = 4 * _DAY
+
+_EVERY = "every "
+
+_MACROS = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+
+
+class Timing(ABC):
+    """The ticks of a schedule. `str()` gives the text that is stored, and `Timing.parse` reads it."""
+
+    zone: str
+
+    @abstractmethod
+    def after(self, instant: float) -> int:
+        """Return the first tick after this instant."""
+
+    @property
+    @abstractmethod
+    def in_words(self) -> str:
+        """The timing as a phrase, such as ``At 07:00 on Monday through Friday``."""
+
+    def ticks(self, after: float) -> Iterator[int]:
+        """Yield all ticks after this instant, without end."""
+        tick = self.after(after)
+        while True:
+            yield tick
+            tick = self.after(tick)
+
+    def newest(self, first: int, upto: float, limit: int) -> list[int]:
+        """Return the last ticks from the tick `first` up to this instant, in order, and at most `limit`."""
+        span = _HOUR
+        while True:
+            start = max(first - 1.0, upto - span)
+            found = deque(takewhile(lambda tick: tick <= upto, self.ticks(start)), maxlen=limit)
+            if len(found) == limit or start < first:
+                return list(found)
+            span *= 4
+
+    def local(self, tick: float) -> dt.datetime:
+        """Return the instant as a datetime in the schedule's time zone."""
+        return dt.datetime.fromtimestamp(tick, time_zone(self.zone))
+
+    @staticmethod
+    def parse(text: str) -> Timing:
+        """Read the text of a stored timing. Raises `InvalidArgument` if a newer release has written another form."""
+        rule, _, zone = text.rpartition(" ")
+        if rule.startswith(_EVERY) and rule.removeprefix(_EVERY).isdecimal():
+            return Interval(int(rule.removeprefix(_EVERY)), zone)
+        return Cron(cron_text(rule), zone)
+
+
+@dataclass(frozen=True)
+class Interval(Timing):
+    """Ticks at a distance of so many seconds, counted from a fixed instant, so that all hosts agree."""
+
+    seconds: int
+    zone: str = UTC
+
+    def after(self, instant: float) -> int:
+        """Return the first tick after this instant."""
+        return int((instant - _FIRST_MONDAY) // self.seconds + 1) * self.seconds + _FIRST_MONDAY
+
+    @property
+    def in_words(self) -> str:
+        """The interval as a phrase, such as ``Every 10 minutes``."""
+        size, unit = next((size, unit) for size, unit in _UNITS if self.seconds % size == 0)
+        amount = self.seconds // size
+        return f"Every {unit}" if amount == 1 else f"Every {amount:,} {unit}s"
+
+    def __str__(self) -> str:
+        return f"{_EVERY}{self.seconds} {self.zone}"
+
+
+_UNITS = ((7 * _DAY, "week"), (_DAY, "day"), (_HOUR, "hour"), (60, "minute"), (1, "second"))
+
+
+@dataclass(frozen=True)
+class Cron(Timing):
+    """Ticks at the times of a valid cron text (see `cron_text`).
+
+    When clocks change, a schedule for certain times keeps one tick for each: a time that is left out has its tick right
+    after the gap, and a time that comes twice has its tick at the first. A schedule for every hour, or with a star for
+    its minutes, follows the clock instead.
+    """
+
+    text: str
+    zone: str = UTC
+
+    def after(self, instant: float) -> int:
+        """Return the first tick after this instant."""
+        return self._after_by_the_clock(instant) if self._follows_clock else self._after_by_times(instant)
+
+    @property
+    def in_words(self) -> str:
+        """The cron text as a phrase, such as ``At 07:00 on Monday through Friday``."""
+        return CronSim(self.text, dt.datetime(2000, 1, 1)).explain()
+
+    def __str__(self) -> str:
+        return f"{self.text} {self.zone}"
+
+    @cached_property
+    def _follows_clock(self) -> bool:
+        hours = CronSim(self.text, dt.datetime(2000, 1, 1)).hours
+        return self.text.startswith("*") or len(hours) == 24
+
+    def _after_by_times(self, instant: float) -> int:
+        local = self.local(instant).replace(tzinfo=None)
+        return next(tick for time in CronSim(self.text, local) if (tick := self._instant_of(time)) > instant)
+
+    def _instant_of(self, time: dt.datetime) -> int:
+        """Return the first instant at which clocks show this time, or the end of the gap that leaves it out."""
+        first = time.replace(tzinfo=time_zone(self.zone))
+        # For a time in a gap, the two folds are in the reverse order, one before the gap and one behind.
+        begin, end = int(first.replace(fold=1).timestamp()), int(first.timestamp())
+        return self._change(begin, end) if begin < end else end
+
+    def _after_by_the_clock(self, instant: float) -> int:
+        """Find the next matching time as if clocks never changed; if they change before it, look again from there."""
+        start = int(instant // 1) + 1
+        while True:
+            offset = self._offset(start)
+            before = dt.datetime.fromtimestamp(start + offset - 1, dt.UTC).replace(tzinfo=None)
+            tick = int(next(CronSim(self.text, before)).replace(tzinfo=dt.UTC).timestamp()) - offset
+            days = range(start, tick, _DAY)
+            changed = next((day for day in days if self._offset(min(day + _DAY, tick)) != offset), None)
+            if changed is None:
+                return tick
+            start = self._change(changed, min(changed + _DAY, tick))
+
+    def _change(self, before: int, after: int) -> int:
+        """Return the instant between these two at which clocks change."""
+        offset = self._offset(before)
+        while after - before > 1:
+            middle = (before + after) // 2
+            before, after = (middle, after) if self._offset(middle) == offset else (before, middle)
+        return after
+
+    def _offset(self, instant: int) -> int:
+        offset = self.local(instant).utcoffset()
+        assert offset is not None
+        return int(offset.total_seconds())
+
+
+@lru_cache(maxsize=256)
+def time_zone(name: str) -> dt.tzinfo:
+    """Return the time zone, or raise `InvalidArgument`, which names a similar one."""
+    if name == UTC:  # also known where no time zones are installed
+        return dt.UTC
+    try:
+        return zoneinfo.ZoneInfo(name)
+    except (KeyError, ValueError, OSError, TypeError):  # a path may lead to a folder, or out of the database
+        raise InvalidArgument(f"There is no time zone {name!r}.{_similar_zone(name)}") from None
+
+
+def _similar_zone(name: object) -> str:
+    zones = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
+    if not zones:
+        return " This system has no time zones at all: pip install tzdata."
+    wanted = str(name).lower().replace(" ", "_")
+    cities = {zone.rpartition("/")[2]: zone for zone in sorted(zones)}
+    city = next(iter(get_close_matches(wanted.rpartition("/")[2], cities, n=1, cutoff=0.75)), "")
+    near = next(iter(get_close_matches(wanted, zones, n=1, cutoff=0.8)), cities.get(city))
+    return " Use a name such as 'Europe/Berlin'." if near is None else f" Did you mean {zones[near]!r}?"
+
+
+_FIELDS = ("minute", "hour", "day of the month", "month", "day of the week")
+_LOWEST, _HIGHEST = (0, 0, 1, 1, 0), (59, 23, 31, 12, 7)
+_PERIODS = ((60, "hour"), (24, "day"), (31, "month"), (12, "year"), (7, "week"))
+_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
+
+
+def cron_text(text: str) -> str:
+    """Return the cron text in its stored form, or raise `InvalidArgument`, which names the nearest right one."""
+    parts = _MACROS.get(text.strip().lower(), text).lower().split()
+    if len(parts) == 1 and (macro := get_close_matches(f"@{parts[0].lstrip('@')}", _MACROS, n=1)):
+        raise InvalidArgument(f"{text!r} is not a valid cron expression. Did you mean {macro[0]!r}?")
+    if len(parts) != 5:
+        raise InvalidArgument(f"{text!r} is not a valid cron expression: {_on_the_number_of_fields(parts)}")
+    # A range that ends on Sunday is stored with 7, which cronsim accepts, so earlier releases can read it too.
+    parts[4] = re.sub(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(?:sun|0)\b", r"\1-7", parts[4])
+    wrong = next((place for place, part in enumerate(parts) if not _is_field(place, part)), None)
+    if wrong is not None:
+        near = [_nearest(place, part) for place, part in enumerate(parts)]
+        hint = f" Did you mean {' '.join(near)!r}?" if all(_is_field(*each) for each in enumerate(near)) else ""
+        raise InvalidArgument(
+            f"{text!r} is not a valid cron expression: {parts[wrong]!r} is not a valid {_FIELDS[wrong]} "
+            f"({_LOWEST[wrong]} to {_HIGHEST[wrong]}).{hint}"
+        )
+    cron = " ".join(parts)
+    try:
+        next(CronSim(cron, dt.datetime(2000, 1, 1)))
+    except (CronSimError, StopIteration):
+        last_day = " ".join([*parts[:2], "L", *parts[3:]])
+        raise InvalidArgument(
+            f"The cron expression {text!r} matches no date. For the last day of the month write {last_day!r}."
+        ) from None
+    return cron
+
+
+def oversized_steps(cron: str) -> Iterator[tuple[str, str, str]]:
+    """Yield each term whose step exceeds its field, with the name of the field and the period in which it repeats."""
+    for part, field, (size, period) in zip(cron.split(), _FIELDS, _PERIODS, strict=False):
+        for term in part.split(","):
+            if int(term.partition("/")[2] or 1) > size:
+                yield term, field, period
+
+
+def _on_the_number_of_fields(parts: list[str]) -> str:
+    if len(parts) == 6:
+        return "it has six fields, and seconds are not supported. Remove the first field, or use every=timedelta(...)."
+    return f"it has {len(parts)} of the five fields minute, hour, day, month, weekday, as in '0 7 * * mon-fri'."
+
+
+def _is_field(place: int, part: str) -> bool:
+    parts = ["*"] * 5
+    parts[place] = part
+    try:
+        CronSim(" ".join(parts), dt.datetime(2000, 1, 1))
+    except (CronSimError, ValueError):  # a number of thousands of digits is a ValueError
+        return False
+    return True
+
+
+def _nearest(place: int, part: str) -> str:
+    """Return the valid field that was probably meant. A range such as ``fri-mon`` becomes two."""
+    if _is_field(place, part):
+        return part
+    values = re.sub(r"\d+|[a-z]+", lambda found: _nearest_value(place, found[0]), part.replace("*/0", "*"))
+    return ",".join(_nearest_range(place, term) for term in values.split(","))
+
+
+def _nearest_value(place: int, value: str) -> str:
+    if value.isdecimal():
+        number = int(value[:9])
+        # Midnight and the full hour, counted from the other end.
+        return "0" if (place, number) in ((0, 60), (1, 24)) else str(max(_LOWEST[place], min(number, _HIGHEST[place])))
+    names = {3: _MONTHS, 4: _DAYS}.get(place, ())
+    return next((name for name in names if value.startswith(name)), next(iter(get_close_matches(value, names)), value))
+
+
+def _nearest_range(place: int, term: str) -> str:
+    if _is_field(place, term) or not re.fullmatch(r"\w+-\w+", term):
+        return term
+    first, last = term.split("-")
+    end, start = (_DAYS[-1], _DAYS[0]) if place == 4 and first.isalpha() else (_HIGHEST[place], _LOWEST[place])
+    return ",".join(low if low == high else f"{low}-{high}" for low, high in ((first, f"{end}"), (f"{start}", last)))

@@ -1,0 +1,53 @@
+"""Creates job ids: UUIDs of version 7, which sort by the time they were created.
+
+The layout is that of RFC 9562, section 5.7. The 12 bits after the milliseconds are a counter (method 1 of section 6.2),
+so ids that one process creates in one millisecond keep their order.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import threading
+import uuid
+
+from .. import clock
+
+# A clock set back by more milliseconds than this is followed; within it, order matters more than the clock.
+_SET_BACK = 10_000
+
+_COUNTER_BITS = 12
+
+_lock = threading.Lock()
+_last = 0
+
+
+def new_id() -> str:
+    """Return a new job id, larger than every id that this process has created before."""
+    chance = int.from_bytes(os.urandom(8)) >> 2 | 1 << 63  # begins with the two bits of the variant, 10
+    text = (_tick() << 64 | chance).to_bytes(16).hex()  # begins with a zero, where the version has no place yet
+    return f"{text[1:9]}-{text[9:13]}-7{text[13:16]}-{text[16:20]}-{text[20:]}"
+
+
+def derived_id(text: str, *, milliseconds: int) -> str:
+    """Return an id that is always the same for the text, so that a repeated step stores no second job.
+
+    A hash takes the place of the random part. The id sorts as if it had been created at this time since 1970.
+    """
+    number = milliseconds << 80 | int.from_bytes(hashlib.sha256(text.encode()).digest()[:10])
+    number = number & ~(0xF << 76) | 7 << 76
+    return str(uuid.UUID(int=number & ~(0b11 << 62) | 0b10 << 62))
+
+
+def _tick() -> int:
+    """Return the milliseconds followed by the counter, as one number, larger than the last one.
+
+    A full counter continues with the next millisecond. The number is smaller than the last one only if the clock was
+    set back by more than `_SET_BACK`.
+    """
+    global _last
+    with _lock:
+        present = int(clock.now() * 1000) << _COUNTER_BITS
+        is_later = present > _last or present < _last - (_SET_BACK << _COUNTER_BITS)
+        _last = present if is_later else _last + 1
+        return _last

@@ -1,0 +1,221 @@
+"""Background threads that leave signals to the main thread, and signal handlers that a fork must not inherit."""
+
+from __future__ import annotations
+
+import _signal  # type: ignore[import-not-found]  # a part of the standard library without a stub
+import logging
+import os
+import signal
+import threading
+from collections import deque
+from collections.abc import Callable
+from queue import SimpleQueue
+from typing import Any, Self
+
+from ..errors import ConnectionLost, StoreRefused
+from . import log
+from .portability import block_signals, restore_signal_mask
+
+logger = logging.getLogger(__name__)
+
+
+def start_with_signals_blocked(thread: threading.Thread) -> None:
+    """Start the thread with all signals blocked, so that the main thread receives them.
+
+    The kernel may deliver the second of two signals to any thread that has not blocked the signal. That does not
+    interrupt a system call of the main thread, so its handler would run only after, say, a `sleep` of the job.
+
+    Not for threads that run the application's code: a program started there inherits the blocked signals.
+    """
+    before = block_signals(signal.valid_signals())
+    try:
+        thread.start()
+    finally:
+        restore_signal_mask(before)
+
+
+# The longest wait that Python accepts, in seconds.
+_LONGEST = min(1e9, threading.TIMEOUT_MAX)
+
+
+class PeriodicThread:
+    """Background thread that makes a call every `every` seconds, until it is stopped. It outlives errors of the call.
+
+    If the call returns a float, the next one follows after so many seconds instead. After an error the next call
+    follows after `pause_after_error` seconds, if given. An error is logged as `problem`, such as "Leases could not be
+    renewed"; while the store is away, once. `at_once`: make the first call without waiting. `at_end` is called once
+    when the thread is stopped. Signals are blocked unless `blocks_signals` is false.
+    """
+
+    def __init__(
+        self,
+        call: Callable[[], object],
+        *,
+        every: float,
+        name: str,
+        problem: str,
+        pause_after_error: float | None = None,
+        at_once: bool = False,
+        at_end: Callable[[], object] | None = None,
+        blocks_signals: bool = True,
+    ) -> None:
+        self._call = call
+        self._blocks_signals = blocks_signals
+        self._at_end = at_end
+        self._every = min(every, _LONGEST)
+        self._pause_after_error = self._every if pause_after_error is None else min(pause_after_error, _LONGEST)
+        self._first = 0.0 if at_once else self._every
+        self._problem = problem
+        self._ended = threading.Event()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._is_store_away = False
+
+    def start(self) -> None:
+        """Start the thread."""
+        if self._blocks_signals:
+            start_with_signals_blocked(self._thread)
+        else:
+            self._thread.start()
+
+    def stop(self, *, patience: float = 0.0) -> None:
+        """Make no further call, and wait up to `patience` seconds for the end of the thread."""
+        self._ended.set()
+        self._thread.join(patience)
+
+    def _run(self) -> None:
+        wait = self._first
+        while not self._ended.wait(wait):
+            wait = self._make(self._call)
+        if self._at_end is not None:
+            self._make(self._at_end)
+
+    def _make(self, call: Callable[[], object]) -> float:
+        """Make the call, and return after how many seconds the next one follows."""
+        try:
+            answer = call()
+        except (ConnectionLost, StoreRefused) as error:
+            if not self._is_store_away:
+                log.write(logger, logging.WARNING, "%s; trying again: %s", self._problem, error)
+            self._is_store_away = True
+            return self._pause_after_error
+        except Exception:  # a bug of a driver must not end what the thread does for the workers
+            log.exception(logger, "%s; trying again.", self._problem)
+            return self._pause_after_error
+        self._is_store_away = False
+        return answer if isinstance(answer, float) else self._every
+
+
+class RunsPeriodically:
+    """Base of objects whose `_thread` makes its calls within the block.
+
+    The end of the block waits for the thread, at most `_patience` seconds: the store may never answer.
+    """
+
+    _thread: PeriodicThread
+    _patience = 1.0
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._thread.stop(patience=self._patience)
+
+
+class CallThread:
+    """Background thread that makes calls one after the other, because the code that is called may take long.
+
+    For a worker that runs jobs in its main thread, signals are blocked; see `start_with_signals_blocked`.
+    """
+
+    def __init__(self, name: str, *, blocks_signals: bool = False) -> None:
+        self._calls: deque[Callable[[], object]] = deque()
+        self._wake: SimpleQueue[bool] = SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._blocks_signals = blocks_signals
+
+    def start(self) -> None:
+        """Start the thread."""
+        if self._blocks_signals:
+            start_with_signals_blocked(self._thread)
+        else:
+            self._thread.start()
+
+    def call(self, function: Callable[[], object]) -> None:
+        """Make this call as soon as the earlier ones have returned. Safe to use in a signal handler."""
+        self._calls.append(function)
+        self._wake.put(True)
+
+    def stop(self, seconds: float) -> None:
+        """End the thread once the pending calls have returned, and wait for that for at most so many seconds."""
+        self._wake.put(False)
+        if self._thread.is_alive():
+            self._thread.join(seconds)
+
+    def _run(self) -> None:
+        while self._wake.get():
+            try:
+                self._calls.popleft()()
+            except Exception:  # a bug in one call must not keep the next ones
+                log.exception(logger, "Unexpected error in a background thread; continuing.")
+
+
+# Each handler that is installed, with its signal and the previous handler; the newest last.
+_installed: list[tuple[int, Any, Any]] = []
+
+
+def install_handler(number: int, handler: Any) -> Any:
+    """Install a signal handler in the main thread, and return the previous one for `restore_handler`.
+
+    Processes that are forked meanwhile begin with the previous handler.
+    """
+    previous = signal.signal(number, handler)
+    _installed.append((number, handler, previous))
+    return previous
+
+
+def is_installed(number: int, handler: Any) -> bool:
+    """Whether the signal has this handler. Asked before each fetch."""
+    # `signal.getsignal` first tries to make an enum member of the handler, which takes 200 times as long.
+    return bool(_signal.getsignal(number) is handler)
+
+
+def restore_handler(number: int, previous: Any) -> None:
+    """Undo the last `install_handler` of this signal."""
+    signal.signal(number, signal.SIG_DFL if previous is None else previous)
+    for entry in reversed(_installed):
+        if entry[0] == number:
+            _installed.remove(entry)
+            return
+
+
+class _Mask(threading.local):
+    """The signals that this thread had blocked before it began to fork."""
+
+    before: set[int] | None = None
+
+
+_mask = _Mask()
+
+
+def _block_signals() -> None:
+    # Python drops the signals that a new process receives before it runs its first line. Blocked signals wait.
+    _mask.before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()) if _installed else None
+
+
+def _unblock_signals() -> None:
+    if _mask.before is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, _mask.before)
+
+
+def _restore_all_handlers() -> None:
+    """Install the previous handlers in a forked process."""
+    while _installed:
+        number, handler, previous = _installed.pop()
+        if is_installed(number, handler):  # else a job has installed its own handler
+            signal.signal(number, signal.SIG_DFL if previous is None else previous)
+    _unblock_signals()
+
+
+if hasattr(os, "register_at_fork") and hasattr(signal, "pthread_sigmask"):
+    os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_restore_all_handlers)

@@ -1,0 +1,162 @@
+"""Builds a job's history and the record of its failure, in bounded size and in text that every store accepts."""
+
+from __future__ import annotations
+
+import json
+import re
+import traceback
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from .._internal.log import application_frames, needs_traceback
+from .._internal.redaction import redact, redact_error
+from .envelope import Entry, ErrorRecord, Event
+
+ENTRIES = 20
+"""How many of the latest entries a history keeps."""
+
+CHARACTERS = 64_000
+"""How many characters of a message or traceback are kept. A mark gives the number of the others."""
+
+LATEST_TRACEBACK = 8_000
+"""How many characters of its latest traceback a job keeps while it waits for its next attempt. Each pop reads them."""
+
+CAUSES = 20
+"""How many causes of an error are kept."""
+
+_EVENTS = {event.value for event in Event}
+
+_FAILURES = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
+
+# Between the reason of an entry and its traceback. Earlier releases accept no further element in an entry. They read
+# the traceback as part of the reason, keep it, and show this character as a blank.
+_SEPARATOR = "\x1e"
+
+# How long the attempt ran follows the reason, as words that earlier releases show with it.
+_RUN_TIME = re.compile(r"\x1fafter ([0-9]+[.][0-9]{3}) s\Z")
+
+
+def extended(history: Sequence[Entry], *entries: Entry) -> tuple[Entry, ...]:
+    """Return the history with these entries added, without the oldest ones above `ENTRIES`.
+
+    Only the latest failure keeps its traceback.
+    """
+    kept = [*history, *entries][-ENTRIES:]
+    latest = max((place for place, entry in enumerate(kept) if entry.event in _FAILURES), default=0)
+    kept[:latest] = [replace(entry, traceback="") if entry.traceback else entry for entry in kept[:latest]]
+    return tuple(kept)
+
+
+def dump(history: Sequence[Entry]) -> str | None:
+    """Return the history as text for a store; None for an empty one."""
+    if not history:
+        return None
+    return json.dumps([[e.event.value, e.at, e.attempt, _reason_text(e), e.until] for e in history])
+
+
+def _reason_text(entry: Entry) -> str:
+    run_time = "" if entry.seconds is None else f"\x1fafter {max(entry.seconds, 0.0):.3f} s"
+    latest_traceback = f"{_SEPARATOR}{entry.traceback}" if entry.traceback else ""
+    return f"{entry.reason}{run_time}{latest_traceback}"
+
+
+def load(text: str | None) -> tuple[Entry, ...]:
+    """Read the history from a store's text. An unreadable text gives an empty history: the job must still run.
+
+    Events and trailing elements added by a later release are skipped.
+    """
+    if not text:
+        return ()
+    try:
+        return tuple(_entry(event, *row[:4]) for event, *row in json.loads(text) if event in _EVENTS)
+    except (ValueError, TypeError, RecursionError):
+        return ()
+
+
+def _entry(event: str, at: float, attempt: int, reason: str, until: float | None) -> Entry:
+    numbers = (at, attempt) if until is None else (at, attempt, until)
+    if not isinstance(reason, str) or not all(isinstance(number, int | float) for number in numbers):
+        raise TypeError("not an entry of a history")
+    reason, _, latest_traceback = reason.partition(_SEPARATOR)
+    run_time = _RUN_TIME.search(reason)
+    seconds = None if run_time is None else float(run_time[1])
+    reason = reason if run_time is None else reason[: run_time.start()]
+    return Entry(Event(event), at, attempt, reason, until, latest_traceback, seconds)
+
+
+def storable(text: str) -> str:
+    """Return the text with characters that no store accepts written as escapes, cut after `CHARACTERS` with a mark."""
+    clean = text.replace("\x00", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
+    if len(clean) <= CHARACTERS:
+        return clean
+    return f"{clean[:CHARACTERS]} … [{len(clean) - CHARACTERS} more characters]"
+
+
+def summary(error: BaseException) -> str:
+    """Return the error in one line: its type and message."""
+    return storable(f"{_type_name(error)}: {_message(error)}").splitlines()[0][:500]
+
+
+def latest_failure(history: Sequence[Entry]) -> str | None:
+    """Return the reason of the latest failed attempt, or None."""
+    return next((entry.reason for entry in reversed(history) if entry.event in _FAILURES), None)
+
+
+def latest_traceback(error: BaseException) -> str:
+    """Return the traceback for the history of a job that is tried again. A long one loses its middle."""
+    if not needs_traceback(error):
+        return ""
+    text = storable(_traceback(error)).rstrip("\n")
+    if len(text) <= LATEST_TRACEBACK:
+        return text
+    half = LATEST_TRACEBACK // 2
+    return f"{text[:half]}\n… [{len(text) - 2 * half} more characters]\n{text[-half:]}"
+
+
+def describe(error: BaseException) -> ErrorRecord:
+    """Return the error in storable form. Never raises, even if methods of the error do."""
+    return ErrorRecord(
+        type=storable(_type_name(error)),
+        message=storable(_message(error)),
+        traceback=storable(_traceback(error)),
+        causes=tuple(summary(cause) for cause in _causes(error)),
+    )
+
+
+def _type_name(error: BaseException) -> str:
+    cls = type(error)
+    return _call_or(
+        lambda: cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}",
+        "<an error whose type has no name>",
+    )
+
+
+def _message(error: BaseException) -> str:
+    return _call_or(lambda: redact(str(error)), f"<str() of {_type_name(error).rpartition('.')[2]} raises>")
+
+
+def _traceback(error: BaseException) -> str:
+    error = redact_error(error)
+    # Formatting calls str() of every cause.
+    frames = application_frames(error.__traceback__) or error.__traceback__
+    whole = _call_or(lambda: "".join(traceback.format_exception(type(error), error, frames, limit=60)), "")
+    return whole or "".join(traceback.format_tb(frames, limit=60))
+
+
+def _call_or(method: Callable[[], str], default: str) -> str:
+    """Call a method of the error, which may raise anything. Returns `default` if it does."""
+    try:
+        return method()
+    except BaseException:  # SystemExit as well, which would end the worker
+        return default
+
+
+def _causes(error: BaseException) -> list[BaseException]:
+    causes: list[BaseException] = []
+    seen = {id(error)}
+    cause = error.__cause__ or error.__context__
+    while cause is not None and len(causes) < CAUSES and id(cause) not in seen:
+        causes.append(cause)
+        seen.add(id(cause))
+        cause = cause.__cause__ or cause.__context__
+    return causes

@@ -1,0 +1,58 @@
+"""Notes: expiring records that processes share through the store, such as heartbeats and the state of schedules."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from ..errors import InvalidArgument
+from .envelope import NOW, When, fast_dataclass
+from .pushes import Push
+
+_NAME = re.compile(r"[!-~]{1,150}")
+
+LONGEST_NOTE = 65_536
+"""The maximum length of a note's text, in characters."""
+
+
+@dataclass(frozen=True, slots=True)
+class Note:
+    """A small document for other processes, such as the state of a supervisor. Its `key` is unique within its `kind`.
+
+    `at` is the instant that the note is about, and orders the notes of a kind. The note expires `seconds` after that.
+    `kind` and `key` are 1 to 150 ASCII characters without spaces, and `text` is ASCII, as `json.dumps` writes it. Any
+    other value raises `InvalidArgument`.
+    """
+
+    kind: str
+    key: str
+    text: str
+    seconds: float
+    at: When = NOW
+
+    def __post_init__(self) -> None:
+        for what, name in (("kind", self.kind), ("key", self.key)):
+            if not _NAME.fullmatch(name):
+                raise InvalidArgument(
+                    f"{name!r} is not a valid note {what}: use 1 to 150 ASCII characters without spaces, such as a "
+                    "hash."
+                )
+        if not self.text.isascii() or len(self.text) > LONGEST_NOTE:
+            raise InvalidArgument(
+                f"The text of the note {self.kind}/{self.key} must be ASCII, such as json.dumps writes, and at most "
+                f"{LONGEST_NOTE:,} characters long. It has {len(self.text):,}."
+            )
+
+
+@fast_dataclass
+class ScheduleStep:
+    """The next state of a schedule, as a note, and the job of the tick that this ends. Both are stored, or neither.
+
+    `before` is the text that the note must have now; None: there must be no note. If another job holds the unique key
+    of the job, the note gets the text `if_held` instead.
+    """
+
+    note: Note
+    before: str | None
+    push: Push | None = None
+    if_held: str = ""

@@ -1,0 +1,198 @@
+"""Capabilities for the CLI and dashboard, beyond `driver.Inspectable` and `driver.StoresFailedJobs`.
+
+Each is optional. Without it, a command or page reports the feature as unsupported, omits it, or is slower with many
+jobs.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Mapping
+from typing import ClassVar, Literal
+
+from ..errors import InvalidArgument
+from . import PORTION, Driver, Inspectable, StoresFailedJobs
+from .envelope import Envelope
+from .stored import FailedJob, FailureCause, Levels, State, StoppedPartition, StoredJob
+from .validation import queue_name
+
+JobState = Literal["waiting", "running", "failed"]
+
+
+class MeasuresQueues(Inspectable):
+    """Reports a queue's size and latency, at a cost independent of its size."""
+
+    counts_all: ClassVar[bool] = False
+    """Whether `levels` ignores the bound `upto`, because the store knows the exact counts."""
+
+    @abstractmethod
+    def levels(self, queue: str, *, upto: int) -> Levels:
+        """Count the jobs of each state as `size` does, but only to about `upto`, and find the oldest due job."""
+
+    def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
+        """Like `levels`, for several queues. Uses one round trip if the store supports it."""
+        return {queue: self.levels(queue, upto=upto) for queue in queues}
+
+
+class ListsAllJobs(Inspectable):
+    """Lists the jobs of all queues together, at a cost independent of their sizes."""
+
+    @abstractmethod
+    def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
+        """Return a page of the jobs of all queues, by id; `after` is the last id of the previous page."""
+
+
+class ListsInOrder(Inspectable):
+    """Lists jobs in the order in which the store holds them, at a cost that depends only on the page size."""
+
+    @abstractmethod
+    def jobs_in_order(
+        self,
+        *,
+        queue: str | None = None,
+        state: State | None = None,
+        after: str = "",
+        limit: int = 50,
+        backwards: bool = False,
+    ) -> list[tuple[str, StoredJob]]:
+        """Return a page of the jobs of one queue or all queues, as (cursor, job) pairs.
+
+        The next page begins `after` the last cursor. A cursor is an opaque string. It stays valid when the job moves
+        on; an invalid cursor raises `InvalidArgument`.
+
+        Running jobs come first, then those that are ready, delayed, and waiting for their partitions. Ready jobs have
+        the order in which workers take them, but those whose delay or lease has ended come last. Delayed jobs have the
+        order of their due times. With several queues, jobs of the same kind are sorted by queue. `backwards` gives the
+        reverse order, for one queue only.
+        """
+
+    @staticmethod
+    def check_order(queue: str | None, *, backwards: bool) -> None:
+        """Raise `InvalidArgument` for an invalid queue name, or for `backwards` without a queue."""
+        if queue is not None:
+            queue_name(queue)
+        elif backwards:
+            raise InvalidArgument("Only the jobs of one queue can be listed backwards.")
+
+
+class RemembersEnds(Inspectable):
+    """Remembers when jobs ended, as long as their ids count as used."""
+
+    @abstractmethod
+    def ended_at(self, job_id: str) -> float | None:
+        """Return when the job with this id ended, in any way; None if the id is unknown or not remembered any more."""
+
+
+class ReportsJobStates(Driver):
+    """Looks up the states of many jobs at once, without reading their bodies."""
+
+    @abstractmethod
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+        """Return the state of each stored or failed job. A stored job is "waiting" unless it has a live lease."""
+
+
+class FindsStoppedPartitions(Driver):
+    """Finds partitions that are blocked by a failed job."""
+
+    @abstractmethod
+    def stopped_partitions(self) -> list[StoppedPartition]:
+        """Return the stopped partitions that have waiting jobs, in any order.
+
+        The cost may grow with the number of jobs that wait in partitions, but not with that of other or failed jobs.
+        """
+
+    @abstractmethod
+    def waiting_behind(self, envelope: Envelope) -> int:
+        """Count the jobs behind this stored or failed job. Return 0 unless it is the first of a partition."""
+
+
+class Promotable(Driver):
+    """Lets delayed jobs run at once."""
+
+    @abstractmethod
+    def promote(self, job_id: str) -> bool:
+        """Make a delayed job due now. False if the job is not there, is due already, or is reserved."""
+
+
+class RetriesInPlace(StoresFailedJobs):
+    """Retries a failed job with edited arguments, keeping its place in its partition."""
+
+    @abstractmethod
+    def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
+        """Retry as `StoresFailedJobs` does. `body` replaces the job's body in the same atomic step."""
+
+
+class SpreadsRetries(StoresFailedJobs):
+    """Retries many failed jobs with evenly spaced due times, to avoid overloading a recovering service."""
+
+    @abstractmethod
+    def retry_many(
+        self,
+        new_id: Callable[[], str],
+        *,
+        upto: int,
+        queue: str | None = None,
+        name: str | None = None,
+        limit: int = PORTION,
+        delay: float = 0.0,
+        every: float = 0.0,
+    ) -> list[tuple[str, str]]:
+        """Retry as `StoresFailedJobs` does. The first job is due in `delay` seconds, each further one `every` later."""
+
+
+class GroupsFailedJobs(StoresFailedJobs):
+    """Groups failed jobs by their cause, which `causes.cause_of` gives.
+
+    A failed job is assigned its cause later, by `group_failed`, to keep recording a failure cheap.
+    """
+
+    @abstractmethod
+    def group_failed(self, *, limit: int = PORTION) -> int:
+        """Assign causes to up to `limit` failed jobs that have none, the oldest first, and return how many.
+
+        May do less in one call. 0 means that none is left.
+        """
+
+    @abstractmethod
+    def causes(self, *, limit: int = 50) -> list[FailureCause]:
+        """Return the causes of the failed jobs, most recent first."""
+
+    @abstractmethod
+    def failed(
+        self,
+        *,
+        queue: str | None = None,
+        name: str | None = None,
+        cause: str | None = None,
+        before: int | None = None,
+        limit: int = 50,
+    ) -> list[FailedJob]:
+        """Return a page of failed jobs, newest first; `before` is the last `position` on the previous page."""
+
+    @abstractmethod
+    def count_failed(self, *, queue: str | None = None, name: str | None = None, cause: str | None = None) -> int:
+        """Count the failed jobs."""
+
+    @abstractmethod
+    def retry_many(
+        self,
+        new_id: Callable[[], str],
+        *,
+        upto: int,
+        queue: str | None = None,
+        name: str | None = None,
+        cause: str | None = None,
+        limit: int = PORTION,
+    ) -> list[tuple[str, str]]:
+        """Retry failed jobs as `StoresFailedJobs.retry_many` does, optionally filtered by cause."""
+
+    @abstractmethod
+    def flush(
+        self,
+        *,
+        older_than: float | None = None,
+        queue: str | None = None,
+        cause: str | None = None,
+        limit: int = PORTION,
+    ) -> int:
+        """Delete failed jobs as `StoresFailedJobs.flush` does, optionally filtered by cause."""

@@ -1,0 +1,92 @@
+"""What one dispatch stores: a job, a chain or a batch."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import field
+from enum import Enum
+
+from .envelope import NOW, Envelope, When, fast_dataclass
+
+
+@fast_dataclass
+class Push:
+    """A single envelope on its way into a store.
+
+    `front` puts the job at the head of its queue. `retry_until` is the job's deadline. `deferred` says that the job
+    waited for a commit. `has_new_id` says that the id was created for this push, so the store need not look for an
+    earlier job with that id. `is_named` says that the caller has chosen the id, and reads in the answer whether it was
+    new.
+    """
+
+    envelope: Envelope
+    due: When = NOW
+    front: bool = False
+    retry_until: When | None = None
+    deferred: bool = False
+    has_new_id: bool = field(default=False, compare=False)
+    is_named: bool = field(default=False, compare=False)
+
+
+class Role(Enum):
+    """What a job of a chain or batch is stored for."""
+
+    LINK = "link"
+    CATCH = "catch"
+    THEN = "then"
+    FINALLY = "finally"
+
+
+@fast_dataclass
+class ChainPush:
+    """A chain: jobs that run one after the other. Each is pushed when the job before it succeeds, the first at once.
+
+    `catch` runs once if a job of the chain fails. The `ties` of each job name the chain and the job's place in it.
+    """
+
+    id: str
+    links: tuple[Push, ...]
+    catch: Push | None = None
+
+
+@fast_dataclass
+class BatchPush:
+    """A batch: jobs that run in any order and are counted together. The `ties` of each member name the batch.
+
+    Each of the `callbacks` runs once: `then` when all members are done, `catch` at the first failure, `finally` when no
+    member is left. Without `allow_failures` the first failure cancels the batch.
+    """
+
+    id: str
+    members: tuple[Push, ...]
+    name: str = ""
+    callbacks: Mapping[Role, Push] = field(default_factory=dict)
+    allow_failures: bool = False
+
+
+Package = Push | ChainPush | BatchPush
+"""What one dispatch pushes: a single job, a chain or a batch."""
+
+
+@fast_dataclass
+class Pushed:
+    """The result of one push.
+
+    `stored` is false if nothing was added: either the id was stored before, or `holder` is the id of the job that holds
+    the unique key.
+    """
+
+    id: str
+    stored: bool = True
+    holder: str | None = None
+
+
+def pushes_in(package: Package) -> Sequence[Push]:
+    """Return all jobs of a package, whether they are pushed at once or later."""
+    match package:
+        case Push():
+            return [package]
+        case ChainPush(links=links, catch=catch):
+            return links if catch is None else [*links, catch]
+        case BatchPush(members=members, callbacks=callbacks):
+            return [*members, *callbacks.values()]

@@ -1,0 +1,202 @@
+"""Values read from a store: jobs, failed jobs, chains, batches, notes and records."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum
+
+from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Progress
+
+
+class State(Enum):
+    """Where a stored job is: ready to run, delayed, reserved by a worker, or waiting behind a job of its partition.
+
+    A job whose lease has expired is ready again, because the next pop takes it.
+    """
+
+    READY = "ready"
+    DELAYED = "delayed"
+    RESERVED = "reserved"
+    WAITING = "waiting"
+
+
+@dataclass(frozen=True, slots=True)
+class Sizes:
+    """How many jobs of a queue are ready, delayed, reserved, and waiting behind others of their partitions.
+
+    `in_broker` of the ready ones still wait in the connection's message broker.
+    """
+
+    ready: int = 0
+    delayed: int = 0
+    reserved: int = 0
+    waiting: int = 0
+    in_broker: int = field(default=0, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class PlaceInLine:
+    """A waiting job's position in its partition, starting at 2, and the id of the first job.
+
+    `has_failed`: the first job has failed, and stops the partition until it is retried or forgotten.
+    """
+
+    first: str
+    place: int
+    has_failed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedPartition:
+    """A partition whose first job has failed permanently. `waiting` is the number of jobs behind that job."""
+
+    job_id: str
+    name: str
+    queue: str
+    failed_at: float
+    waiting: int
+
+
+@dataclass(frozen=True, slots=True)
+class Levels:
+    """A queue's size and latency.
+
+    `oldest` is how many seconds its oldest due job has been due, as far as the order of the queue shows that; 0 if no
+    job is due.
+    """
+
+    sizes: Sizes
+    oldest: float
+
+
+@dataclass(frozen=True, slots=True)
+class StoredJob:
+    """A job in its queue, or reserved by a worker. A ready job with `leased_until` has an expired lease.
+
+    `line` says where a waiting job stands in its partition, if the driver was asked for this job alone.
+    """
+
+    envelope: Envelope
+    state: State
+    counters: Counters
+    pushed_at: float
+    due: float | None = None
+    leased_until: float | None = None
+    retry_until: float | None = None
+    history: tuple[Entry, ...] = ()
+    progress: Progress | None = None
+    line: PlaceInLine | None = None
+
+    @property
+    def name(self) -> str:
+        """The registered name."""
+        return self.envelope.name
+
+
+@dataclass(frozen=True, slots=True)
+class FailedJob:
+    """A job that has failed permanently, kept with its body so that it can be retried.
+
+    `position` orders the failed jobs, for pagination.
+    """
+
+    envelope: Envelope
+    error: ErrorRecord
+    counters: Counters
+    pushed_at: float
+    failed_at: float
+    position: int
+    history: tuple[Entry, ...] = ()
+    hook: Hook = Hook.PENDING
+
+    @property
+    def name(self) -> str:
+        """The registered name."""
+        return self.envelope.name
+
+
+@dataclass(frozen=True, slots=True)
+class FailureCause:
+    """The failed jobs that have one cause: see `causes.cause_of`, whose result is the `key`.
+
+    `name` is that of the jobs. Except for `first_at`, the other fields describe the latest failure.
+    """
+
+    key: str
+    name: str
+    count: int
+    first_at: float
+    last_at: float
+    last_id: str
+    error: ErrorRecord
+
+
+@dataclass(frozen=True, slots=True)
+class StoredChain:
+    """A chain that has not ended. `link` (from 1) is the place of the job `job_id`, which waits, runs or has failed.
+
+    `waiting` are the jobs after that one. `catch` is the job that runs if one fails; None once it was pushed.
+    """
+
+    id: str
+    total: int
+    link: int
+    job_id: str
+    created_at: float
+    waiting: tuple[Envelope, ...] = ()
+    catch: Envelope | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBatch:
+    """A batch and its progress. `total` is always the sum of `pending`, `done`, `failed` and `skipped`.
+
+    `callbacks` counts the batch's callbacks that are stored and have not ended. `is_whole` is false while members are
+    still being pushed, or if that push was interrupted.
+    """
+
+    id: str
+    name: str
+    total: int
+    pending: int
+    done: int
+    failed: int
+    skipped: int
+    allow_failures: bool
+    created_at: float
+    cancelled_at: float | None = None
+    finished_at: float | None = None
+    callbacks: int = 0
+    is_whole: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class StoredNote:
+    """A note as it was read (see `pushes.Note`). `age` is the seconds since `at`, by the store's clock."""
+
+    kind: str
+    key: str
+    text: str
+    at: float
+    until: float
+    age: float
+
+
+@dataclass(frozen=True, slots=True)
+class StoredRecord:
+    """The record of a job: its steps, cursors and result, in a `text` that drivers never parse.
+
+    `first_id` is the id that the dispatch returned, `owner` the id of the job's chain or batch. Every claim, write and
+    move replaces `stamp`. An empty `text` means that the job starts from the beginning.
+    """
+
+    job_id: str
+    first_id: str
+    owner: str | None
+    stamp: str
+    text: str = field(repr=False)
+
+    @classmethod
+    def new(cls, envelope: Envelope, stamp: str) -> StoredRecord:
+        """Return the empty record that a job's first claim creates."""
+        return cls(envelope.id, envelope.retried_from or envelope.id, envelope.owner, stamp, "")

@@ -1,0 +1,355 @@
+"""The commands of operators: list, count, cancel and clear jobs, pause and resume queues."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import cache, cached_property
+from typing import Any
+
+import sqlalchemy as sa
+
+from ...driver import PORTION, Clearable, Pausable, validation
+from ...driver.operator_capabilities import ListsAllJobs, MeasuresQueues, Promotable, RemembersEnds
+from ...driver.stored import Levels, Sizes, State, StoredJob
+from ...driver.validation import is_queue_name, queue_name
+from .chains import ends_of_removed
+from .listing import Listing
+from .receipts import EndedJobs
+from .rows import JOB_COLUMNS, job_row
+from .schema import DELAYED, READY, RESERVED, WAITING, ended, jobs, paused
+from .servers.errors import retry_on_conflict
+from .statements import Compiler, Transaction, constant, limited, lowest, padded, parameter, placeholders
+from .workflows import Workflows
+
+_ID = parameter("job_id", sa.String)
+_QUEUE = parameter("queue", sa.String)
+_AFTER = parameter("after", sa.String)
+_OF_QUEUE = jobs.c.queue == _QUEUE
+_ROW = jobs.c.seq == parameter("row_seq", sa.BigInteger)
+
+
+# How many ready jobs are looked at to find the oldest one.
+_LOOKED_AT = 20
+
+# SQLite joins 500 selects at most, and there is one for each queue that is given.
+_MOST_GIVEN = 256
+
+# Each queue that is only repeated to make up a number costs as much as another one.
+_STEP = 8
+
+# Below so many jobs, those of a queue are quicker found by their queue than by their ids.
+_FEW = 1_000
+
+
+class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable, Clearable, Pausable):
+    """The operations behind these commands, each one transaction of bounded size."""
+
+    ended_jobs: EndedJobs
+    workflows: Workflows
+
+    def size(self, queue: str) -> Sizes:
+        """Count the jobs of the queue by their state."""
+        queue_name(queue)
+        with self.reading() as transaction:
+            return Sizes(*transaction.rows(self._operator_statements.sizes, {"queue": queue})[0])
+
+    def levels(self, queue: str, *, upto: int) -> Levels:
+        """Count the jobs of the queue to a bound, and find the oldest due one, all by the index that serves popping."""
+        return self.levels_of([queue], upto=upto)[queue]
+
+    def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
+        """Do the same for several queues, in as few round trips as the server allows."""
+        names = [*map(queue_name, queues)]
+        if len(names) > 1:
+            portions = [names[start : start + _MOST_GIVEN] for start in range(0, len(names), _MOST_GIVEN)]
+            given = [padded("queue", portion, step=_STEP) for portion in portions]
+            steps = [(self._operator_statements.levels_of(len(each)), {**each, "limit": upto}) for each in given]
+        else:
+            steps = [(self._operator_statements.levels, {"queue": name, "limit": upto}) for name in names]
+        return {name: _levels(*found) for rows in self.read_each(steps) for name, *found in rows}
+
+    def ended_at(self, job_id: str) -> float | None:
+        """Return when the job with this id ended, or None."""
+        with self.reading() as transaction:
+            (ended_at,) = transaction.rows(self._operator_statements.ended_at, {"job_id": job_id})[0]
+            return None if ended_at is None else float(ended_at)
+
+    def was_cancelled(self, job_id: str) -> bool:
+        """Whether the id is remembered as that of a cancelled or cleared job."""
+        return bool(self.read_alone(self._operator_statements.was_cancelled, {"job_id": job_id}))
+
+    def queues(self) -> list[str]:
+        """Return the sorted names of all queues that have a job or a pause. Invalid names are left out."""
+        with self.reading() as transaction:
+            if self.dialect.refresh_statistics is not None:
+                transaction.rows(self.dialect.refresh_statistics, {})
+            names = {name for _, name in transaction.rows(self._operator_statements.queues, {})}
+            return sorted(filter(is_queue_name, names))
+
+    def jobs(
+        self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
+    ) -> list[StoredJob]:
+        """Return a page of the queue's jobs by id. `after` is the last id of the previous page."""
+        queue_name(queue)
+        with self.reading() as transaction:
+            _, now, *found = transaction.rows(self._operator_statements.levels, {"queue": queue, "limit": _FEW})[0]
+            sizes = Sizes(*found[:-3])
+            count = {
+                None: sizes.ready + sizes.delayed + sizes.reserved + sizes.waiting,
+                State.READY: sizes.ready,
+                State.DELAYED: sizes.delayed,
+                State.RESERVED: sizes.reserved,
+                State.WAITING: sizes.waiting,
+            }[state]
+            page = {"queue": queue, "after": after or "", "limit": limit, "now": now}
+            rows = transaction.rows(self._operator_statements.pages[state, count < _FEW], page)
+            return [job_row(row).stored_job(now) for row in rows]
+
+    def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
+        """Return a page of the jobs of all queues by id."""
+        with self.reading() as transaction:
+            rows = transaction.rows(self._operator_statements.all_jobs, {"after": after or "", "limit": limit})
+            return [job_row(row).stored_job(now) for now, *row in rows]
+
+    def find(self, job_id: str) -> StoredJob | None:
+        """Return the stored job with this id, or None."""
+        if not self.has_tables():
+            return None
+        with self.reading() as transaction:
+            rows = transaction.rows(self._operator_statements.find, {"job_id": job_id})
+            if not rows:
+                return None
+            job = job_row(rows[0]).stored_job(self.present(transaction))
+            return replace(job, line=self.partitions.line(transaction, job_id)) if job.state is State.WAITING else job
+
+    @retry_on_conflict
+    def cancel(self, job_id: str) -> bool:
+        """Remove a waiting job, and return whether it was there. A reserved job stays."""
+        with self.writing() as transaction:
+            return self.remove_waiting(transaction, [job_id])[0]
+
+    def remove_waiting(self, transaction: Transaction, job_ids: Sequence[str]) -> list[bool]:
+        """Remove waiting jobs within a transaction, and return which of them were there."""
+        gone: dict[str, Sequence[Any]] = {}
+        # Sorted, because two transactions that remove the same jobs in different orders would deadlock.
+        for job_id in sorted(set(job_ids)):
+            row = {"job_id": job_id, "settlement": None}
+            found = transaction.rows(self._operator_statements.cancellable, row)
+            if found and transaction.run(self._operator_statements.note_cancelled, row):
+                self.bookings.release(transaction, job_id)
+                transaction.run(self._operator_statements.cancel, row)
+                gone[job_id] = found[0]
+        self.workflows.handle_ends(transaction, ends_of_removed([tuple(row) for row in gone.values()]))
+        return [job_id in gone for job_id in job_ids]
+
+    @retry_on_conflict
+    def promote(self, job_id: str) -> bool:
+        """Make a delayed job due now, and return whether it was delayed."""
+        with self.writing() as transaction:
+            queues = transaction.rows(self._operator_statements.delayed, {"job_id": job_id})
+            if queues:
+                transaction.run(self._operator_statements.promote, {"job_id": job_id})
+                self.notifier.wake_after_commit(transaction, [str(queue) for (queue,) in queues])
+            return bool(queues)
+
+    @retry_on_conflict
+    def clear(self, queue: str, *, limit: int = PORTION) -> int:
+        """Remove up to `limit` waiting jobs, and return how many."""
+        queue_name(queue)
+        with self.writing() as transaction:
+            portion = {"queue": queue, "limit": min(limit, PORTION)}
+            # Jobs that wait in partitions come first, so that none of them takes the place of a removed one.
+            found = transaction.rows(self._operator_statements.waiting, portion)
+            found = found or transaction.rows(self._operator_statements.clearable, portion)
+            found = found or transaction.rows(self._operator_statements.abandoned, portion)
+            if not found:
+                return 0
+            rows = [{"row_seq": seq, "settlement": None} for seq, *_ in found]
+            transaction.run_many(self._operator_statements.note_cleared, rows)
+            self.bookings.release(transaction, *[job_id for _, job_id, *_ in found])
+            self.ended_jobs.prune(transaction, len(rows))
+            cleared = transaction.run_many(self._operator_statements.remove, rows)
+            self.workflows.handle_ends(transaction, ends_of_removed([row[1:] for row in found]))
+            return cleared
+
+    @retry_on_conflict
+    def pause(self, queue: str, *, seconds: float | None = None) -> None:
+        """Give out no jobs of the queue, for so many seconds or until `resume`."""
+        queue_name(queue)
+        lasting = None if seconds is None else validation.seconds(seconds, what="seconds")
+        with self.writing() as transaction:
+            transaction.run(self._operator_statements.resume, {"queue": queue})
+            transaction.run(self._operator_statements.pause, {"queue": queue, "seconds": lasting})
+
+    @retry_on_conflict
+    def resume(self, queue: str) -> bool:
+        """End the pause of the queue. Return whether it was paused."""
+        queue_name(queue)
+        with self.writing() as transaction:
+            was_paused = bool(transaction.rows(self._operator_statements.is_paused, {"queue": queue}))
+            transaction.run(self._operator_statements.resume, {"queue": queue})
+            self.notifier.wake_after_commit(transaction, [queue])
+            return was_paused
+
+    def paused(self) -> Mapping[str, float | None]:
+        """Return the paused queues, each with the time at which its pause ends, or None."""
+        with self.reading() as transaction:
+            return dict(transaction.rows(self._operator_statements.paused, {}))
+
+    @cached_property
+    def _operator_statements(self) -> _OperatorStatements:
+        return _OperatorStatements(self.compile, self.ended_jobs)
+
+
+class _OperatorStatements:
+    def __init__(self, compile_: Compiler, ended_jobs: EndedJobs) -> None:
+        for_update = compile_.dialect.for_update
+        is_in_force = sa.or_(paused.c.until.is_(None), paused.c.until > compile_.now)
+        ties = (jobs.c.id, jobs.c.ties, jobs.c.retried_from)
+        is_over = jobs.c.at <= compile_.now
+        is_waiting = (jobs.c.id == _ID, sa.or_(jobs.c.state != constant(RESERVED), is_over))
+        self.cancellable = compile_(for_update(sa.select(*ties).where(*is_waiting)))
+        of_queue = sa.select(jobs.c.seq, *ties).where(_OF_QUEUE)
+        is_in_queue = jobs.c.state.in_([constant(READY), constant(DELAYED)])
+        self.sizes = compile_(sa.select(*_sizes(compile_)))
+        # The end of a mere reservation has no time until which the id is remembered.
+        of_job = (ended.c.id == _ID, ended.c.until > constant(0))
+        self.ended_at = compile_(sa.select(sa.func.max(ended.c.at)).where(*of_job))
+        is_cancelled = (ended.c.id == _ID, ended.c.settlement.is_(None), ended.c.until > compile_.now)
+        self.was_cancelled = compile_(sa.select(constant(1)).where(*is_cancelled))
+        self.levels = compile_(_measured(compile_, _QUEUE))
+        self.levels_of = cache(lambda amount: compile_(_measured_each(compile_, amount)))
+        used = [_walk()] if compile_.dialect.knows_subquery_bounds else _distinct_queues()
+        self.queues = compile_(
+            sa.union(*used, sa.select(constant(READY), paused.c.queue).where(paused.c.queue > _NO_NAME, is_in_force))
+        )
+        by_id = compile_.dialect.by_index(sa.select(compile_.now, *JOB_COLUMNS), jobs, "uq_flask_jobs_id")
+        self.all_jobs = compile_(limited(by_id.where(jobs.c.id > _AFTER).order_by(jobs.c.id)))
+        self.pages = {
+            (state, are_few): compile_(_page(state, are_few=are_few))
+            for state in (None, *State)
+            for are_few in (True, False)
+        }
+        self.find = compile_(sa.select(*JOB_COLUMNS).where(jobs.c.id == _ID))
+        self.note_cancelled = ended_jobs.insert_end(*is_waiting)
+        self.cancel = compile_(sa.delete(jobs).where(*is_waiting))
+        is_delayed = (jobs.c.id == _ID, jobs.c.state == constant(DELAYED), jobs.c.at > compile_.now)
+        self.delayed = compile_(for_update(sa.select(jobs.c.queue).where(*is_delayed)))
+        self.promote = compile_(sa.update(jobs).where(*is_delayed).values(at=compile_.now))
+        self.waiting = compile_(for_update(limited(of_queue.where(jobs.c.state == constant(WAITING)))))
+        self.clearable = compile_(for_update(limited(of_queue.where(is_in_queue))))
+        has_expired = (_OF_QUEUE, jobs.c.state == constant(RESERVED), is_over)
+        self.abandoned = compile_(for_update(limited(sa.select(jobs.c.seq, *ties).where(*has_expired))))
+        self.note_cleared = ended_jobs.insert_end(_ROW)
+        self.remove = compile_(sa.delete(jobs).where(_ROW))
+        self.paused = compile_(sa.select(paused.c.queue, paused.c.until).where(is_in_force))
+        self.is_paused = compile_(sa.select(paused.c.queue).where(paused.c.queue == _QUEUE, is_in_force))
+        self.resume = compile_(sa.delete(paused).where(paused.c.queue == _QUEUE))
+        until = compile_.now + parameter("seconds", sa.Double)
+        self.pause = compile_(
+            compile_.dialect.insert_new(
+                paused, ["queue", "until"], sa.select(_QUEUE, until).where(sa.true()), unique=paused.c.queue
+            )
+        )
+
+
+_NO_NAME = sa.literal_column("''", sa.String)
+
+
+def _distinct_queues() -> Sequence[sa.Select[Any]]:
+    """Select the queues with jobs, by state, for a server that finds different values by steps through the index.
+
+    MariaDB takes such steps without fresh statistics only if both columns have a condition.
+    """
+    found = sa.select(jobs.c.state, jobs.c.queue).distinct().where(jobs.c.queue > _NO_NAME)
+    return [found.where(jobs.c.state == constant(state)) for state in (READY, DELAYED, RESERVED, WAITING)]
+
+
+def _walk() -> sa.Select[Any]:
+    """Select the queues with jobs, by state, each in one step through the index, however many jobs it has."""
+    start = sa.select(constant(READY).label("state"), _NO_NAME.label("queue"))
+    walk = start.cte("walk", recursive=True)
+    following = lowest(jobs.c.queue, jobs.c.state == walk.c.state, jobs.c.queue > walk.c.queue)
+    # After the last name of a state comes the first one of the next state.
+    is_over = walk.c.queue.is_(None)
+    step = sa.select(
+        sa.case((is_over, walk.c.state + constant(1)), else_=walk.c.state),
+        # NULLIF gives PostgreSQL the type text. With a CAST, SQLite would find a name stored as a BLOB again forever.
+        sa.case((is_over, _NO_NAME), else_=sa.func.nullif(following, _NO_NAME)),
+    ).where(sa.or_(walk.c.state < constant(WAITING), walk.c.queue.is_not(None)))
+    walk = walk.union_all(step)
+    return sa.select(walk.c.state, walk.c.queue).where(walk.c.queue > _NO_NAME)
+
+
+def _measured_each(compile_: Compiler, amount: int) -> sa.Select[Any] | sa.CompoundSelect[Any]:
+    """Select what `_levels` needs for each of several queues."""
+    names = placeholders("queue", amount, sa.String)
+    if not compile_.dialect.knows_subquery_bounds:
+        return sa.union_all(*(_measured(compile_, name) for name in names))
+    return _measured(compile_, sa.union(*(sa.select(name.label("queue")) for name in names)).cte("given").c.queue)
+
+
+def _measured(compile_: Compiler, queue: sa.ColumnElement[str]) -> sa.Select[Any]:
+    """Select what `_levels` needs, for a queue or for each one of a table."""
+    return sa.select(queue, compile_.now, *_sizes(compile_, queue, is_bounded=True), *_due_since(compile_, queue))
+
+
+def _levels(now: float, *found: Any) -> Levels:
+    sizes, since = found[:-3], [instant for instant in found[-3:] if instant is not None]
+    return Levels(Sizes(*sizes), max(0.0, now - min(since, default=now)))
+
+
+def _sizes(
+    compile_: Compiler, queue: sa.ColumnElement[str] = _QUEUE, *, is_bounded: bool = False
+) -> Sequence[sa.ColumnElement[Any]]:
+    """Return the number of jobs in each state; `is_bounded`: none above the parameter `limit` for each condition."""
+
+    def count(*of: sa.ColumnElement[bool]) -> sa.ScalarSelect[Any]:
+        if is_bounded:
+            first = limited(_of(queue, jobs.c.seq).where(*of)).subquery()
+            return sa.select(sa.func.count()).select_from(first).scalar_subquery()
+        return sa.select(sa.func.count()).select_from(jobs).where(_OF_QUEUE, *of).scalar_subquery()
+
+    is_delayed, is_reserved = (jobs.c.state == constant(state) for state in (DELAYED, RESERVED))
+    is_over = jobs.c.at <= compile_.now
+    return [
+        count(jobs.c.state == constant(READY)) + count(is_delayed, is_over) + count(is_reserved, is_over),
+        count(is_delayed, jobs.c.at > compile_.now),
+        count(is_reserved, jobs.c.at > compile_.now),
+        count(jobs.c.state == constant(WAITING)),
+    ]
+
+
+def _of(queue: sa.ColumnElement[str], column: sa.ColumnElement[Any]) -> sa.Select[Any]:
+    """Select a column of the jobs of a queue. The queue may be named by a table of the outer query."""
+    return sa.select(column).where(jobs.c.queue == queue).correlate_except(jobs)
+
+
+def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.ColumnElement[Any]]:
+    """Return when the first ready jobs were pushed, and when the first delay and lease ended. Each may be NULL."""
+    next_ready = _of(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
+    # Jobs at the head of the queue may be younger than those behind them.
+    first = next_ready.order_by(jobs.c.at, jobs.c.seq).limit(constant(_LOOKED_AT)).offset(constant(0)).subquery()
+    has_ended = (jobs.c.queue == queue, jobs.c.at <= compile_.now)
+    return [
+        sa.select(sa.func.min(first.c.pushed_at)).scalar_subquery(),
+        *(lowest(jobs.c.at, *has_ended, jobs.c.state == constant(state)) for state in (DELAYED, RESERVED)),
+    ]
+
+
+def _page(state: State | None, *, are_few: bool) -> sa.Select[Any]:
+    """Select the jobs of a queue by id. A few are found by their queue and sorted, many among all jobs by id."""
+    now, is_over = parameter("now", sa.Double), jobs.c.at <= parameter("now", sa.Double)
+    states, conditions = {
+        None: ((READY, DELAYED, RESERVED, WAITING), ()),
+        # `at` is never above 0 for ready jobs; else it is the end of the delay or lease.
+        State.READY: ((READY, DELAYED, RESERVED), (is_over,)),
+        State.DELAYED: ((DELAYED,), (jobs.c.at > now,)),
+        State.RESERVED: ((RESERVED,), (jobs.c.at > now,)),
+        State.WAITING: ((WAITING,), ()),
+    }[state]
+    # No index has the sum.
+    found = jobs.c.state if are_few else jobs.c.state + constant(0)
+    page = sa.select(*JOB_COLUMNS).where(_OF_QUEUE, found.in_(map(constant, states)), jobs.c.id > _AFTER, *conditions)
+    return limited(page.order_by(jobs.c.id))

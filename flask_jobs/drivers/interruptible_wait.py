@@ -1,0 +1,59 @@
+"""Waits for data from a server, until a signal arrives."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from typing import Any
+
+from .._internal.portability import can_poll, wait_readable
+
+WOKEN, UNWOKEN = 0.5, 0.1
+"""Longest wait in seconds: where signals interrupt the wait, and where they do not."""
+
+
+class InterruptibleWait:
+    """Lets signals interrupt a wait for a socket. Use as a context manager.
+
+    Works in the main thread, for signals with a handler. In other threads, without `select.poll`, and if other code
+    has set a wakeup file descriptor, each wait ends after `UNWOKEN` seconds at the latest.
+    """
+
+    def __init__(self) -> None:
+        self._pipe: tuple[int, int] | None = None
+
+    def __enter__(self) -> InterruptibleWait:
+        if threading.current_thread() is not threading.main_thread() or not can_poll():
+            return self
+        reading, writing = os.pipe()
+        os.set_blocking(reading, False)
+        os.set_blocking(writing, False)
+        self._pipe = reading, writing
+        if (other := signal.set_wakeup_fd(writing, warn_on_full_buffer=False)) != -1:
+            signal.set_wakeup_fd(other)
+            self._close()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        if self._pipe is not None:
+            signal.set_wakeup_fd(-1)
+            self._close()
+
+    def wait(self, socket: Any, limit: float) -> bool:
+        """Wait for at most `limit` seconds. Returns whether the socket has data."""
+        descriptors = [socket if isinstance(socket, int) else socket.fileno()]
+        if self._pipe is not None:
+            descriptors.append(self._pipe[0])
+        longest = UNWOKEN if self._pipe is None else WOKEN
+        # At least a millisecond, because a limit of 0 would make the caller a busy loop.
+        woken = wait_readable(descriptors, max(0.001, min(limit, longest)))
+        if self._pipe is not None and self._pipe[0] in woken:
+            os.read(self._pipe[0], 4_096)
+            woken.remove(self._pipe[0])
+        return bool(woken)
+
+    def _close(self) -> None:
+        for descriptor in self._pipe or ():
+            os.close(descriptor)
+        self._pipe = None

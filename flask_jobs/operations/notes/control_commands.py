@@ -1,0 +1,183 @@
+"""Remote control: commands to pause, resume, shut down or restart workers, and requests to stop a job.
+
+A command is a note that expires after a minute; a stop request lasts until its job has ended. Supervisors poll for
+both every two seconds.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
+from ...driver.operator_capabilities import Promotable
+from ...driver.stored import State, StoredJob, StoredNote
+from ...errors import InvalidArgument
+from ...execution.stop_requests import KEY_PREFIX, StopRequest
+from .audit_log import Action, record_action
+from .heartbeats import SupervisorReport, WorkerReport, read_heartbeats
+from .kinds import CONTROL_COMMANDS, NoteStore
+
+_MAX_COMMANDS = 1_000
+
+# Keys of commands are ``SUPERVISOR/all`` or ``SUPERVISOR/PID``.
+EVERY_SUPERVISOR = "*"
+"""The broadcast address."""
+
+
+class ControlCommand(Enum):
+    """A command for workers."""
+
+    PAUSE = "pause"
+    """Take no jobs."""
+    RESUME = "resume"
+    """Take jobs again."""
+    LEAVE = "leave"
+    """Shut down after the current job."""
+    RESTART = "restart"
+    """Shut down all running workers after their current jobs (`flask jobs restart`)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReceivedCommand:
+    """A command for a supervisor, or for its worker with this `pid`.
+
+    `id` is unique per command, `supervisor` is a heartbeat key or `EVERY_SUPERVISOR`, and `age` is in seconds.
+    """
+
+    id: tuple[str, float]
+    supervisor: str
+    command: ControlCommand
+    pid: int | None
+    by: str
+    age: float
+
+
+@dataclass(frozen=True, slots=True)
+class Commands:
+    """The pending worker commands, oldest first, and the stop requests by job id."""
+
+    workers: Sequence[ReceivedCommand] = ()
+    stops: Mapping[str, StopRequest] = field(default_factory=dict)
+
+    def stop_of(self, job: StoredJob) -> StopRequest | None:
+        """Return the stop request for this job, or None."""
+        stop = self.stops.get(job.envelope.id)
+        return stop if stop is not None and stop.applies_to(job) else None
+
+
+@dataclass(frozen=True, slots=True)
+class ChosenWorkers:
+    """All workers of a supervisor, or one of them."""
+
+    supervisor: SupervisorReport
+    worker: WorkerReport | None = None
+
+    def __str__(self) -> str:
+        """Describe the workers."""
+        if self.worker is None:
+            return f"the workers of supervisor {self.supervisor.pid} on {self.supervisor.host}"
+        return f"worker {self.worker.pid} on {self.supervisor.host}"
+
+
+def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
+    """Return the live workers that match a host, `--name`, pid or ``host:pid``, or raise `InvalidArgument`."""
+    live = [report for report in read_heartbeats(driver) if not report.is_silent]
+    host, _, pid = text.rpartition(":")
+    chosen = [ChosenWorkers(report) for report in live if text in (report.host, report.name)]
+    for report in live if not chosen else ():
+        if host in ("", report.host):
+            chosen += [ChosenWorkers(report)] if pid == str(report.pid) else []
+            chosen += [ChosenWorkers(report, worker) for worker in report.workers if pid == str(worker.pid)]
+    if not chosen:
+        raise InvalidArgument(
+            f"No worker is named {text!r}. Pass a host, a worker name, or a pid, as `flask jobs workers` shows them."
+        )
+    if host == "" and pid.isdecimal() and len({each.supervisor.host for each in chosen}) > 1:
+        hosts = ", ".join(f"{each.supervisor.host}:{pid}" for each in chosen)
+        raise InvalidArgument(f"Several hosts have a worker {text}: give one of {hosts}.")
+    return chosen
+
+
+def send_command(
+    driver: KeepsNotes, chosen: Sequence[ChosenWorkers], command: ControlCommand, *, by: str, why: str = ""
+) -> None:
+    """Send a command. A single worker that shuts down is replaced; a supervisor exits with all its workers."""
+    text = json.dumps({"order": command.value, "by": by})
+    driver.write_notes([CONTROL_COMMANDS.note(_address(each), text) for each in chosen])
+    for each in chosen:
+        record_action(driver, Action(by, command.value, str(each), why=why))
+
+
+def broadcast_restart(driver: Driver, *, by: str) -> None:
+    """Ask all running supervisors to exit gracefully. They see this sooner than `worker.stopping.request_restart`."""
+    text = json.dumps({"order": ControlCommand.RESTART.value, "by": by})
+    NoteStore(driver).write_if_possible(CONTROL_COMMANDS, {f"{EVERY_SUPERVISOR}/all": text})
+
+
+def read_commands(driver: Driver) -> Commands:
+    """Read all pending commands."""
+    notes = NoteStore(driver).newest(CONTROL_COMMANDS, limit=_MAX_COMMANDS)
+    stops = [stop for note in notes if (stop := StopRequest.parse(note)) is not None]
+    workers = [command for note in notes if (command := _received(note)) is not None]
+    return Commands(workers[::-1], {stop.job_id: stop for stop in stops})
+
+
+def request_stops(driver: KeepsNotes, jobs: Sequence[StoredJob], *, by: str) -> None:
+    """Store requests to stop these jobs."""
+    if jobs:
+        driver.write_notes([StopRequest(job.envelope.id, by, job.pushed_at).to_note() for job in jobs])
+    if isinstance(driver, Promotable):
+        # After the write, and for running jobs too: a worker may just have released one with a long backoff.
+        for job in jobs:
+            driver.promote(job.envelope.id)
+
+
+def find_stopped_jobs(driver: Driver, commands: Commands) -> dict[str, StoredJob]:
+    """Return by id the jobs that have a stop request and have not ended."""
+    found = map(driver.find_in_store, commands.stops) if isinstance(driver, Inspectable) else ()
+    return {job.envelope.id: job for job in found if job is not None and commands.stop_of(job)}
+
+
+def follow_up_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, ended: Collection[str]) -> None:
+    """Make stopped jobs due, so that a worker fails them now, and delete the requests for the `ended` job ids."""
+    for job in jobs:
+        if job.state is State.DELAYED and isinstance(driver, Promotable):
+            driver.promote(job.envelope.id)
+    if ended:
+        driver.delete_notes(CONTROL_COMMANDS.name, [KEY_PREFIX + job_id for job_id in ended])
+
+
+class StopOutcome(Enum):
+    """The result of a stop request."""
+
+    STOPPED = "stopped"
+    ENDED = "ended"
+    """The attempt succeeded or failed before it could be stopped."""
+    RUNNING = "running"
+
+
+def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
+    """Return the result of a stop request."""
+    if driver.find_in_store(job_id) is not None:
+        return StopOutcome.RUNNING
+    failed = driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None
+    was_stopped = failed is not None and failed.error.type.endswith(".JobStopped")
+    return StopOutcome.STOPPED if was_stopped else StopOutcome.ENDED
+
+
+def _address(chosen: ChosenWorkers) -> str:
+    pid = "all" if chosen.worker is None else chosen.worker.pid
+    return f"{chosen.supervisor.key}/{pid}"
+
+
+def _received(note: StoredNote) -> ReceivedCommand | None:
+    """Parse a worker command. Return None for stop requests and unknown commands."""
+    try:
+        values, (supervisor, _, pid) = json.loads(note.text), note.key.rpartition("/")
+        command, pid_ = ControlCommand(values["order"]), None if pid == "all" else int(pid)
+        return ReceivedCommand((note.key, note.at), supervisor, command, pid_, str(values["by"]), note.age)
+    except (ValueError, KeyError, TypeError):
+        return None

@@ -1,0 +1,233 @@
+"""A sample of recently finished jobs. Many jobs share one note, which keeps recording cheap."""
+
+from __future__ import annotations
+
+import heapq
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+
+from ... import clock
+from ...driver import Driver
+from ...driver.envelope import At
+from ...driver.notes import LONGEST_NOTE, Note
+from ...driver.operator_capabilities import RemembersEnds
+from ...driver.stored import StoredNote
+from ...execution.attempt_log import DONE, SKIPPED, EndedAttempt
+from .kinds import FINISHED_BODIES, FINISHED_JOBS, NoteStore
+
+MAX_FINISHED = 10_000
+"""The maximum number of finished jobs per connection, across all supervisors."""
+
+
+_JOBS_PER_NOTE, _SECONDS_PER_NOTE = 150, 60.0
+
+# Page sizes, in notes.
+_READ_AT_ONCE, _BODIES_AT_ONCE = 20, 100
+
+# Tolerance between the timestamps of a job and its body, in seconds.
+_ROUNDING = 0.001
+
+
+@dataclass(frozen=True, slots=True)
+class EndedJob:
+    """A job that finished without an error. `outcome` is "done" or "skipped".
+
+    Timestamps use the store's clock; `due_at` is 0 if unknown. `host` and `seconds` describe the last attempt.
+    """
+
+    id: str
+    name: str
+    queue: str
+    outcome: str
+    attempts: int
+    due_at: float
+    started_at: float
+    seconds: float
+    host: str
+
+    @property
+    def ended_at(self) -> float:
+        """When the last attempt ended."""
+        return self.started_at + self.seconds
+
+    @property
+    def waited(self) -> float | None:
+        """The queue latency of the last attempt in seconds, or None if unknown."""
+        return max(0.0, self.started_at - self.due_at) if self.due_at else None
+
+
+class FinishedNotes:
+    """Samples one supervisor's finished jobs and packs them into notes.
+
+    A token bucket holds `most / 2` jobs and refills over `keep` seconds, so no more than `most` are ever stored.
+    """
+
+    def __init__(self, source: str, *, host: str, keep: float, keep_fields: bool = False) -> None:
+        self._source = source
+        self._host = host
+        self._keep = keep
+        self._keep_fields = keep_fields
+        self._number = 0
+        # JSON fragments of the current note, and its number of jobs.
+        self._parts: list[str] = []
+        self._size = 0
+        self._first = self._last = 0.0
+        self.most = MAX_FINISHED
+        self._room = self.most / 2
+        self._refilled_at = clock.monotonic()
+        # Jobs per name in the current note.
+        self._names: Counter[str] = Counter()
+
+    def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
+        """Return the notes to write, if some of these attempts have finished their jobs."""
+        now = clock.monotonic()
+        refill = (now - self._refilled_at) * self.most / 2 / self._keep
+        self._room, self._refilled_at = min(self._room + refill, self.most / 2), now
+        if self._room < 1:
+            return []
+        finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]
+        chosen = sample_jobs(finished, int(self._room), self._names)
+        self._room -= len(chosen)
+        notes: list[Note] = []
+        while chosen:
+            count = self._add(chosen)
+            notes.append(self._note())
+            notes += self._bodies(chosen[:count])
+            chosen = chosen[count:]
+        return notes
+
+    @property
+    def _key(self) -> str:
+        return f"{self._source}:{self._number}"
+
+    def _add(self, chosen: Sequence[EndedAttempt]) -> int:
+        """Add as many jobs as fit and return their number. Starts a new note if the current one is full or old."""
+        first = _ended_at(chosen[0])
+        if self._size >= _JOBS_PER_NOTE or (self._size and first - self._first > _SECONDS_PER_NOTE):
+            self._number, self._size = self._number + 1, 0
+            self._parts.clear()
+            self._names.clear()
+        if not self._size:
+            self._first = self._last = first
+        fitting = chosen[: _JOBS_PER_NOTE - self._size]
+        self._size += len(fitting)
+        self._last = max(self._last, *map(_ended_at, fitting))
+        self._names.update(attempt.name for attempt in fitting)
+        # Integers, because formatting floats would dominate the cost.
+        rows = [
+            (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
+            for attempt in fitting
+        ]
+        self._parts.append(json.dumps(rows)[1:-1])
+        return len(fitting)
+
+    def _note(self) -> Note:
+        text = f'{{"host": {json.dumps(self._host)}, "jobs": [{", ".join(self._parts)}]}}'
+        return Note(FINISHED_JOBS.name, self._key, text, self._keep, At(self._last))
+
+    def _bodies(self, chosen: Sequence[EndedAttempt]) -> Iterator[Note]:
+        for attempt in chosen if self._keep_fields else ():
+            if attempt.body and len(text := json.dumps(attempt.body)) <= LONGEST_NOTE:
+                yield Note(FINISHED_BODIES.name, attempt.id, text, self._keep, At(_ended_at(attempt)))
+
+
+_SECONDS = attrgetter("seconds")
+
+
+def _ended_at(attempt: EndedAttempt) -> float:
+    return attempt.started + attempt.seconds
+
+
+def sample_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]) -> Sequence[EndedAttempt]:
+    """Return up to `room` jobs, preferring the slowest of each name, and names that are rare in `known`."""
+    if len(finished) <= room:
+        return finished
+    by_name: defaultdict[str, list[EndedAttempt]] = defaultdict(list)
+    for attempt in finished:
+        by_name[attempt.name].append(attempt)
+    ranked = [
+        (known[name] + rank, -attempt.seconds, attempt.id, attempt)
+        for name, attempts in by_name.items()
+        for rank, attempt in enumerate(heapq.nlargest(room, attempts, key=_SECONDS))
+    ]
+    return [attempt for *_, attempt in heapq.nsmallest(room, ranked)]
+
+
+def finished_jobs(
+    driver: Driver, *, queue: str | None = None, name: str | None = None, after: EndedJob | None = None
+) -> Iterator[EndedJob]:
+    """Yield finished jobs lazily, newest first. `after` is the last job of the previous page."""
+    waiting: list[tuple[float, str, EndedJob]] = []
+    # A note's instant is that of its last job.
+    before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
+    for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE, before=before):
+        # All jobs of this note and the next ones ended at `note.at` or before.
+        while waiting and -waiting[0][0] >= note.at:
+            yield heapq.heappop(waiting)[-1]
+        for job in _parse(note):
+            is_later = after is None or _order(job) > _order(after)
+            if is_later and queue in (None, job.queue) and name in (None, job.name):
+                heapq.heappush(waiting, (*_order(job), job))
+    while waiting:
+        yield heapq.heappop(waiting)[-1]
+
+
+def _order(job: EndedJob) -> tuple[float, str]:
+    return -job.ended_at, job.id
+
+
+def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
+    """Return the finished job with this id, if it is kept."""
+    notes = NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE)
+    found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
+    return next(found, None)
+
+
+def ended_at(driver: Driver, job_id: str) -> float | None:
+    """Return when a job ended, or None if the store no longer remembers its id."""
+    return driver.ended_at(job_id) if isinstance(driver, RemembersEnds) else None
+
+
+def finished_body(driver: Driver, job_id: str) -> str | None:
+    """Return the signed body of a finished job, if the connection keeps the fields of jobs (`keep_fields`)."""
+    note = NoteStore(driver).find(FINISHED_BODIES, job_id)
+    return None if note is None else str(json.loads(note.text))
+
+
+class FinishedBodies:
+    """Streams the signed bodies of finished jobs. Look them up newest first."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._notes: Iterator[StoredNote] | None = None
+        self._read_until = float("inf")
+        # Bodies read ahead, newest first.
+        self._bodies: dict[str, StoredNote] = {}
+
+    def of(self, job: EndedJob) -> str:
+        """Return the job's body, or an empty string."""
+        if self._notes is None:
+            before = job.ended_at + _ROUNDING, ""
+            self._notes = NoteStore(self._driver).scan(FINISHED_BODIES, page_size=_BODIES_AT_ONCE, before=before)
+        while self._read_until >= job.ended_at - _ROUNDING:
+            if (note := next(self._notes, None)) is None:
+                break
+            self._bodies[note.key], self._read_until = note, note.at
+        found = self._bodies.get(job.id)
+        while self._bodies and (first := next(iter(self._bodies.values()))).at > job.ended_at + _ROUNDING:
+            del self._bodies[first.key]
+        return "" if found is None else str(json.loads(found.text))
+
+
+def _parse(note: StoredNote) -> Iterator[EndedJob]:
+    """Yield a note's jobs, or nothing if its format is unknown."""
+    try:
+        document = json.loads(note.text)
+        for job_id, name, queue, outcome, attempts, *microseconds in document["jobs"]:
+            due_at, started_at, seconds = (number / 1e6 for number in microseconds[:3])
+            yield EndedJob(job_id, name, queue, outcome, attempts, due_at, started_at, seconds, document["host"])
+    except (ValueError, KeyError, TypeError):
+        return

@@ -1,0 +1,366 @@
+"""Heartbeats: each supervisor's periodic report on its workers, and expiring marks on the queues being served."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from ... import clock
+from ..._internal.threads import PeriodicThread, RunsPeriodically
+from ...driver import Driver, KeepsNotes
+from ...driver.locks import Store, Tally
+from ...driver.notes import LONGEST_NOTE
+from ...driver.stored import StoredNote
+from ...errors import ConnectionLost, StoreRefused
+from ..findings import Finding
+from ..formatting import duration
+from .kinds import HEARTBEATS, NoteStore
+
+SILENT_AFTER = 45.0
+"""Seconds without a heartbeat after which a supervisor is presumed dead."""
+
+OLD_CODE_AFTER = 600.0
+"""Seconds for which workers may run older code than others, as during a deploy."""
+
+MANY_DEATHS, DEATHS_WITHIN = 3, 600.0
+"""This many worker deaths on one host within this many seconds raise an alert."""
+
+LONG_RUN = 60.0
+"""Seconds after which a job may be unusually long."""
+
+
+# Seconds between heartbeats, and between checks for changed workers.
+_REPORT_EVERY, _LOOK_EVERY = 10.0, 1.0
+
+
+READ_REPORTS = 1_000
+"""The maximum number of heartbeats read."""
+
+MARK_SECONDS = 60.0
+"""How long a queue counts as served, at most, after its last worker was killed."""
+
+# Seconds between marks.
+_MARK_EVERY = MARK_SECONDS / 4
+
+# Tolerance for a counter's expiry, which a store may recompute. Successive counters are `MARK_SECONDS` apart.
+_SAME_END = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class RunningJob:
+    """A job that a worker runs, and for how many seconds. `limit` is its time limit in seconds, 0 for none."""
+
+    id: str
+    name: str
+    queue: str
+    attempt: int
+    seconds: float
+    limit: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerReport:
+    """A worker process. `is_ready` is false during startup; `is_stopping` is true during graceful shutdown.
+
+    `memory` is its resident size in bytes and `done` its job count, or None if not reported.
+    """
+
+    number: int
+    pid: int
+    is_ready: bool = True
+    jobs: tuple[RunningJob, ...] = ()
+    is_paused: bool = False
+    memory: int | None = None
+    done: int | None = None
+    is_stopping: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerDeath:
+    """An unexpected exit of a worker process."""
+
+    cause: str
+    seconds_ago: float
+
+
+@dataclass(frozen=True, slots=True)
+class SupervisorReport:
+    """The heartbeat of one `flask jobs work`. Its durations were measured `seconds_ago`.
+
+    `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales.
+    """
+
+    host: str
+    pid: int
+    queues: tuple[str, ...]
+    up_seconds: float
+    name: str | None = None
+    version: str | None = None
+    is_paused: bool = False
+    workers: tuple[WorkerReport, ...] = ()
+    deaths: tuple[WorkerDeath, ...] = ()
+    most_workers: int | None = None
+    seconds_ago: float = 0.0
+
+    @property
+    def key(self) -> str:
+        """The key of the supervisor's heartbeat."""
+        return supervisor_key(self.host, self.pid)
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the supervisor has missed several heartbeats."""
+        return self.seconds_ago > SILENT_AFTER
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether all workers are shutting down, and some still have a job to finish."""
+        return all(worker.is_stopping for worker in self.workers) and any(worker.jobs for worker in self.workers)
+
+    @property
+    def started_ago(self) -> float:
+        """Seconds since the supervisor started."""
+        return self.up_seconds + self.seconds_ago
+
+
+class SupervisorHeartbeat(RunsPeriodically):
+    """Writes a heartbeat every ten seconds and whenever the workers change, and deletes it on exit."""
+
+    def __init__(self, driver: KeepsNotes, report: Callable[[], SupervisorReport]) -> None:
+        self._driver = driver
+        self._report = report
+        self._key = ""
+        self._written: object = None
+        self._written_at = float("-inf")
+        self._thread = PeriodicThread(
+            self._write_if_due,
+            every=_LOOK_EVERY,
+            name="supervisor-heartbeat",
+            problem="Could not write the heartbeat",
+            at_once=True,
+            at_end=self._delete,
+        )
+
+    def _write_if_due(self) -> None:
+        report, now = self._report(), clock.monotonic()
+        states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
+        # Report the end of a long job promptly, because `status` alerts on it.
+        long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
+        changing = (report.is_paused, len(report.deaths), states, long)
+        if changing == self._written and now - self._written_at < _REPORT_EVERY:
+            return
+        # A failed write is retried at the normal interval, because an outage may last.
+        self._written, self._written_at = changing, now
+        if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
+            self._key = report.key
+
+    def _delete(self) -> None:
+        if self._key:
+            self._driver.delete_notes(HEARTBEATS.name, [self._key])
+
+
+def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
+    """Return the latest heartbeat of every supervisor, sorted by host."""
+    notes = NoteStore.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
+    reports = [report for note in notes if (report := _parse(note)) is not None]
+    return sorted(reports, key=lambda report: (report.host, report.pid))
+
+
+def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float) -> Iterator[Finding]:
+    """Yield alerts for silent hosts, crashing workers and outdated code. `retry_after` is the lease in seconds."""
+    live = [report for report in reports if not report.is_silent]
+    for report in sorted(reports, key=lambda report: -report.seconds_ago):
+        if report.is_silent and not any(_replaces(other, report) for other in live):
+            yield _silence(report, retry_after)
+    for host in dict.fromkeys(report.host for report in reports):
+        deaths = [
+            (death.seconds_ago + report.seconds_ago, death.cause)
+            for report in reports
+            for death in report.deaths
+            if report.host == host and death.seconds_ago + report.seconds_ago <= DEATHS_WITHIN
+        ]
+        if len(deaths) >= MANY_DEATHS:
+            problem = (
+                f"Workers on {host} have crashed {len(deaths)} times in ten minutes. The last one {min(deaths)[1]}."
+            )
+            advice = "Check the log of `flask jobs work` for the jobs they were running."
+            yield Finding("dying-workers", problem, advice, host, title=f"Workers on {host} keep crashing")
+    yield from _old_code(live)
+
+
+def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
+    """Whether `new` was started on the same host and queues after `old` went silent."""
+    return (new.host, new.queues) == (old.host, old.queues) and new.started_ago < old.seconds_ago
+
+
+def _silence(report: SupervisorReport, retry_after: float) -> Finding:
+    left = retry_after - report.seconds_ago
+    jobs = f"will be requeued within {duration(left)}" if left > 0 else "have been requeued"
+    problem = (
+        f"The workers on {report.host} (supervisor {report.pid}) have not reported for {duration(report.seconds_ago)}. "
+        f"Their jobs {jobs}."
+    )
+    advice = "Check that the host is up and can reach the store, then restart `flask jobs work` on it."
+    return Finding("silent-host", problem, advice, report.host, title=f"Host {report.host} is not reporting")
+
+
+def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:
+    """Compare versions with that of the supervisor that was started last."""
+    known = [report for report in live if report.version is not None]
+    if not known:
+        return
+    newest = min(known, key=lambda report: report.started_ago).version
+    old = [report for report in known if report.version != newest]
+    if not old:
+        return
+    last_old = min(report.started_ago for report in old)
+    since = max(report.started_ago for report in known if report.version == newest and report.started_ago <= last_old)
+    if since >= OLD_CODE_AFTER:
+        hosts = ", ".join(dict.fromkeys(report.host for report in old))
+        problem = (
+            f"Workers on {hosts} run version {old[0].version}, while others have run {newest} for {duration(since)}."
+        )
+        yield Finding("old-code", problem, "Restart them with `flask jobs restart`.", hosts)
+
+
+def supervisor_key(host: str, pid: int) -> str:
+    """Return the supervisor's note key. Host names that are not valid in a key are hashed."""
+    name = host if host.isascii() and len(host) <= 100 and " " not in host else ""
+    return f"{name or hashlib.sha256(host.encode('utf-8', 'replace')).hexdigest()}:{pid}"
+
+
+def _text(report: SupervisorReport) -> str:
+    text = json.dumps(asdict(report))
+    if len(text) <= LONGEST_NOTE:
+        return text
+    # Hundreds of jobs at a time: their number matters more than their names.
+    return json.dumps(asdict(replace(report, workers=tuple(replace(worker, jobs=()) for worker in report.workers))))
+
+
+def _parse(note: StoredNote) -> SupervisorReport | None:
+    """Return the heartbeat, or None if its format is unknown."""
+    try:
+        values: dict[str, Any] = json.loads(note.text)
+        return SupervisorReport(
+            host=str(values["host"]),
+            pid=int(values["pid"]),
+            queues=tuple(map(str, values["queues"])),
+            up_seconds=float(values["up_seconds"]),
+            name=values.get("name"),
+            version=values.get("version"),
+            is_paused=bool(values.get("is_paused")),
+            workers=tuple(map(_worker, values.get("workers", ()))),
+            deaths=tuple(
+                WorkerDeath(death["cause"], float(death["seconds_ago"])) for death in values.get("deaths", ())
+            ),
+            most_workers=None if (most := values.get("most_workers")) is None else int(most),
+            seconds_ago=max(note.age, 0.0),
+        )
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return None
+
+
+def _worker(values: dict[str, Any]) -> WorkerReport:
+    jobs = tuple(
+        RunningJob(
+            job["id"],
+            job["name"],
+            job["queue"],
+            int(job["attempt"]),
+            float(job["seconds"]),
+            float(job.get("limit", 0.0)),
+        )
+        for job in values.get("jobs", ())
+    )
+    is_ready, is_paused = bool(values.get("is_ready", True)), bool(values.get("is_paused"))
+    memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
+    is_stopping = bool(values.get("is_stopping"))
+    return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, is_stopping)
+
+
+class Marks:
+    """One command's queue marks. Each increments a shared counter, so it can be removed independently.
+
+    Workers of earlier releases increment the same counters but never decrement them.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        # By key: the counter's expiry, and this command's share of it.
+        self._added: dict[str, tuple[float, int]] = {}
+
+    def add(self, queue: str) -> None:
+        """Mark the queue as served by a living worker."""
+        first, second = _keys(queue)
+        # A counter's expiry cannot be extended, so a second counter starts halfway through the first.
+        if self._add(first).left < MARK_SECONDS / 2:
+            self._add(second)
+
+    def remove(self) -> None:
+        """Remove this command's marks."""
+        while self._added:
+            key, (ends, added) = self._added.popitem()
+            if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _SAME_END:
+                continue  # the count has expired, and the present one is that of others
+            if self._store.tally(key, -added, seconds=MARK_SECONDS).count < 0:
+                self._store.clear(key)  # the count has expired between the two calls
+
+    def _add(self, key: str) -> Tally:
+        tally = self._store.tally(key, seconds=MARK_SECONDS)
+        ends, added = self._added.get(key, (0.0, 0))
+        self._added[key] = tally.ends, added + 1 if abs(tally.ends - ends) <= _SAME_END else 1
+        return tally
+
+
+def is_served(store: Store, queue: str) -> bool:
+    """Whether a living worker serves the queue, or one was killed within the last minute."""
+    return queue in served(store, [queue])
+
+
+def served(store: Store, queues: Collection[str]) -> set[str]:
+    """Return those queues that a living worker serves, or whose last one was killed within the last minute."""
+    counts = store.counts([key for queue in queues for key in _keys(queue)])
+    return {queue for queue in queues if any(counts[key] > 0 for key in _keys(queue))}
+
+
+class QueueHeartbeat(RunsPeriodically):
+    """Marks queues as served while `is_serving()` is true. Uses a thread, because the store may be slow."""
+
+    def __init__(self, store: Store, queues: Sequence[str], is_serving: Callable[[], bool] = lambda: True) -> None:
+        self._is_serving = is_serving
+        self._marks = Marks(store)
+        self._queues = queues
+        self._mark_at = float("-inf")
+        self._thread = PeriodicThread(
+            self._update,
+            every=1.0,
+            name="queue-heartbeat",
+            problem="Could not mark queues as served",
+            at_once=True,
+            at_end=self._unmark,
+        )
+
+    def _update(self) -> None:
+        if not self._is_serving():
+            self._mark_at = float("-inf")
+            self._unmark()
+        elif clock.monotonic() >= self._mark_at:
+            self._mark_at = clock.monotonic() + _MARK_EVERY
+            self._mark()
+
+    def _mark(self) -> None:
+        with suppress(ConnectionLost, StoreRefused):  # the workers log outages
+            for queue in self._queues:
+                self._marks.add(queue)
+
+    def _unmark(self) -> None:
+        with suppress(ConnectionLost, StoreRefused):
+            self._marks.remove()
+
+
+def _keys(queue: str) -> tuple[str, str]:
+    return f"workers/serve/1/{queue}", f"workers/serve/2/{queue}"

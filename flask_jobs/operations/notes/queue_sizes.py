@@ -1,0 +1,205 @@
+"""Snapshots of queue sizes, and the arrival rates derived from them. Dispatching itself counts nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import astuple, dataclass, field, fields
+
+from ... import clock
+from ...driver import PORTION, Driver, Inspectable, KeepsNotes, StoresFailedJobs
+from ...driver.notes import LONGEST_NOTE
+from ...driver.operator_capabilities import MeasuresQueues
+from ...driver.stored import Levels, Sizes, StoredNote
+from .heartbeats import SupervisorReport
+from .kinds import QUEUE_SIZES, NoteStore
+from .stats import MINUTE, Stats, read_stats, sum_stats
+
+COUNTED = 10_000
+"""The most jobs per state that a command or page counts, across queues. Longer queues use the latest snapshot."""
+
+_FEWEST_COUNTED = 100
+
+_EVERY_JOB = 2**31 - 1
+
+# Maximum age of a usable snapshot, in seconds.
+_TRUSTED_FOR = 120.0
+
+
+# The pseudo-queue under which a snapshot stores the number of failed jobs, if it exceeds `COUNTED`.
+_FAILED = ""
+
+
+# The snapshot interval: in seconds, or as a multiple of the counting time if that is longer.
+_COUNT_EVERY, _TIMES_ITS_COST = 28.0, 50.0
+
+_MOST_QUEUES = 500
+
+# The minutes over which rates are averaged.
+_RATE_MINUTES = 5
+
+# Statistics are written every ten seconds, so shorter periods are meaningless.
+_SHORTEST = 10.0
+
+# Fewer jobs than this are not extrapolated to a full minute.
+_FEWEST_JOBS = 10
+
+
+@dataclass(frozen=True, slots=True)
+class QueueRates:
+    """Average jobs per minute that left and entered a queue. `added` is None until there are enough snapshots.
+
+    `trend` is the change in ready jobs per minute, over the last minute or two only.
+    """
+
+    ended: float = 0.0
+    added: float | None = None
+    trend: float | None = field(default=None, compare=False)
+
+
+class QueueSizeRecorder:
+    """Takes snapshots of all queue sizes, less often if counting is slow."""
+
+    def __init__(self, driver: Inspectable) -> None:
+        self._driver = driver
+        self._due = clock.monotonic()
+        self.failed: int | None = None
+        """The number of failed jobs at the last snapshot."""
+
+    def __call__(self) -> None:
+        driver, began = self._driver, clock.monotonic()
+        if began < self._due or not isinstance(driver, KeepsNotes):
+            return
+        snapshots = {queue: astuple(driver.size(queue)) for queue in driver.queues()[:_MOST_QUEUES]}
+        self.failed = failed = driver.count_failed() if isinstance(driver, StoresFailedJobs) else 0
+        self._due = began + max(_COUNT_EVERY, _TIMES_ITS_COST * (clock.monotonic() - began))
+        text = json.dumps(snapshots if failed <= COUNTED else {**snapshots, _FAILED: [failed]})
+        if len(text) <= LONGEST_NOTE:
+            # One key per minute, so its last snapshot wins.
+            driver.write_notes([QUEUE_SIZES.note(f"{clock.now() // MINUTE:.0f}", text)])
+
+
+def read_queue_sizes(source: Driver | NoteStore, *, since: float) -> Mapping[float, Mapping[str, Sizes]]:
+    """Return the snapshots by timestamp, newest first."""
+    return {note.at: _parse(note) for note in NoteStore.of(source).newest(QUEUE_SIZES, since=since, limit=PORTION)}
+
+
+def last_counted(source: Driver | NoteStore) -> float | None:
+    """Return the time of the latest snapshot, or None if it is stale."""
+    latest = next(iter(NoteStore.of(source).newest(QUEUE_SIZES, limit=1)), None)
+    return None if latest is None or latest.age > 2 * _COUNT_EVERY else latest.at
+
+
+def read_rates(
+    driver: Driver,
+    *,
+    now: float,
+    supervisors: Sequence[SupervisorReport] = (),
+    minutes: Mapping[float, Stats] | None = None,
+    snapshots: Mapping[float, Mapping[str, Sizes]] | None = None,
+) -> Mapping[str, QueueRates]:
+    """Return the rates of recently active queues, excluding the time before any supervisor ran.
+
+    `now` is the store's time. Pass `minutes` (statistics) and `snapshots` if they are already loaded.
+    """
+    first = _first_of_rates(now)
+    minutes = read_stats(driver, since=first) if minutes is None else minutes
+    recent = {begins: stats for begins, stats in minutes.items() if begins >= first}
+    snapshots = recent_queue_sizes(driver, now=now) if snapshots is None else snapshots
+    started = min((now - report.started_ago for report in supervisors), default=first)
+    earlier = [begins for begins in recent if begins + MINUTE <= started]
+    seconds = now - max(first, min([started, *earlier]))
+    return rates(sum_stats(recent.values()), snapshots, seconds=max(seconds, _SHORTEST))
+
+
+def recent_queue_sizes(source: Driver | NoteStore, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
+    """Read the snapshots of the period over which rates are averaged."""
+    return read_queue_sizes(source, since=_first_of_rates(now))
+
+
+def _first_of_rates(now: float) -> float:
+    return (now // MINUTE - _RATE_MINUTES) * MINUTE
+
+
+def rates(stats: Stats, snapshots: Mapping[float, Mapping[str, Sizes]], *, seconds: float) -> dict[str, QueueRates]:
+    """Derive each queue's arrival rate from its throughput over `seconds` and its change in size."""
+    instants = sorted(snapshots)
+    first, last = (snapshots[instants[0]], snapshots[instants[-1]]) if instants else ({}, {})
+    minutes = (instants[-1] - instants[0]) / MINUTE if instants else 0.0
+    found = {}
+    for queue in sorted({*first, *last, *(queue for queue, _, _ in stats)} - {_FAILED}):
+        count = stats.total(queue=queue).ended
+        ended = count * MINUTE / (seconds if count >= _FEWEST_JOBS else max(seconds, MINUTE))
+        grown = _total(last.get(queue)) - _total(first.get(queue))
+        added = max(0.0, ended + grown / minutes) if minutes >= 1.0 else None
+        found[queue] = QueueRates(ended, added, _trend(queue, snapshots))
+    return found
+
+
+def _trend(queue: str, snapshots: Mapping[float, Mapping[str, Sizes]]) -> float | None:
+    last = max(snapshots, default=0.0)
+    earlier = max((at for at in snapshots if at <= last - MINUTE), default=None)
+    if earlier is None:
+        return None
+    before, after = (snapshots[at].get(queue, Sizes()).ready for at in (earlier, last))
+    return (after - before) * MINUTE / (last - earlier)
+
+
+def measure_queues(
+    driver: Inspectable, queues: Collection[str], recorded: Mapping[float, Mapping[str, Sizes]] | None = None
+) -> Mapping[str, Levels | None]:
+    """Return each queue's size and latency, or None if the driver cannot measure them.
+
+    A long queue's size comes from the latest snapshot; it is counted in full only if that is missing or outdated. Pass
+    `recent_queue_sizes()` as `recorded` if it is already loaded.
+    """
+    if not isinstance(driver, MeasuresQueues):
+        return dict.fromkeys(queues)
+    upto = max(min(COUNTED, _FEWEST_COUNTED), COUNTED // max(len(queues), 1))
+    found = dict(driver.levels_of(queues, upto=upto))
+    long = [] if driver.counts_all else [queue for queue in found if max(astuple(found[queue].sizes)) >= upto]
+    if long:
+        last = _last_recorded(driver, recorded)
+        sizes = {queue: _complete(found[queue].sizes, last.get(queue, Sizes()), upto) for queue in long}
+        found |= {queue: Levels(size, found[queue].oldest) for queue, size in sizes.items() if size is not None}
+        if unknown := [queue for queue in long if sizes[queue] is None]:
+            found |= driver.levels_of(unknown, upto=_EVERY_JOB)
+    return found
+
+
+def _complete(counted: Sizes, recorded: Sizes, upto: int) -> Sizes | None:
+    """Fill in counts capped at `upto` from a snapshot. Return None if the snapshot is clearly outdated."""
+    pairs = list(zip(astuple(counted), astuple(recorded), strict=True))
+    if any(before < upto <= now for now, before in pairs):
+        return None
+    return Sizes(*(now if now < upto else max(now, before) for now, before in pairs))
+
+
+def count_failed(
+    driver: StoresFailedJobs,
+    snapshots: Mapping[float, Mapping[str, Sizes]] | None = None,
+    *,
+    queue: str | None = None,
+) -> int:
+    """Count the failed jobs of one queue or all queues. A very large total comes from the latest snapshot."""
+    recorded = None if queue is not None else _last_recorded(driver, snapshots).get(_FAILED)
+    return driver.count_failed(queue=queue) if recorded is None else recorded.ready
+
+
+def _last_recorded(driver: Driver, snapshots: Mapping[float, Mapping[str, Sizes]] | None) -> Mapping[str, Sizes]:
+    """Return the latest snapshot, unless it is stale."""
+    since = clock.now() - _TRUSTED_FOR
+    found = read_queue_sizes(driver, since=since) if snapshots is None else snapshots
+    return next((recorded for at, recorded in found.items() if at >= since), {})
+
+
+def _total(sizes: Sizes | None) -> int:
+    return 0 if sizes is None else sizes.ready + sizes.delayed + sizes.reserved + sizes.waiting
+
+
+def _parse(note: StoredNote) -> Mapping[str, Sizes]:
+    known = len(fields(Sizes))
+    try:
+        return {str(queue): Sizes(*map(int, counts[:known])) for queue, counts in json.loads(note.text).items()}
+    except (ValueError, TypeError, AttributeError):  # written by another release
+        return {}

@@ -1,0 +1,220 @@
+"""Lets the number of worker processes follow the load, between two limits."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from .. import clock
+from .._internal import log
+from .._internal.threads import CallThread
+from ..driver import Driver, Pausable
+from ..driver.operator_capabilities import MeasuresQueues
+from ..errors import ConnectionLost, StoreRefused
+from ..execution.attempt_log import read_attempts
+from ..operations.notes.heartbeats import read_heartbeats
+from ..scoreboard.layout import ControlFlag, HeldEntry, ThreadView
+from ..worker.settings import PoolRules, WorkSettings
+from .scaling import Backlog, BusyThread, MeanRunTimes, Peers, enough_jobs, wanted_processes
+from .slots import ProcessSlot
+
+logger = logging.getLogger(__name__)
+
+ENOUGH_FOR = 60
+"""For how many seconds fewer workers must have been enough before idle ones leave."""
+
+# Seconds between two looks at the backlog, while all threads are busy.
+_LOOK_EVERY = 1.0
+
+# With a total for all hosts: seconds between reads of the heartbeats, and until the first one. By then the supervisors
+# that have started at the same time have sent theirs, too.
+_READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
+
+
+class Pool:
+    """Opens and rests the slots of a supervisor. A resting slot starts no process.
+
+    The scoreboards show whether a thread is idle, and then the pool is large enough. Only while all threads are busy,
+    or there is no worker, are the due jobs counted: in a thread of its own, because the store may answer slowly.
+
+    Pools of the same name on several hosts divide what is needed. `key` is that of this supervisor in the heartbeats.
+    """
+
+    def __init__(
+        self, settings: WorkSettings, rules: PoolRules, driver: Driver, slots: Sequence[ProcessSlot], *, key: str
+    ) -> None:
+        self._settings = settings
+        self._rules = rules
+        self._driver = driver
+        self._slots = slots
+        self._key = key
+        self._run_times = MeanRunTimes()
+        self._looks = CallThread("pool", blocks_signals=True)
+        self._is_looking = False
+        self._has_ended = False
+        self._has_been_idle = False
+        self._wanted = rules.least
+        # How many slots may be open: by this supervisor's share of the total, and by what all of them run.
+        self._share = self._room = rules.most if rules.total is None else 0
+        self._next_look, self._next_heartbeats = -math.inf, math.inf
+        if rules.total is not None:
+            self._next_look = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
+        # The number of processes that were needed in each of the last seconds.
+        self._needed: deque[int] = deque(maxlen=ENOUGH_FOR)
+        self._next_second = 0.0
+        for slot in slots[min(rules.least, self._room) :]:
+            slot.is_resting = True
+
+    def start(self) -> None:
+        """Start the thread that counts due jobs."""
+        self._looks.start()
+
+    def stop(self) -> None:
+        """Count no more."""
+        self._has_ended = True
+
+    def note_attempts(self, message: bytes) -> None:
+        """Learn from a message of a worker how long its jobs have run."""
+        self._run_times.add(read_attempts(message)[1])
+
+    def adjust(self) -> None:
+        """Open slots if there is more to do than the workers can, and let workers leave if there are too many."""
+        now, open_slots = clock.monotonic(), self._open_slots()
+        views = [view for slot in open_slots if slot.process and slot.process.is_ready for view in slot.views()]
+        busy = [view for view in views if view.has_work]
+        self._note_need(math.ceil(len(busy) / self._settings.threads), now)
+        # Between two short jobs a busy thread looks idle for a moment.
+        is_idle = len(busy) < len(views)
+        if is_idle and self._has_been_idle:
+            self._wanted = 0
+        self._has_been_idle = is_idle
+        must_count = not is_idle and bool(views or not open_slots) and now >= self._next_look
+        if (must_count or now >= self._next_heartbeats) and not self._is_looking:
+            self._is_looking = True
+            busy_threads = [self._busy_thread(view, now) for view in busy] if must_count else None
+            taken = [job for view in busy for job in view.unsettled]
+            self._looks.call(partial(self._look, busy_threads, taken, must_wait=not open_slots))
+        started = sum(slot.process is not None or slot.not_before > now for slot in open_slots)
+        wanted = min(max(self._rules.least, self._wanted), self._share, self._room)
+        self._open(max(started, wanted), open_slots, now)
+        self._let_go(started)
+
+    def _open_slots(self) -> list[ProcessSlot]:
+        return [slot for slot in self._slots if not (slot.is_closed or slot.is_resting)]
+
+    def _note_need(self, needed: int, now: float) -> None:
+        if now >= self._next_second:
+            self._next_second = now + 1.0
+            self._needed.append(needed)
+        elif self._needed:
+            self._needed[-1] = max(self._needed[-1], needed)
+
+    def _busy_thread(self, view: ThreadView, now: float) -> BusyThread:
+        job, running = view.current_job, view.running
+        if job is None:
+            return BusyThread(0.0)
+        return BusyThread(0.0 if running is None else now - running.began, self._run_times.of_name(job.name))
+
+    def _look(self, busy_threads: Sequence[BusyThread] | None, taken: Sequence[HeldEntry], *, must_wait: bool) -> None:
+        """Read what the other supervisors run. With the busy threads of this one, decide how many processes to have."""
+        began = clock.monotonic()
+        try:
+            with suppress(ConnectionLost, StoreRefused):  # the pool stays as it is; fetching jobs logs the error
+                peers = self._read_peers()
+                if busy_threads is not None:
+                    self._wanted = self._decide(peers, busy_threads, taken, must_wait=must_wait)
+        finally:
+            # After a rest two looks may follow each other at once: the first one often meets the first of many jobs.
+            self._next_look = max(self._next_look, began - _LOOK_EVERY) + _LOOK_EVERY
+            if self._rules.total is not None:
+                self._next_heartbeats = began + _READ_HEARTBEATS_EVERY
+            self._is_looking = False
+
+    def _read_peers(self) -> Peers:
+        """Read the heartbeats. Pools without a name belong together if they serve the same queues."""
+        work, total = (self._settings.name, self._settings.worker.queues), self._rules.total
+        others = [
+            report
+            for report in read_heartbeats(self._driver)
+            if report.most_workers is not None
+            and not report.is_silent
+            and (report.name, report.queues) == work
+            and report.key != self._key
+        ]
+        peers = Peers(self._key, self._rules.most, others)
+        if total is not None:
+            running = sum(slot.process is not None for slot in self._slots)
+            self._share = peers.share(total)
+            self._room = len(self._open_slots()) + peers.share_of_free(total, running=running)
+        return peers
+
+    def _decide(
+        self, peers: Peers, busy_threads: Sequence[BusyThread], taken: Sequence[HeldEntry], *, must_wait: bool
+    ) -> int:
+        """Count the due jobs, and return this supervisor's part of the processes that they need."""
+        most = min(peers.most_together, self._rules.total or peers.most_together)
+        together = replace(self._rules, least=0, most=most)
+        backlogs = self._backlogs(together, taken)
+        if must_wait and not any(backlog.jobs for backlog in backlogs):
+            timeout = min(self._settings.worker.sleep, _READ_HEARTBEATS_EVERY)
+            self._driver.wait(self._settings.worker.queues, timeout=timeout, stopping=lambda: self._has_ended)
+            backlogs = self._backlogs(together, taken)
+        busy_threads = [*busy_threads, *peers.busy_threads]
+        return peers.share(wanted_processes(together, backlogs, busy_threads, threads=self._settings.threads))
+
+    def _backlogs(self, rules: PoolRules, taken: Sequence[HeldEntry]) -> list[Backlog]:
+        """Count the due jobs of each queue, to the number for which the rules want the whole pool."""
+        driver, names = self._driver, defaultdict[str, list[str]](list)
+        for job in taken:
+            names[job.queue].append(job.name)
+        paused = driver.paused() if isinstance(driver, Pausable) else {}
+        queues = [queue for queue in self._settings.worker.queues if queue not in paused]
+        seconds = {queue: self._run_times.of_queue(queue, names[queue]) for queue in queues}
+        if isinstance(driver, MeasuresQueues) and queues:
+            enough = enough_jobs(rules, min(seconds.values()), threads=self._settings.threads)
+            sizes = {queue: levels.sizes for queue, levels in driver.levels_of(queues, upto=enough).items()}
+        else:
+            sizes = {queue: driver.size(queue) for queue in queues}
+        return [Backlog(size.ready, seconds[queue], size.waiting, size.reserved) for queue, size in sizes.items()]
+
+    def _open(self, wanted: int, open_slots: Sequence[ProcessSlot], now: float) -> None:
+        """Open or rest slots without a process, until so many are open."""
+        if wanted > len(open_slots):
+            self._needed.clear()
+            resting = [slot for slot in self._slots if slot.is_resting and not slot.is_closed]
+            # A worker that is leaving keeps its slot a little longer.
+            resting.sort(key=lambda slot: slot.process is not None)
+            for slot in resting[: wanted - len(open_slots)]:
+                slot.is_resting = False
+        # After a death a slot stays open, so that no other one starts a process before the pause is over.
+        unused = [slot for slot in reversed(open_slots) if slot.process is None and slot.not_before <= now]
+        for slot in unused[: max(0, len(open_slots) - wanted)]:
+            slot.is_resting = True
+
+    def _let_go(self, started: int) -> None:
+        """Send workers away: idle ones if fewer have been enough for a minute, and those beyond the share of the total.
+
+        The youngest go first. A worker that runs a job ends after it.
+        """
+        is_enough_known = len(self._needed) == ENOUGH_FOR
+        surplus = started - max(self._rules.least, *self._needed) if is_enough_known else 0
+        excess = started - self._share
+        if surplus <= 0 and excess <= 0:
+            return
+        processes = [(slot, slot.process) for slot in self._open_slots() if slot.process is not None]
+        idle = [pair for pair in processes if pair[1].is_ready and not any(view.has_work for view in pair[0].views())]
+        others = [pair for pair in processes if pair not in idle]
+        for group in (idle, others):
+            group.sort(key=lambda pair: (pair[1].started_at, pair[0].number), reverse=True)
+        leaving = idle[: max(surplus, excess)]
+        for slot, process in leaving + others[: max(0, excess - len(leaving))]:
+            log.write(logger, logging.INFO, "Worker %d is stopping: scaling down.", slot.number)
+            slot.is_resting = True
+            # A job that the worker has fetched in this moment still runs to its end.
+            process.set_flag(ControlFlag.STOP)
+            process.terminate()

@@ -1,0 +1,185 @@
+"""Cancels the SQL statements of aborted jobs.
+
+A database server does not notice a closed connection while it executes a statement. The statement runs to its end and
+keeps its locks, unless another connection cancels it.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from .._internal import log
+from ..driver import ContextFactory
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from sqlalchemy.pool import ConnectionPoolEntry
+
+logger = logging.getLogger(__name__)
+
+_BACKEND = "flask_jobs.backend"
+
+# An id alone could name someone else's session after a restart or on another server behind the same address, so each
+# comes with a fingerprint. The upper bits of UUID_SHORT() are the server's id and start time.
+_POSTGRESQL_FINGERPRINT = "md5(extract(epoch FROM backend_start)::text)"
+_MYSQL_FINGERPRINT = "CAST(CRC32(CONCAT(@@hostname, @@port, UUID_SHORT() >> 24)) AS CHAR)"
+
+# A backend belongs to the login role. After SET ROLE, a session may neither inspect nor cancel it.
+_AS_LOGIN_ROLE = "FROM set_config('role', 'none', true)"
+_POSTGRESQL_BACKEND = f"FROM pg_stat_get_activity((SELECT {{}} {_AS_LOGIN_ROLE}))"
+
+_IDENTIFY = {
+    "postgresql": f"SELECT pid, {_POSTGRESQL_FINGERPRINT} {_POSTGRESQL_BACKEND.format('pg_backend_pid()')}",
+    "mysql": f"SELECT CONNECTION_ID(), {_MYSQL_FINGERPRINT}",
+    "mariadb": f"SELECT CONNECTION_ID(), {_MYSQL_FINGERPRINT}",
+}
+
+
+class HeldConnections:
+    """The connections that one worker thread has checked out. `publish` receives their backends after each change."""
+
+    def __init__(self, publish: Callable[[str], None]) -> None:
+        self.backends: dict[ConnectionPoolEntry, str] = {}
+        self.lock = threading.RLock()
+        """Held during a cancellation, so that no connection passes to another job meanwhile."""
+        self._publish = publish
+
+    def add(self, entry: ConnectionPoolEntry, backend: str) -> None:
+        """Record a checkout."""
+        self.backends[entry] = backend
+        self._publish(" ".join(self.backends.values()))
+
+    def remove(self, entry: ConnectionPoolEntry) -> None:
+        """Record a checkin."""
+        with self.lock:
+            self.backends.pop(entry, None)
+            self._publish(" ".join(self.backends.values()))
+
+
+class StatementCanceller:
+    """Tracks the connections of the app's engines by worker thread, and cancels their statements.
+
+    A *backend* is the server's side of a connection, as the text `engine:id:fingerprint`. It is empty if unknown.
+    """
+
+    def __init__(self, engines: Sequence[sa.Engine] = (), context: ContextFactory = nullcontext) -> None:
+        self._engines = [(str(zlib.crc32(str(engine.url).encode())), engine) for engine in dict.fromkeys(engines)]
+        self._context = context
+        self._threads: dict[int, HeldConnections] = {}
+        self._holders: dict[ConnectionPoolEntry, HeldConnections] = {}
+
+    @contextmanager
+    def listening(self) -> Iterator[None]:
+        """Within the block, listen to the pools of the engines."""
+        with ExitStack() as stack:
+            for key, engine in self._engines:
+                from sqlalchemy import event  # an app without engines does not load SQLAlchemy
+
+                listeners: dict[str, Callable[..., None]] = {
+                    "checkout": partial(self._on_checkout, key, engine.dialect.name),
+                    "checkin": self._on_checkin,
+                    "detach": self._on_checkin,
+                    "invalidate": self._on_invalidate,
+                }
+                for name, listener in listeners.items():
+                    event.listen(engine.pool, name, listener, insert=True)
+                    stack.callback(event.remove, engine.pool, name, listener)
+            yield
+
+    def track_this_thread(self, held: HeldConnections) -> None:
+        """Record in `held` the connections that the calling thread checks out."""
+        self._threads[threading.get_ident()] = held
+
+    def cancel_held(self, held: HeldConnections) -> None:
+        """Cancel the statements of one thread. Safe to call from any thread."""
+        with held.lock:
+            for entry, backend in list(held.backends.items()):
+                self._cancel(entry.dbapi_connection, backend)
+
+    def cancel_backends(self, backends: Iterable[str]) -> None:
+        """Cancel the statements of these backends, which may belong to another process. Failures are logged."""
+        for backend in backends:
+            with _logging_failure():
+                key, number, fingerprint = backend.split(":")[:3]
+                if engine := dict(self._engines).get(key):
+                    self._cancel_backend(engine, int(number), fingerprint)
+
+    def _on_checkout(self, key: str, dialect: str, connection: Any, entry: ConnectionPoolEntry, proxy: object) -> None:
+        if (held := self._threads.get(threading.get_ident())) is None:
+            return
+        if _BACKEND not in entry.info:
+            entry.info[_BACKEND] = _identify(connection, key, dialect)
+        self._holders[entry] = held
+        held.add(entry, entry.info[_BACKEND])
+
+    def _on_checkin(self, connection: Any, entry: ConnectionPoolEntry) -> None:
+        if (held := self._holders.pop(entry, None)) is not None:
+            held.remove(entry)
+
+    def _on_invalidate(self, connection: Any, entry: ConnectionPoolEntry, error: BaseException | None) -> None:
+        # SQLAlchemy discards a connection whose statement was interrupted by `JobTimeout` or its like.
+        if entry in self._holders and error is not None and not isinstance(error, Exception):
+            self._cancel(connection, entry.info.get(_BACKEND, ""))
+
+    def _cancel(self, connection: Any, backend: str) -> None:
+        # PostgreSQL's own cancel request also passes through PgBouncer. `interrupt` is SQLite's.
+        for method in ("cancel_safe", "cancel", "interrupt"):
+            if hasattr(connection, method):
+                with _logging_failure():
+                    getattr(connection, method)()
+                return
+        self.cancel_backends(backend.split())
+
+    def _cancel_backend(self, engine: sa.Engine, number: int, fingerprint: str) -> None:
+        from sqlalchemy.pool import NullPool
+
+        from ..drivers.database.servers.app_connections import AppConnections
+
+        # Not from the app's pool, which the aborted job may have exhausted.
+        creator = AppConnections(engine, self._context).creator_with(lambda arguments: arguments)
+        pool = NullPool(creator)  # type: ignore[arg-type]  # the protocol names the parameter differently
+        with closing(pool.connect()) as connection, closing(connection.cursor()) as cursor:
+            if engine.dialect.name == "postgresql":
+                find = f"SELECT {_POSTGRESQL_FINGERPRINT} {_POSTGRESQL_BACKEND.format(number)}"
+                cancel = f"SELECT pg_cancel_backend({number}) {_AS_LOGIN_ROLE}"
+            else:
+                is_active = f"id = {number} AND command <> 'Sleep'"
+                find = f"SELECT {_MYSQL_FINGERPRINT} FROM information_schema.processlist WHERE {is_active}"
+                cancel = f"KILL QUERY {number}"
+            cursor.execute(find)
+            if [row[0] for row in cursor.fetchall()] == [fingerprint]:
+                cursor.execute(cancel)
+
+
+def _identify(connection: Any, key: str, dialect: str) -> str:
+    """Ask the server for the backend of a connection that has just left the pool."""
+    if dialect not in _IDENTIFY:
+        return ""
+    # Whatever the driver raises, the job's own statement reports a broken connection.
+    with suppress(Exception):
+        announced = connection.info.backend_pid if dialect == "postgresql" else connection.thread_id()
+        try:
+            with closing(connection.cursor()) as cursor:
+                cursor.execute(_IDENTIFY[dialect])
+                number, fingerprint = cursor.fetchone()
+        finally:
+            connection.commit()  # a rollback would undo the settings of the app's `connect` listeners
+        # A connection pooler announces an id of its own, and lends the backend to other clients.
+        if number == announced and fingerprint:
+            return f"{key}:{number}:{fingerprint}"
+    return ""
+
+
+@contextmanager
+def _logging_failure() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # each driver has its own error classes
+        message = "Could not cancel the SQL statement of an aborted job; it may still be running: %s"
+        log.write(logger, logging.WARNING, message, error)

@@ -1,0 +1,218 @@
+from __future__ import annotations
+
+import datetime as dt
+import zoneinfo
+from itertools import takewhile
+
+import pytest
+from cronsim import CronSim
+
+from flask_jobs._internal.cron import Cron, Interval, Timing, cron_text, time_zone
+from flask_jobs.errors import InvalidArgument
+
+# The first instant of the new offset, in UTC. In Santiago clocks change at midnight, in Lord Howe by half an hour, in
+# Chatham at 2:45, and in Troll by two hours.
+FORWARD = {
+    "Europe/Berlin": "2026-03-29T01:00",
+    "America/New_York": "2026-03-08T07:00",
+    "Australia/Lord_Howe": "2026-10-03T15:30",
+    "America/Santiago": "2026-09-06T04:00",
+    "Pacific/Chatham": "2026-09-26T14:00",
+    "Antarctica/Troll": "2026-03-29T01:00",
+}
+BACK = {
+    "Europe/Berlin": "2026-10-25T01:00",
+    "America/New_York": "2026-11-01T06:00",
+    "Australia/Lord_Howe": "2026-04-04T15:00",
+    "America/Santiago": "2026-04-05T03:00",
+    "Pacific/Chatham": "2026-04-04T14:00",
+    "Antarctica/Troll": "2026-10-25T01:00",
+}
+
+
+def instant(text: str) -> int:
+    return int(dt.datetime.fromisoformat(text).replace(tzinfo=dt.UTC).timestamp())
+
+
+def around(change: str, timing: Timing) -> list[int]:
+    """The ticks from six hours before the change until eight hours after."""
+    at = instant(change)
+    return list(takewhile(lambda tick: tick < at + 8 * 3_600, timing.ticks(at - 6 * 3_600 - 1)))
+
+
+def shown(timing: Timing, found: list[int]) -> list[str]:
+    return [f"{timing.local(tick):%a %H:%M %z}" for tick in found]
+
+
+@pytest.mark.parametrize(
+    ("zone", "cron", "expected"),
+    [
+        ("Europe/Berlin", "30 2 * * *", ["Sun 03:00 +0200"]),
+        ("Europe/Berlin", "0,30 2,3 * * *", ["Sun 03:00 +0200", "Sun 03:30 +0200"]),
+        ("America/New_York", "30 2 * * *", ["Sun 03:00 -0400"]),
+        ("Australia/Lord_Howe", "15 2 * * *", ["Sun 02:30 +1100"]),
+        ("Australia/Lord_Howe", "45 2 * * *", ["Sun 02:45 +1100"]),
+        ("America/Santiago", "0 0 * * *", ["Sun 01:00 -0300"]),
+        ("America/Santiago", "0 */12 * * *", ["Sun 01:00 -0300"]),
+        ("Pacific/Chatham", "0 3 * * *", ["Sun 03:45 +1345"]),
+        ("Antarctica/Troll", "30 1,2 * * *", ["Sun 03:00 +0200"]),
+    ],
+)
+def test_a_time_that_is_left_out_has_its_tick_right_after_the_gap(zone: str, cron: str, expected: list[str]) -> None:
+    timing = Cron(cron, zone)
+
+    assert shown(timing, around(FORWARD[zone], timing)) == expected
+
+
+@pytest.mark.parametrize(
+    ("zone", "cron", "expected"),
+    [
+        ("Europe/Berlin", "30 2 * * *", ["Sun 02:30 +0200"]),
+        ("Europe/Berlin", "0 */2 * * *", ["Sat 22:00 +0200", "Sun 00:00 +0200", "Sun 02:00 +0200", "Sun 04:00 +0100"]),
+        ("America/New_York", "30 1 * * *", ["Sun 01:30 -0400"]),
+        ("Australia/Lord_Howe", "45 1 * * *", ["Sun 01:45 +1100"]),
+        ("America/Santiago", "15 23 * * *", ["Sat 23:15 -0300"]),
+        ("Pacific/Chatham", "0 3 * * *", ["Sun 03:00 +1345"]),
+        ("Antarctica/Troll", "30 1,2 * * *", ["Sun 01:30 +0200", "Sun 02:30 +0200"]),
+    ],
+)
+def test_a_time_that_comes_twice_has_its_tick_at_the_first(zone: str, cron: str, expected: list[str]) -> None:
+    timing = Cron(cron, zone)
+
+    assert shown(timing, around(BACK[zone], timing))[: len(expected)] == expected
+    assert len({f"{timing.local(tick):%d %H:%M}" for tick in around(BACK[zone], timing)}) == len(
+        around(BACK[zone], timing)
+    )
+
+
+@pytest.mark.parametrize(
+    "cron", ["0 * * * *", "30 * * * *", "45 * * * *", "*/15 * * * *", "*/10 2 * * *", "*/30 * * * sat"]
+)
+@pytest.mark.parametrize("zone", FORWARD)
+def test_a_schedule_by_the_minute_or_hour_follows_the_clock(zone: str, cron: str) -> None:
+    timing = Cron(cron, zone)
+
+    for change in (FORWARD[zone], BACK[zone]):
+        minutes = range(instant(change) - 6 * 3_600, instant(change) + 8 * 3_600, 60)
+        times = [timing.local(minute).replace(tzinfo=None) for minute in minutes]
+        matching = [next(CronSim(cron, time - dt.timedelta(seconds=1))) == time for time in times]
+
+        assert around(change, timing) == [minute for minute, fits in zip(minutes, matching, strict=True) if fits]
+
+
+def test_an_interval_is_counted_from_a_monday_and_not_from_a_start() -> None:
+    hosts = [Interval(7 * 86_400).after(instant(day)) for day in ("2026-03-02T00:01", "2026-03-08T23:59")]
+
+    assert hosts == [instant("2026-03-09T00:00")] * 2
+    assert Interval(600).after(instant("2026-03-02T10:10")) == instant("2026-03-02T10:20")
+
+
+def test_the_newest_ticks_are_found_however_long_ago_the_first_was() -> None:
+    daily, often = Cron("0 7 * * *"), Interval(1)
+    now = instant("2026-03-02T12:00")
+
+    assert daily.newest(daily.after(0), now, 1) == [instant("2026-03-02T07:00")]
+    assert often.newest(0, now + 0.5, 3) == [now - 2, now - 1, now]
+    assert daily.newest(instant("2026-03-01T07:00"), now, 100) == [instant(f"2026-03-0{d}T07:00") for d in (1, 2)]
+
+
+@pytest.mark.parametrize("timing", [Cron("0 7 * * mon-fri", "Europe/Berlin"), Interval(600, "Asia/Tokyo")])
+def test_a_timing_is_read_back_as_it_was_stored(timing: Timing) -> None:
+    assert Timing.parse(str(timing)) == timing
+
+
+@pytest.mark.parametrize(
+    ("timing", "words"),
+    [
+        (Cron("0 7 * * mon-fri"), "At 07:00 on Monday through Friday"),
+        (Interval(600), "Every 10 minutes"),
+        (Interval(86_400), "Every day"),
+        (Interval(5_400), "Every 90 minutes"),
+    ],
+)
+def test_a_timing_is_told_in_words(timing: Timing, words: str) -> None:
+    assert timing.in_words == words
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ("0 25 * * *", "'25' is not a valid hour (0 to 23). Did you mean '0 23 * * *'?"),
+        ("60 24 * * *", "Did you mean '0 0 * * *'?"),
+        ("0 7 * * monday-fry", "Did you mean '0 7 * * mon-fri'?"),
+        ("0 7 * * fri-mon", "Did you mean '0 7 * * fri-sat,sun-mon'?"),
+        ("0 22-4 * * *", "Did you mean '0 22-23,0-4 * * *'?"),
+        ("*/0 * * * *", "Did you mean '* * * * *'?"),
+        ("0 0 30 2 *", "For the last day of the month write '0 0 L 2 *'."),
+        ("0 7 * *", "it has 4 of the five fields"),
+        ("0 0 7 * * *", "seconds are not supported"),
+        ("", "it has 0 of the five fields"),
+        ("@dayly", "'@dayly' is not a valid cron expression. Did you mean '@daily'?"),
+        ("weekly", "Did you mean '@weekly'?"),
+        ("@reboot", "it has 1 of the five fields"),
+        ("x y z a b", "'x' is not a valid minute (0 to 59)."),
+        (f"{'9' * 5_000} * * * *", "is not a valid minute"),
+    ],
+)
+def test_an_impossible_cron_text_is_refused_with_the_nearest_right_one(given: str, said: str) -> None:
+    with pytest.raises(InvalidArgument) as refusal:
+        cron_text(given)
+
+    assert said in str(refusal.value)
+
+
+@pytest.mark.parametrize(
+    ("weekdays", "expected"),
+    [("SAT-SUN", "Sat Sun"), ("6-0", "Sat Sun"), ("tue,fri-sun/2", "Tue Fri Sun"), ("sun-sun", "Sun")],
+)
+def test_a_range_of_weekdays_may_end_on_sunday(weekdays: str, expected: str) -> None:
+    timing = Cron(cron_text(f"0 7 * * {weekdays}"))
+    monday = int(dt.datetime(2026, 3, 2, tzinfo=dt.UTC).timestamp())
+
+    week = timing.newest(monday, monday + 7 * 86_400, 7)
+
+    assert " ".join(f"{timing.local(tick):%a}" for tick in week) == expected
+    assert "Sunday" in timing.in_words
+
+
+@pytest.mark.parametrize(
+    ("cron", "days"),
+    [("0 7 1 * mon", [1, 2, 9, 16, 23, 30]), ("0 7 */2 * mon", [9, 23]), ("0 7 * * mon#1", [2])],
+)
+def test_either_day_field_matches_unless_one_starts_with_a_star(cron: str, days: list[int]) -> None:
+    timing = Cron(cron_text(cron))
+    march = int(dt.datetime(2026, 3, 1, tzinfo=dt.UTC).timestamp())
+
+    assert [timing.local(tick).day for tick in timing.newest(march, march + 31 * 86_400, 31)] == days
+
+
+def test_the_names_of_crons_own_times_are_understood() -> None:
+    assert cron_text("@daily") == "0 0 * * *"
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ("Europe/Berln", "Did you mean 'Europe/Berlin'?"),
+        ("New York", "Did you mean 'America/New_York'?"),
+        ("Europe", "Use a name such as 'Europe/Berlin'."),
+        ("../x", "There is no time zone '../x'."),
+    ],
+)
+def test_an_unknown_time_zone_is_refused_with_a_similar_one(given: str, said: str) -> None:
+    with pytest.raises(InvalidArgument) as refusal:
+        time_zone(given)
+
+    assert said in str(refusal.value)
+
+
+def test_a_system_without_time_zones_is_told_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+    def no_zone(name: str) -> None:
+        raise zoneinfo.ZoneInfoNotFoundError(name)
+
+    monkeypatch.setattr(zoneinfo, "ZoneInfo", no_zone)
+    monkeypatch.setattr(zoneinfo, "available_timezones", set)
+
+    with pytest.raises(InvalidArgument, match="pip install tzdata"):
+        time_zone("Asia/Kathmandu")
+    assert time_zone("UTC") is dt.UTC
