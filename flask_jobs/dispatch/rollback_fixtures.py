@@ -9,9 +9,9 @@ from functools import partial
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
-from ..driver import Driver, Inspectable, Transactional
+from ..driver import Driver, Transactional
 from ..drivers.database import DatabaseDriver
-from ..drivers.database.schema import jobs
+from ..drivers.database.schema import batches, ended, failed, jobs
 from ..errors import JobsError
 from ..pushes import Package, Push, pushes_in
 from . import transactions
@@ -43,7 +43,7 @@ class RollbackFixture:
 
         Where possible the driver commits them itself, so that the app can read, cancel and run them.
         """
-        if (connection := self.find_connection(driver)) is None:
+        if not isinstance(driver, DatabaseDriver) or (connection := self.find_connection(driver)) is None:
             return False
         pushes, queues = [push for package in packages for push in pushes_in(package)], queues_on(connection)
         connection.execution_options(**{QUEUE: ()})  # these statements are not those of any session
@@ -54,28 +54,31 @@ class RollbackFixture:
                 return True
         finally:
             connection.execution_options(**{QUEUE: queues})
-        cancel = partial(_cancel, driver, [push.envelope.id for push in pushes])
-        sa.event.listen(connection, "rollback", cancel, once=True)
+        ids = [push.envelope.id for push in pushes] + [each.id for each in packages if not isinstance(each, Push)]
+        sa.event.listen(connection, "rollback", partial(_remove, driver, ids), once=True)
         return False
 
 
-def _would_block(connection: sa.Connection, driver: Driver, pushes: Sequence[Push]) -> bool:
+def _would_block(connection: sa.Connection, driver: DatabaseDriver, pushes: Sequence[Push]) -> bool:
     """Whether the driver might wait for the test's transaction: for SQLite's write lock, an id or a unique key."""
     if connection.dialect.name == "sqlite":
         return bool(getattr(connection.connection.driver_connection, "in_transaction", False))
     ids = [push.envelope.id for push in pushes if not push.has_new_id]
     digests = [ties.key.digest for push in pushes if (ties := push.envelope.ties) and ties.key]
-    if not (ids or digests) or not isinstance(driver, DatabaseDriver) or not driver.has_tables():
+    if not (ids or digests) or not driver.has_tables():
         return False
     return bool(connection.scalar(sa.select(sa.exists().where(jobs.c.id.in_(ids) | jobs.c.unique_key.in_(digests)))))
 
 
-def _cancel(driver: Driver, ids: Sequence[str], connection: sa.Connection) -> None:
+def _remove(driver: DatabaseDriver, ids: Sequence[str], connection: sa.Connection) -> None:
+    """Remove these jobs and batches, and let the next test use their ids again."""
     with suppress(JobsError, sa.exc.SQLAlchemyError, connection.dialect.loaded_dbapi.Error):
         connection.connection.rollback()  # the event precedes it, and the transaction may hold locks
-        if isinstance(driver, Inspectable):
-            for job_id in ids:
-                driver.cancel(job_id)
+        for job_id in ids:
+            driver.cancel(job_id)
+        with driver.engine.begin() as own:
+            for table in (ended, failed, batches):
+                own.execute(sa.delete(table).where(table.c.id.in_(ids)))
 
 
 def _has_begun(session: Session | None, connection: sa.Connection) -> bool:

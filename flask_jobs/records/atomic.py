@@ -108,8 +108,9 @@ class AtomicRequirements:
             if driver.shares(engine):
                 return queue.connections[engine]
         # The session may be bound to a connection, as in a test that rolls everything back.
-        is_bound = session.bind is not None and driver.shares(session.bind.engine)
-        return session.connection(bind_arguments={"bind": session.bind if is_bound else self._shared_engine(driver)})
+        binds = (*self._state.sessions.bound_connections(), session.bind)
+        bind = next((each for each in binds if each is not None and driver.shares(each.engine)), None)
+        return session.connection(bind_arguments={"bind": bind or self._shared_engine(driver)})
 
     def _engines(self) -> list[sa.Engine]:
         sessions = self._state.sessions

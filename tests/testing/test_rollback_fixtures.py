@@ -98,7 +98,12 @@ def shop(request, open_shop, url, caplog):
         order.state = "paid"
         shop.jobs.dispatch(Ship(order))
 
+    def pay_in_steps(order):
+        for state in ("paid", "shipped"):
+            current_job.step(state, setattr, order, "state", state)
+
     shop.tasks = {
+        "atomic_steps": shop.jobs.task("atomic_steps", atomic=True)(pay_in_steps),
         "plain": shop.jobs.task("plain")(lambda order: (pay(order), shop.session.commit())),
         "step": shop.jobs.task("step")(lambda order: current_job.step("pay", pay, order)),
         "ordered": shop.jobs.task("ordered", partition_key=lambda: "one")(lambda: None),
@@ -112,7 +117,7 @@ def shop(request, open_shop, url, caplog):
 
     assert not [record for record in caplog.get_records("call") if record.levelno >= logging.ERROR]
     with shop.engine.connect() as connection:
-        for table in ("orders", "flask_jobs"):
+        for table in ("orders", "flask_jobs", "flask_jobs_batches"):
             assert connection.scalar(sa.text(f"SELECT count(*) FROM {table}")) == 0
 
 
@@ -239,6 +244,8 @@ def test_on_a_server_the_app_can_follow_up_on_an_immediate_dispatch(shop):
         return
 
     assert shop.jobs.cancel(shop.jobs.dispatch(Note("cancelled")))
+    shop.jobs.dispatch(shop.tasks["atomic_steps"](shop.add_order()))
+    shop.jobs.work_one().assert_done()
     assert shop.jobs.batch([Note("member")], finally_=Note("callback")).state().total == 1
 
 
@@ -271,6 +278,14 @@ def test_a_session_that_begins_its_own_transaction_on_a_connection_is_no_fixture
         shop.session.rollback()
 
         shop.jobs.work_one().assert_done()
+
+
+def test_the_next_test_can_use_the_same_id(open_shop, url):
+    shop, job_id = open_shop(url=url, TESTING=True), uuid.uuid4()
+
+    for _ in range(2):
+        with replace_engine_with_savepoints(shop), shop.context():
+            assert shop.jobs.dispatch(Note("first in its test"), id=job_id).status is Status.PUSHED
 
 
 def test_the_original_session_is_used_again_after_the_fixture(open_shop):
