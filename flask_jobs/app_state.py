@@ -46,14 +46,16 @@ from .drivers import Consumer, DriverFactory, Surroundings
 from .drivers.connections import Connections
 from .errors import CapabilityMissing, ConfigurationError, InvalidArgument, JobsError
 from .events import JobEvents
-from .execution.executor import Executor
+from .execution.executor import AttemptScope, Executor, JobLoader
 from .execution.inline import run_inline
+from .execution.pipeline import AppRuntime
 from .execution.timeouts import SignalTimer
 from .job import Job
 from .middleware.rate_limited import RateLimited
 from .middleware.services import AppServices, LocalServices
 from .migrations import exclude_tables_from_autogenerate
 from .records.checkpoints import Checkpoints, Simulation
+from .records.resumption import Resumption
 from .records.service import AppRecords
 from .registry.consumers import Message
 from .registry.options import read_or_default, record_options
@@ -238,20 +240,19 @@ class AppState:
     ) -> Executor:
         """Create an executor. In a test, `test_store` returns the store for locks and limits."""
         tracing = self._find_tracing()
-        return Executor(
+        loader = JobLoader(
             decode=lambda envelope: self.serializer.decode(envelope, restores=True),
             find_redactor=lambda envelope: self.serializer.redactor(envelope),
             retry_options=lambda envelope: self.serializer.retry_options(envelope),
-            record_options=self.records.options_of,
-            new_checkpoints=partial(Checkpoints, self, connection, simulation),
-            context=self.job_context if self.config.base_url is None else self._attempt_context,
-            middleware=self.config.middleware,
-            cleanup=lambda: self.sessions.remove(),
-            reload_rows=self._reload_rows,
-            track_writes=lambda: start_tracking(self.sessions),
-            resumption=self.records.resumption,
+        )
+        scope = AttemptScope(
+            new_context=self.job_context if self.config.base_url is None else self._attempt_context,
+            remove_sessions=lambda: self.sessions.remove(),
             holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
-            events=self.events(connection),
+            run_in_span=None if tracing is None else partial(tracing.run, lambda each: self.serializer.metadata(each)),
+        )
+        app = AppRuntime(
+            middleware=self.config.middleware,
             services=AppServices(
                 connection,
                 connections=self.connections,
@@ -260,10 +261,13 @@ class AppState:
                 test_store=test_store,
             ),
             find_batch=partial(self.find_batch, connection),
-            run_in_span=None
-            if tracing is None
-            else partial(tracing.run, lambda envelope: self.serializer.metadata(envelope)),
+            reload_rows=self._reload_rows,
+            track_writes=lambda: start_tracking(self.sessions),
+            record_options=self.records.options_of,
+            new_checkpoints=partial(Checkpoints, self.records, connection, simulation),
+            resumption=Resumption(self.records),
         )
+        return Executor(loader=loader, scope=scope, app=app, events=self.events(connection))
 
     def _reload_rows(self, envelope: Envelope) -> None:
         self.sessions.end_snapshot()

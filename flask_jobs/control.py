@@ -9,7 +9,7 @@ import datetime as dt
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
 from werkzeug.local import LocalProxy
 
@@ -17,13 +17,12 @@ from ._internal.redaction import redact
 from .driver.envelope import Progress, Reservation
 from .driver.locks import Store
 from .driver.validation import seconds
-from .errors import ConfigurationError, InvalidArgument, JobsError, NoCurrentJob
+from .errors import InvalidArgument, JobsError, NoCurrentJob
 from .job import Duration
 from .registry.limits import Limit
 
 if TYPE_CHECKING:
     from .dispatch.results import Batch
-    from .records.checkpoints import Checkpoints
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -113,27 +112,11 @@ class MiddlewareServices(Protocol):
         """Call `extend` repeatedly, each time before `seconds` are over. Returns the function that stops this."""
 
 
-class NoServices:
-    """The services of an executor without an application."""
+class Steps(Protocol):
+    """The steps and cursors of an attempt. Implemented by `records.checkpoints.Checkpoints`."""
 
-    releases_spend_attempts = False
-    timezone = "UTC"
-
-    def lock_backend(self, name: str | None) -> LockBackend:
-        """Raise `ConfigurationError`."""
-        raise ConfigurationError("There is no store for locks and limits here. Run the job through its app.")
-
-    def limits(self, limiter: str, job: object) -> Sequence[Limit]:
-        """Raise `ConfigurationError`."""
-        raise ConfigurationError(f"There is no limiter {limiter!r} here. Run the job through its app.")
-
-    def name_of(self, job: object) -> str:
-        """Return the name of the job's class."""
-        return type(job).__name__
-
-    def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Do nothing: without a store there is no lock to extend."""
-        return lambda: None
+    def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object: ...
+    def cursor(self, name: str, start: T) -> Cursor[T]: ...
 
 
 class Run(Protocol):
@@ -165,7 +148,7 @@ class Run(Protocol):
     def find_batch(self) -> Batch | None:
         """Return the job's batch, or None if the job belongs to none."""
 
-    def open_checkpoints(self) -> Checkpoints:
+    def open_checkpoints(self) -> Steps:
         """Return the steps and cursors of this attempt."""
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:

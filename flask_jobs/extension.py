@@ -428,7 +428,7 @@ class Jobs:
         """
         from .records.lookup import JobLookup
 
-        return JobLookup(self.state, of).find(id, wait=wait, connection=connection)
+        return JobLookup(self.state.records, of).find(id, wait=wait, connection=connection)
 
     @overload
     def results(
@@ -450,7 +450,7 @@ class Jobs:
         """
         from .records.lookup import JobLookup
 
-        return JobLookup(self.state, of).results(within=within, connection=connection)
+        return JobLookup(self.state.records, of).results(within=within, connection=connection)
 
     def find_batch(self, batch_id: str, *, connection: str | None = None) -> Batch | None:
         """Return the batch with this id, or None if there is none or it was pruned."""

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from blinker import NamedSignal, Signal
 from flask import Flask, current_app, has_app_context
@@ -20,7 +20,9 @@ from ..registry.registry import Registry
 from .results import Options
 
 if TYPE_CHECKING:
-    from ..app_state import AppState
+    from ..drivers.connections import Connections
+    from ..serializer.serializer import Serializer
+    from .dispatcher import Dispatcher
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -31,13 +33,26 @@ _LOCAL = frozenset({"job", "error"})
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
 
+class ListenerContext(Protocol):
+    """The parts of an app that a listener needs to dispatch its job. Implemented by `AppState`."""
+
+    app: Flask
+    connections: Connections
+    dispatcher: Dispatcher
+    trial_ids: set[str]
+
+    @property
+    def serializer(self) -> Serializer: ...
+    def isolated_context(self) -> AbstractContextManager[None]: ...
+
+
 class Listeners:
     """The listeners of one `Jobs` object, which live as long as it does.
 
     `state_of` returns the state of an app (None: the current one), or None if the app is not connected to that object.
     """
 
-    def __init__(self, registry: Registry, state_of: Callable[[Flask | None], AppState | None]) -> None:
+    def __init__(self, registry: Registry, state_of: Callable[[Flask | None], ListenerContext | None]) -> None:
         self._registry = registry
         self._state_of = state_of
         self._by_name: dict[str, _Listener] = {}
@@ -67,7 +82,7 @@ class Listeners:
 
         return add
 
-    def state_for(self, sender: object) -> AppState | None:
+    def state_for(self, sender: object) -> ListenerContext | None:
         """Return the state of the app that sends the signal, else that of the current app."""
         return self._state_of(sender if isinstance(sender, Flask) else None)
 
@@ -118,7 +133,7 @@ class _Listener:
             first = sender if state.serializer.can_store(job, self._taken.sender, sender) else None
             state.dispatcher.dispatch(self._task(first, **self._taken.of(_storable(self.signal, facts))), Options())
 
-    def _would_outlive_a_trial(self, state: AppState, facts: Mapping[str, object]) -> bool:
+    def _would_outlive_a_trial(self, state: ListenerContext, facts: Mapping[str, object]) -> bool:
         """Whether this would store a job about a job of `Jobs.run`, which is not stored and cannot be found."""
         is_trial = _is_own(self.signal) and facts.get("job_id") in state.trial_ids
         return is_trial and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
@@ -168,7 +183,7 @@ def _itself(sender: Any) -> Any:
     return sender._get_current_object() if isinstance(sender, LocalProxy) else sender
 
 
-def _context_of(state: AppState) -> AbstractContextManager[None]:
+def _context_of(state: ListenerContext) -> AbstractContextManager[None]:
     """Return the current context of the app, whose transaction a dispatch waits for, else a new one."""
     is_there = has_app_context() and _itself(current_app) is state.app
     return nullcontext() if is_there else state.isolated_context()

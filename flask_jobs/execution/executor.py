@@ -6,16 +6,15 @@ Workers, the sync driver and the test tools all run jobs through `Executor`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 from .. import clock
 from .._internal import log
 from .._internal.redaction import Redactor, current_redactor
-from ..control import JobInterrupted, MiddlewareServices, NoServices, running
+from ..control import JobInterrupted, running
 from ..driver import ContextFactory, Driver
 from ..driver.envelope import Envelope, Hook, Progress, Reservation, Settlement
 from ..errors import (
@@ -29,121 +28,70 @@ from ..errors import (
     UnrebuildableJob,
 )
 from ..events import JobEvents, log_fields
-from ..job import Job, Middleware
-from ..registry.options import JobOptions, RecordOptions, Resolver, WorkerDefaults, override, resolve_retries
-from ..scoreboard.writer import NullWriter
+from ..job import Job
+from ..registry.options import JobOptions, Resolver, WorkerDefaults, override, resolve_retries
 from ..serializer.metadata import options_of
 from . import policy, sentry
 from .coroutines import await_result
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, JobRun, Timer, never, untimed
-from .skipping import Resumer, row_is_gone
-
-if TYPE_CHECKING:
-    from ..dispatch.results import Batch
-    from ..dispatch.write_tracker import WriteTracker
-    from ..records.checkpoints import Checkpoints
+from .pipeline import GRACE, AppRuntime, AttemptRecord, JobRun, Timer, WorkerRuntime
+from .skipping import row_is_gone
 
 logger = logging.getLogger(__name__)
 
 AttemptCall = Callable[[], BaseException | None]
 """Makes an attempt, and returns the error that ended it."""
 
-_PLAIN_DEFAULTS = WorkerDefaults()
-_NO_SCOREBOARD = NullWriter()
+HookLimit = Callable[[Job], float]
+
+
+@dataclass(frozen=True, slots=True)
+class JobLoader:
+    """Rebuilds a job with its models. `retry_options` reads the options of a job that could not be rebuilt."""
+
+    decode: Callable[[Envelope], Job]
+    find_redactor: Callable[[Envelope], Redactor | None]
+    retry_options: Callable[[Envelope], Mapping[str, object]]
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptScope:
+    """The app context, sessions and tracing span around an attempt. `run_in_span` is None unless the app traces."""
+
+    new_context: ContextFactory
+    remove_sessions: Callable[[], None]
+    holds_sqlite_lock: Callable[[], bool]
+    run_in_span: Callable[[JobRun, AttemptCall], BaseException | None] | None
 
 
 class Executor:
-    """Runs attempts, each in an app context and a `contextvars.Context` of its own.
+    """Runs attempts, each in an app context and a `contextvars.Context` of its own."""
 
-    `decode` rebuilds a job with its models. `context` makes an app context. `cleanup` removes the sessions that the
-    attempt used. `find_batch` returns the batch with an id. `services` gives middleware its limiters and stores.
-    `run_in_span` makes the call of an attempt within a span, if the application traces. `find_redactor` returns the
-    redactor for a job's sensitive values.
-    `reload_rows` reads a job's rows again. `track_writes` starts tracking the sessions of the current attempt.
-    `holds_sqlite_lock` is that of the app's `Sessions`. `record_options` looks up
-    `keep_result` and `atomic` by a job's name, and `new_checkpoints` opens the record of an attempt.
-    `middleware` wraps every job. `retry_options` reads the options of a job that could not be rebuilt.
-    """
-
-    def __init__(
-        self,
-        *,
-        decode: Callable[[Envelope], Job],
-        context: ContextFactory,
-        cleanup: Callable[[], None],
-        events: JobEvents,
-        reload_rows: Callable[[Envelope], None] = lambda envelope: None,
-        track_writes: Callable[[], WriteTracker | None] = lambda: None,
-        resumption: Resumer | None = None,
-        holds_sqlite_lock: Callable[[], bool] = lambda: False,
-        find_batch: Callable[[str | None], Batch | None] = lambda batch_id: None,
-        services: MiddlewareServices | None = None,
-        run_in_span: Callable[[JobRun, AttemptCall], BaseException | None] | None = None,
-        find_redactor: Callable[[Envelope], Redactor | None] = lambda envelope: None,
-        record_options: Callable[[str], RecordOptions | None] = lambda name: None,
-        new_checkpoints: Callable[[JobRun], Checkpoints] | None = None,
-        middleware: Sequence[Middleware] = (),
-        retry_options: Callable[[Envelope], Mapping[str, object]] = lambda envelope: {},
-    ) -> None:
-        self._retry_options = retry_options
-        self._middleware = middleware
-        self._record_options = record_options
-        self._new_checkpoints = new_checkpoints
-        self._find_redactor = find_redactor
-        self._run_in_span = run_in_span
-        self._find_batch = find_batch
-        self._decode = decode
-        self._context = context
-        self._cleanup = cleanup
-        self._reload_rows = reload_rows
-        self._track_writes = track_writes
-        self._resumption = resumption
-        self.holds_sqlite_lock = holds_sqlite_lock
+    def __init__(self, *, loader: JobLoader, scope: AttemptScope, app: AppRuntime, events: JobEvents) -> None:
+        self.holds_sqlite_lock = scope.holds_sqlite_lock
+        self._loader = loader
+        self._scope = scope
+        self._app = app
         self._events = events
-        self._services = NoServices() if services is None else services
         self._resolve = Resolver()
 
     def run(
-        self,
-        reservation: Reservation,
-        *,
-        driver: Driver | None = None,
-        defaults: WorkerDefaults = _PLAIN_DEFAULTS,
-        timer: Timer = untimed,
-        is_stopping: Callable[[], bool] = never,
-        scoreboard: NullWriter = _NO_SCOREBOARD,
-        report: Callable[[Progress], None] = lambda progress: None,
-        now: float | None = None,
+        self, reservation: Reservation, worker: WorkerRuntime, *, report: Callable[[Progress], None], now: float
     ) -> Attempt:
         """Run the job once and return what happened. The app context is closed before this returns.
 
         Errors of the job are not raised but returned, `SystemExit` and `KeyboardInterrupt` included. A caller on a
         terminal may raise them again. A `KeyboardInterrupt` while the worker stops counts as an interruption.
 
-        `driver` is asked for the job's batch and unique key. `now` is the store's time, by default that of the
-        reservation. The other arguments are those of `JobRunner`.
+        `report` stores the job's progress. `now` is the store's time.
         """
-        began, started_at = clock.monotonic(), reservation.now if now is None else now
+        began, defaults = clock.monotonic(), worker.defaults
         # By position: keywords in a call of a class cost a dictionary for each job.
-        run = JobRun(
-            reservation,
-            driver,
-            timer,
-            is_stopping,
-            scoreboard,
-            report,
-            self._services,
-            self._find_batch,
-            self._reload_rows,
-            self._resumption,
-            self._new_checkpoints,
-            self._middleware,
-        )
-        attempt: AttemptCall = partial(self._attempt, run, defaults, started_at)
-        if self._run_in_span is not None:
-            attempt = partial(self._run_in_span, run, attempt)
-        scope = sentry.new_scope(reservation, self._find_redactor)
+        run = JobRun(reservation, worker, self._app, report)
+        attempt: AttemptCall = partial(self._attempt, run, defaults, now)
+        if self._scope.run_in_span is not None:
+            attempt = partial(self._scope.run_in_span, run, attempt)
+        scope = sentry.new_scope(reservation, self._loader.find_redactor)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         try:
             Context().run(call_in_app, reservation, attempt, run.run_cleanups)
@@ -151,7 +99,7 @@ class Executor:
             if run.outcome is not None:  # the attempt had ended: this is a KeyboardInterrupt during the teardown
                 raise
             run.end(Raised(error))
-        options = run.options or resolve_retries(self._retry_options(reservation.envelope), defaults)
+        options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
         assert run.outcome is not None
         return Attempt(
             run.outcome,
@@ -159,7 +107,7 @@ class Executor:
             run.job,
             clock.monotonic() - began,
             run.undo_calls(),
-            started_at,
+            now,
             run.redactor,
             run.checkpoints,
             scope,
@@ -168,9 +116,9 @@ class Executor:
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
         reservation = run.reservation
-        run.writes = self._track_writes()
+        run.writes = self._app.track_writes()
         # First, because a job that has finished may have deleted its rows or used its last attempt.
-        if self._record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
+        if self._app.record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
             run.end(outcome)
             return getattr(outcome, "error", None)
         overrides = options_of(reservation.envelope)
@@ -204,26 +152,20 @@ class Executor:
 
     def _rebuild(self, envelope: Envelope, has_checkpoint: Callable[[], bool]) -> Job:
         try:
-            return self._decode(envelope)
+            return self._loader.decode(envelope)
         except ModelNotFound:
-            if self._resumption is None or not has_checkpoint():
+            if not has_checkpoint():
                 raise
-        return self._resumption.decode(envelope)
+        return self._app.resumption.decode(envelope)
 
     def _start_redacting(self, envelope: Envelope) -> Redactor | None:
         """Redact the job's sensitive values for the rest of this `Context`."""
-        redactor = self._find_redactor(envelope)
+        redactor = self._loader.find_redactor(envelope)
         current_redactor.set(redactor)
         return redactor
 
     def run_hook(
-        self,
-        reservation: Reservation,
-        error: BaseException,
-        *,
-        timer: Timer = untimed,
-        limit: Callable[[Job], float] = lambda job: 0,
-        driver: Driver | None = None,
+        self, reservation: Reservation, error: BaseException, *, timer: Timer, limit: HookLimit, driver: Driver
     ) -> Hook:
         """Rebuild the job in a fresh context, call its `failed(error)`, and return how the call ended. Never raises.
 
@@ -235,23 +177,18 @@ class Executor:
         def call() -> None:
             answer[0] = self._call_failed(reservation, error, timer, limit, driver)
 
-        scope = sentry.new_scope(reservation, self._find_redactor)
+        scope = sentry.new_scope(reservation, self._loader.find_redactor)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         _log_errors(Context().run, "failed() of a job", reservation, call_in_app, reservation, call)
         return answer[0]
 
     def _call_failed(
-        self,
-        reservation: Reservation,
-        error: BaseException,
-        timer: Timer,
-        limit: Callable[[Job], float],
-        driver: Driver | None,
+        self, reservation: Reservation, error: BaseException, timer: Timer, limit: HookLimit, driver: Driver
     ) -> Hook:
-        envelope, fields, resumption = reservation.envelope, log_fields(reservation), self._resumption
+        envelope, fields = reservation.envelope, log_fields(reservation)
         self._start_redacting(envelope)
         try:
-            job = self._rebuild(envelope, lambda: bool(resumption and resumption.has_checkpoint(driver, reservation)))
+            job = self._rebuild(envelope, partial(self._app.resumption.has_checkpoint, driver, reservation))
         except Exception:  # without the job there is no hook to call; the signal `job_failed` is sent all the same
             message = "Job %s (%s) cannot be rebuilt; its failed() is not called."
             log.exception(logger, message, envelope.id, envelope.name, fields=fields)
@@ -277,16 +214,16 @@ class Executor:
 
         `call` returns the error that teardown functions receive. `run_cleanups` returns whether there were any.
         """
-        context = self._context()
+        context = self._scope.new_context()
         context.__enter__()
         error: BaseException | None = None
         try:
             error = call()
         finally:
             # Before the context is closed, so that no session stays open if a teardown function raises.
-            _log_errors(self._cleanup, "Removing the sessions of a job", reservation)
+            _log_errors(self._scope.remove_sessions, "Removing the sessions of a job", reservation)
             if run_cleanups():
-                _log_errors(self._cleanup, "Removing the sessions of a middleware", reservation)
+                _log_errors(self._scope.remove_sessions, "Removing the sessions of a middleware", reservation)
             kind, trace = (None, None) if error is None else (type(error), error.__traceback__)
             _log_errors(context.__exit__, "A teardown function after a job", reservation, kind, error, trace)
 
@@ -307,7 +244,7 @@ class Attempt:
     undo: tuple[Callable[[], object], ...] = ()
     started_at: float = 0.0
     redactor: Redactor | None = None
-    checkpoints: Checkpoints | None = None
+    checkpoints: AttemptRecord | None = None
     sentry_scope: sentry.SentryScope | None = None
 
     def run_undo(self) -> None:

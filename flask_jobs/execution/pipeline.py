@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context, copy_context
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -18,13 +18,13 @@ from .. import clock
 from .._internal import log
 from .._internal.cron import time_zone
 from .._internal.redaction import Redactor, redact
-from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob
+from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob, Steps
 from ..driver import Driver, HoldsKeys
 from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..errors import ConfigurationError, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
-from ..registry.options import JobOptions
+from ..registry.options import JobOptions, RecordOptions, WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
 from .coroutines import await_result, close_coroutine
@@ -34,7 +34,6 @@ from .skipping import Resumer, SkipRules, row_is_gone
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
     from ..dispatch.write_tracker import WriteTracker
-    from ..records.checkpoints import Checkpoints
 
 logger = logging.getLogger(__name__)
 
@@ -63,6 +62,51 @@ def never() -> bool:
     return False
 
 
+class AttemptRecord(Steps, Protocol):
+    """The checkpoints and the result of an attempt. Implemented by `records.checkpoints.Checkpoints`."""
+
+    steps_run: list[str]
+
+    @property
+    def is_half_done(self) -> bool: ...
+    def start(self) -> Outcome | None: ...
+    def call_body(self, body: Callable[[], object]) -> object: ...
+    def refuse_running_step(self) -> None: ...
+    def body_returned(self, value: object) -> None: ...
+    def conclude(self, outcome: Outcome) -> Outcome: ...
+    def has_finished_despite(self, outcome: Outcome) -> bool: ...
+    def result(self) -> object: ...
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerRuntime:
+    """What a worker provides to each attempt. `driver` holds the job, its batch, its unique key and its record."""
+
+    driver: Driver
+    defaults: WorkerDefaults
+    timer: Timer
+    is_stopping: Callable[[], bool]
+    scoreboard: NullWriter
+
+
+@dataclass(frozen=True, slots=True)
+class AppRuntime:
+    """What the app provides to each attempt.
+
+    `middleware` wraps every job, and gets its limiters and stores from `services`. `record_options` looks up
+    `keep_result` and `atomic` by job name, and `new_checkpoints` opens the record of an attempt.
+    """
+
+    middleware: Sequence[Middleware]
+    services: MiddlewareServices
+    find_batch: Callable[[str | None], Batch | None]
+    reload_rows: Callable[[Envelope], None]
+    track_writes: Callable[[], WriteTracker | None]
+    record_options: Callable[[str], RecordOptions | None]
+    new_checkpoints: Callable[[JobRun], AttemptRecord]
+    resumption: Resumer
+
+
 class JobRun:
     """One attempt of one job: `run` calls the middleware and the body, and sets `outcome`.
 
@@ -75,7 +119,7 @@ class JobRun:
     outcome: Outcome | None = None
     redactor: Redactor | None = None
     progress: Progress | None = None
-    checkpoints: Checkpoints | None = None
+    checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None
     _outer_context: Context | None = None
@@ -84,45 +128,23 @@ class JobRun:
     _interruption: JobTimeout | JobInterrupted | None = None
 
     def __init__(
-        self,
-        reservation: Reservation,
-        driver: Driver | None,
-        timer: Timer,
-        is_stopping: Callable[[], bool],
-        scoreboard: NullWriter,
-        report: Callable[[Progress], None],
-        services: MiddlewareServices,
-        find_batch: Callable[[str | None], Batch | None],
-        reload_rows: Callable[[Envelope], None],
-        resumption: Resumer | None,
-        new_checkpoints: Callable[[JobRun], Checkpoints] | None,
-        app_middleware: Sequence[Middleware],
+        self, reservation: Reservation, worker: WorkerRuntime, app: AppRuntime, report: Callable[[Progress], None]
     ) -> None:
         self.reservation = reservation
-        self._report = report
-        self.services = services
+        self.driver = worker.driver
+        self.services = app.services
+        self.skip_rules = SkipRules(reservation, worker.driver, app.resumption)
         self.cleanups: list[Callable[[], object]] = []
         self.undo: list[Callable[[], object]] = []
-        self._driver = driver
-        self._timer = timer
-        self._is_stopping = is_stopping
-        self._scoreboard = scoreboard
-        self._find_batch = find_batch
-        self._reload_rows = reload_rows
-        self.skip_rules = SkipRules(reservation, driver, resumption)
-        self._new_checkpoints = new_checkpoints
-        self._app_middleware = app_middleware
-
-    @property
-    def driver(self) -> Driver | None:
-        """The driver that holds the job."""
-        return self._driver
+        self._worker = worker
+        self._app = app
+        self._report = report
 
     def run(self) -> BaseException | None:
         """Call middleware and body within the time limit, set the outcome, and return the error that they raised."""
         assert self.job is not None
         assert self.options is not None
-        options, limit, scoreboard = self.options, self.options.timeout, self._scoreboard
+        options, limit, scoreboard = self.options, self.options.timeout, self._worker.scoreboard
         error: BaseException | None = None
         try:
             if scoreboard.is_supervised:  # if this process dies, its supervisor decides what becomes of the job
@@ -131,7 +153,8 @@ class JobRun:
                 scoreboard.timer_started(limit, self.options.json_text)
             if limit:
                 self._deadline = clock.monotonic() + limit
-            self._timer(limit, self._call_middleware, grace=GRACE if limit and _is_coroutine(type(self.job)) else 0)  # type: ignore[arg-type]
+            grace = GRACE if limit and _is_coroutine(type(self.job)) else 0  # type: ignore[arg-type]  # classes are hashable
+            self._worker.timer(limit, self._call_middleware, grace=grace)
         except BaseException as raised:  # SystemExit and control flow are outcomes as well
             error = raised
         scoreboard.timer_stopped()
@@ -156,9 +179,9 @@ class JobRun:
         # Tell the supervisor at once that the job must not run again: what follows may fail or end the process.
         match outcome:
             case Done():
-                self._scoreboard.job_done()
+                self._worker.scoreboard.job_done()
             case Skipped():
-                self._scoreboard.job_done(skipped=True)
+                self._worker.scoreboard.job_done(skipped=True)
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
         """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
@@ -170,7 +193,7 @@ class JobRun:
 
     def reload_rows(self) -> None:
         """Read the job's rows again, and expire all others. A row that is gone ends the job as at its start."""
-        reload, context = partial(self._reload_rows, self.reservation.envelope), self._outer_context
+        reload, context = partial(self._app.reload_rows, self.reservation.envelope), self._outer_context
         if context is not None and self.writes is not None:
             find_session = self.writes.sessions.existing
             if find_session() is not context.run(find_session):  # middleware has pushed an app context
@@ -190,18 +213,16 @@ class JobRun:
         """
 
         def sleep(seconds: float) -> None:
-            self._scoreboard.idle()
-            self._timer(0, partial(time.sleep, seconds))
+            self._worker.scoreboard.idle()
+            self._worker.timer(0, partial(time.sleep, seconds))
 
         yield sleep
-        self._scoreboard.busy()
+        self._worker.scoreboard.busy()
 
-    def open_checkpoints(self) -> Checkpoints:
+    def open_checkpoints(self) -> AttemptRecord:
         """Return the steps and cursors of this attempt."""
-        if self._new_checkpoints is None or self._driver is None:
-            raise ConfigurationError("There is no store for steps and cursors here. Run the job through its app.")
         if self.checkpoints is None:
-            self.checkpoints = self._new_checkpoints(self)
+            self.checkpoints = self._app.new_checkpoints(self)
         return self.checkpoints
 
     def report(self, progress: Progress) -> None:
@@ -212,11 +233,11 @@ class JobRun:
     def should_yield(self) -> bool:
         """Whether the worker is stopping or half of the time limit is used."""
         assert self.options is not None
-        return self._is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
+        return self._worker.is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
 
     def should_stop(self) -> bool:
         """Whether the worker is stopping or the time limit is near."""
-        if self._is_stopping():
+        if self._worker.is_stopping():
             return True
         limit = self.options.timeout if self.options is not None else 0.0
         margin = min(_STOPPING_SHARE * limit, _STOPPING_SECONDS)
@@ -232,7 +253,7 @@ class JobRun:
     def find_batch(self) -> Batch | None:
         """Return the job's batch, or None if the job belongs to none."""
         ties = self.reservation.envelope.ties
-        return None if ties is None else self._find_batch(ties.batch)
+        return None if ties is None else self._app.find_batch(ties.batch)
 
     def run_cleanups(self) -> bool:
         """Call the cleanups that middleware has added, the last first; return whether there were any.
@@ -265,11 +286,11 @@ class JobRun:
     def _call_middleware(self) -> None:
         job = self.job
         assert job is not None
-        if type(job).middleware is Job.middleware and not self._app_middleware:
+        if type(job).middleware is Job.middleware and not self._app.middleware:
             self._call_body()
         else:
             self._outer_context = copy_context()
-            self._call_layer((*self._app_middleware, *job.middleware()), 0)
+            self._call_layer((*self._app.middleware, *job.middleware()), 0)
 
     def _call_layer(self, layers: Sequence[Middleware], index: int) -> None:
         if index == len(layers):
@@ -292,7 +313,7 @@ class JobRun:
         if self.reservation.envelope.ties is not None:
             self._release_unique_key()
         self.has_started = True
-        self._scoreboard.body_started()
+        self._worker.scoreboard.body_started()
         try:
             if self.checkpoints is not None:
                 result = self.checkpoints.call_body(lambda: self._await(job.handle()))
@@ -323,7 +344,7 @@ class JobRun:
         ties = self.reservation.envelope.ties
         if ties is None or ties.key is None or not ties.key.until_processing:
             return
-        if isinstance(self._driver, HoldsKeys) and not self._driver.give_back_key(self.reservation):
+        if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
             raise JobInterrupted("its lease passed to another worker before its body started")
         # The job's rows were loaded while it held the key, so a change since then has no job of its own.
         self.reload_rows()
@@ -336,8 +357,8 @@ class JobRun:
 
         if self.options is options or self.options is None:  # if the call fails, `policy` must not repeat it untimed
             self.options = replace(options, backoff=None)
-        self._scoreboard.timer_started(options.timeout, self.options.json_text)
-        self._timer(options.timeout, call)
+        self._worker.scoreboard.timer_started(options.timeout, self.options.json_text)
+        self._worker.timer(options.timeout, call)
 
     def _call_backoff_again(self, options: JobOptions) -> None:
         """Call `backoff()` after a failure: the answer may have changed, and the job's models can still be loaded."""
@@ -352,7 +373,7 @@ class JobRun:
             message = "backoff() of job %s (%s) failed; using its previous return value or the default delay."
             log.exception(logger, message, envelope.id, envelope.name)
         finally:
-            self._scoreboard.timer_stopped()
+            self._worker.scoreboard.timer_stopped()
 
     def _refuse_skip_after_checkpoint(self, skipped: Skipped) -> Outcome:
         try:
@@ -386,10 +407,10 @@ class JobRun:
     def _outcome_of(self, error: BaseException) -> Outcome:
         match error:
             case ReleaseJob():
-                services = self.services
-                spends = services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
+                spends = self.services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
                 # A job that releases itself because the worker stops pays no attempt, like one that is interrupted.
-                return Released(error.delay, redact(error.reason), self.has_started and not self._is_stopping(), spends)
+                has_run = self.has_started and not self._worker.is_stopping()
+                return Released(error.delay, redact(error.reason), has_run, spends)
             case DiscardJob():
                 return Skipped(redact(str(error)) or "discarded by the job")
             case FailJob():
@@ -402,7 +423,7 @@ class JobRun:
                 return TimedOut(self.options.timeout, error)
             case JobInterrupted():
                 return Interrupted(str(error) or "the worker is stopping")
-            case KeyboardInterrupt() if self._is_stopping():
+            case KeyboardInterrupt() if self._worker.is_stopping():
                 return Interrupted("KeyboardInterrupt while the worker stops")
             case BaseExceptionGroup(exceptions=[only]) if _is_control(only):
                 # A task group raises the control flow of one of its tasks within a group.

@@ -22,7 +22,7 @@ from ..scoreboard.writer import NullWriter
 from . import policy
 from .executor import Attempt, Executor
 from .outcome import Done, Unretryable
-from .pipeline import Timer, never, untimed
+from .pipeline import Timer, WorkerRuntime, never, untimed
 from .stop_requests import StopRequest, read_stop_request, was_released
 from .timeouts import stopped
 
@@ -52,15 +52,12 @@ class JobRunner:
         scoreboard: NullWriter | None = None,
         announced_stops: Container[str] = (),
     ) -> None:
-        self._driver = driver
         self._announced_stops = announced_stops
         self._progress_driver = driver if isinstance(driver, TracksProgress) else None
         self._executor = executor
         self._jitter = jitter
-        self._defaults = WorkerDefaults() if defaults is None else defaults
-        self._timer = timer
-        self._is_stopping = is_stopping
-        self._scoreboard = NullWriter() if scoreboard is None else scoreboard
+        defaults, scoreboard = defaults or WorkerDefaults(), scoreboard or NullWriter()
+        self._worker = WorkerRuntime(driver, defaults, timer, is_stopping, scoreboard)
 
     def run(self, held_job: HeldJob) -> FinishedJob:
         """Run the job and decide its settlement. The settlement is not sent to the store."""
@@ -70,31 +67,23 @@ class JobRunner:
         """Run the job, unless it has been stopped or its batch has been cancelled."""
         reservation = held_job.reservation
         if not was_released(reservation.history) and reservation.envelope.id not in self._announced_stops:
-            return self._execute(held_job, self._timer)
+            return self._execute(held_job, self._worker)
         try:
-            request = read_stop_request(self._driver, reservation)
+            request = read_stop_request(self._worker.driver, reservation)
         except ConnectionLost as error:
-            return self._execute(held_job, _raising(JobInterrupted(f"it is unknown whether it was stopped: {error}")))
+            interruption = JobInterrupted(f"it is unknown whether it was stopped: {error}")
+            return self._execute(held_job, _raising(self._worker, interruption))
         if request is None:
-            return self._execute(held_job, self._timer)
+            return self._execute(held_job, self._worker)
         # The executor still rebuilds the job for `failed()`, and notices if an earlier attempt has stored its result.
-        attempt = self._execute(held_job, _raising(stopped(request.by)))
+        attempt = self._execute(held_job, _raising(self._worker, stopped(request.by)))
         return attempt if isinstance(attempt.outcome, Done) else replace(attempt, outcome=_stopped_outcome(request))
 
-    def _execute(self, held_job: HeldJob, timer: Timer) -> Attempt:
+    def _execute(self, held_job: HeldJob, worker: WorkerRuntime) -> Attempt:
         reservation = held_job.reservation
         driver = self._progress_driver
         progress = None if driver is None else ProgressWriter(driver, reservation, self._executor.holds_sqlite_lock)
-        attempt = self._executor.run(
-            reservation,
-            driver=self._driver,
-            defaults=self._defaults,
-            timer=timer,
-            is_stopping=self._is_stopping,
-            scoreboard=self._scoreboard,
-            report=progress or _ignore,
-            now=held_job.store_time(),
-        )
+        attempt = self._executor.run(reservation, worker, report=progress or _ignore, now=held_job.store_time())
         if progress is not None:
             progress.close()
         return attempt
@@ -104,7 +93,7 @@ class JobRunner:
         settlement = self._apply_policy(held_job, attempt)
         if isinstance(settlement, Release):
             with suppress(ConnectionLost):  # the next attempt checks again before it starts
-                if request := read_stop_request(self._driver, held_job.reservation):
+                if request := read_stop_request(self._worker.driver, held_job.reservation):
                     outcome = _stopped_outcome(request, cause=getattr(attempt.outcome, "error", None))
                     attempt = replace(attempt, outcome=outcome)
                     settlement = self._apply_policy(held_job, attempt)
@@ -138,13 +127,13 @@ def _stopped_outcome(request: StopRequest, *, cause: BaseException | None = None
     return Unretryable(error)
 
 
-def _raising(error: BaseException) -> Timer:
-    """Return a timer that raises `error` instead of calling the middleware and the body."""
+def _raising(worker: WorkerRuntime, error: BaseException) -> WorkerRuntime:
+    """Replace the timer with one that raises `error` instead of calling the middleware and the body."""
 
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         raise error
 
-    return timer
+    return replace(worker, timer=timer)
 
 
 @dataclass(slots=True)

@@ -16,7 +16,7 @@ from . import policy
 class Resumer(Protocol):
     """Recognizes and rebuilds jobs that are half done."""
 
-    def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
+    def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
         """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
 
     def decode(self, envelope: Envelope) -> Job:
@@ -26,7 +26,7 @@ class Resumer(Protocol):
 class SkipRules:
     """What earlier attempts mean for this one. The methods raise `JobInterrupted` if the record is unavailable."""
 
-    def __init__(self, reservation: Reservation, driver: Driver | None, resumer: Resumer | None) -> None:
+    def __init__(self, reservation: Reservation, driver: Driver, resumer: Resumer) -> None:
         self._reservation = reservation
         self._driver = driver
         self._resumer = resumer
@@ -60,7 +60,7 @@ class SkipRules:
     def has_checkpoint(self, *, surely: bool = False) -> bool:
         """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
         is_first_delivery = not self._reservation.history and self._reservation.envelope.retried_from is None
-        if self._resumer is not None and not is_first_delivery and surely not in self._has_checkpoint:
+        if not is_first_delivery and surely not in self._has_checkpoint:
             try:
                 found = self._resumer.has_checkpoint(self._driver, self._reservation, surely=surely)
             except (ConnectionLost, StoreRefused) as error:

@@ -15,12 +15,11 @@ from ..errors import CheckpointError, ConfigurationError, InvalidArgument
 from ..job import Job
 from ..registry.options import read_or_default
 from ..serializer.annotations import annotated_classes
+from .context import RecordContext
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
-
-    from ..app_state import AppState
 
 _GUARDED = "flask_jobs.atomic"
 
@@ -28,14 +27,14 @@ _GUARDED = "flask_jobs.atomic"
 class AtomicRequirements:
     """Checks the configuration and the transactions of one app's atomic jobs."""
 
-    def __init__(self, state: AppState) -> None:
-        self._state = state
+    def __init__(self, context: RecordContext) -> None:
+        self._context = context
         self._verified: set[sa.Engine] = set()
 
     def check(self, name: str, settings: ConnectionSettings, driver: Driver, *, connect: bool) -> None:
         """Raise `ConfigurationError` unless the job `name` can be atomic on this connection."""
         try:
-            self._state.sessions.to_wait_for()
+            self._context.sessions.to_wait_for()
         except (ConfigurationError, InvalidArgument):
             raise ConfigurationError(
                 f"{name} is atomic, but the app has no session for the library to commit. Use Flask-SQLAlchemy, "
@@ -56,9 +55,9 @@ class AtomicRequirements:
 
     def find_other_binds(self, cls: type[Job]) -> list[str]:
         """Return the annotated arguments whose rows are in a database that the job's commit cannot cover."""
-        state, session = self._state, self._state.sessions.current()
-        engines = self._faked_engines(state.config.connection(read_or_default(cls, "connection")))
-        models = {field: model for field, model in annotated_classes(cls) if state.registry.model_of(model)}
+        context, session = self._context, self._context.sessions.current()
+        engines = self._faked_engines(context.config.connection(read_or_default(cls, "connection")))
+        models = {field: model for field, model in annotated_classes(cls) if context.registry.model_of(model)}
         return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
 
     def join(self, session: Session, settings: ConnectionSettings, driver: Driver) -> sa.Connection | None:
@@ -88,7 +87,7 @@ class AtomicRequirements:
         return connection
 
     def _check_dispatches(self, session: Session, engine: sa.Engine | None) -> None:
-        dispatcher = self._state.dispatcher
+        dispatcher = self._context.dispatcher
         for item in transactions.queued_for(session, dispatcher):
             settings = item.connection.settings
             if item.connection.driver.durable:
@@ -108,12 +107,12 @@ class AtomicRequirements:
             if driver.shares(engine):
                 return queue.connections[engine]
         # The session may be bound to a connection, as in a test that rolls everything back.
-        binds = (*self._state.sessions.bound_connections(), session.bind)
+        binds = (*self._context.sessions.bound_connections(), session.bind)
         bind = next((each for each in binds if each is not None and driver.shares(each.engine)), None)
         return session.connection(bind_arguments={"bind": bind or self._shared_engine(driver)})
 
     def _engines(self) -> list[sa.Engine]:
-        sessions = self._state.sessions
+        sessions = self._context.sessions
         return [bind.engine for bind in (sessions.engine(), *sessions.engines()) if bind is not None]
 
     def _shared_engine(self, driver: Driver) -> sa.Engine | None:
@@ -128,7 +127,7 @@ class AtomicRequirements:
 
         A `sync` or `fake` connection may stand in for any of the app's database connections.
         """
-        config, sessions = self._state.config, self._state.sessions
+        config, sessions = self._context.config, self._context.sessions
         if settings.driver in WITHOUT_STORE:
             stored = (each for each in config.connections.values() if each.driver == "database")
             return [engine for each in stored for engine in self._faked_engines(each)] or self._engines()[:1]

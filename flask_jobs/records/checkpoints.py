@@ -30,12 +30,11 @@ from ..serializer.records import RecordData, size_of
 from . import rules
 from .atomic import guard_commits
 from .claim import roll_back
+from .service import AppRecords
 from .writer import RecordWriter
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
-
-    from ..app_state import AppState
 
 logger = logging.getLogger(__name__)
 
@@ -56,9 +55,10 @@ class Simulation:
 class Checkpoints:
     """The steps, cursors and result of one attempt. `steps_run` names the steps that it started, in order."""
 
-    def __init__(self, state: AppState, connection: str, simulation: Simulation | None, run: JobRun) -> None:
-        self._state = state
-        self._record = RecordWriter(state, connection, run)
+    def __init__(self, records: AppRecords, connection: str, simulation: Simulation | None, run: JobRun) -> None:
+        self._records = records
+        self._context = records.context
+        self._record = RecordWriter(records, connection, run)
         self._simulation = simulation or Simulation()
         self._run = run
         assert run.writes is not None
@@ -81,10 +81,10 @@ class Checkpoints:
             claim = self._record.acquire()
             if self._options.atomic:
                 try:
-                    self._state.records.atomic.check(self._name, self._record.settings, claim.driver, connect=True)
+                    self._records.atomic.check(self._name, self._record.settings, claim.driver, connect=True)
                 except ConfigurationError as error:
                     self._record.fail(error)
-                transactions.watch(self._state.sessions.current())
+                transactions.watch(self._context.sessions.current())
         return None if self._record.ending is None else self._record.ending[0]
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -128,7 +128,7 @@ class Checkpoints:
             before = self._data.cursors
             with self._rolling_back(is_page=True):
                 self._refuse_unawaited()
-                self._refuse_if(rules.find_open_stream(self._state.sessions.existing(), name))
+                self._refuse_if(rules.find_open_stream(self._context.sessions.existing(), name))
                 self._flush(what)
                 encoded = self._encode(value, source, what)
                 data = replace(self._data, cursors={**before, name: encoded})
@@ -142,11 +142,11 @@ class Checkpoints:
         """Call `handle()`. For an atomic job, also commit its work together with its result."""
         if not self._options.atomic:
             return body()
-        self._atomic_session = self._state.sessions.current()
+        self._atomic_session = self._context.sessions.current()
         transactions.watch(self._atomic_session)
         self._writes.is_strict = True
         guard = guard_commits(self._atomic_session, self._writes, self._refuse_commit)
-        with self._rolling_back(), guard, transactions.deferring(self._state.dispatcher):
+        with self._rolling_back(), guard, transactions.deferring(self._context.dispatcher):
             value = body()
             self._refuse_unawaited()
             self._flush("the atomic job")
@@ -190,7 +190,7 @@ class Checkpoints:
 
     def result(self) -> object:
         """Decode the stored result, or raise `NoResult`."""
-        return self._state.records.result_of(self._name, self._data)
+        return self._records.result_of(self._name, self._data)
 
     @property
     def _data(self) -> RecordData:
@@ -208,7 +208,7 @@ class Checkpoints:
             record.write_after_time_limit(record.unsaved)  # its work is committed, so it must not be repeated
             record.yield_job()
         elif self._has_only_committed_itself():
-            roll_back(self._state.sessions.existing())  # an uncommitted write may hold SQLite's lock
+            roll_back(self._context.sessions.existing())  # an uncommitted write may hold SQLite's lock
             record.write_after_time_limit(replace(self._data, has_committed=True))
 
     def _has_only_committed_itself(self) -> bool:
@@ -276,7 +276,7 @@ class Checkpoints:
 
     def _end_read_transaction(self, session: Session, *, is_first: bool) -> None:
         """Store the jobs that only a read has deferred, and free what the claim needs."""
-        has_jobs = transactions.queued_for(session, self._state.dispatcher)
+        has_jobs = transactions.queued_for(session, self._context.dispatcher)
         if has_jobs or (is_first and session.in_transaction() and not transactions.holds_server_state(session)):
             transactions.commit(session)  # even a read may hold a SQLite lock, or the connection that the claim needs
 
@@ -319,7 +319,7 @@ class Checkpoints:
 
     def _simulate_crash(self, name: str) -> NoReturn:
         self._simulation.crash_at = None
-        if not self._options.atomic and (session := self._state.sessions.existing()) is not None:
+        if not self._options.atomic and (session := self._context.sessions.existing()) is not None:
             session.commit()
         reason = f"simulated crash at {name!r}"
         self._record.end(Interrupted(reason), JobInterrupted(reason))
@@ -327,7 +327,7 @@ class Checkpoints:
     def _finished_with(self, value: object) -> RecordData:
         if self._options.keep_result is None:
             return replace(self._data, finished=True)
-        body = body_of(self._state.registry.job_class(self._name))
+        body = body_of(self._context.registry.job_class(self._name))
         return replace(self._data, finished=True, has_value=True, value=self._encode(value, body, "the result"))
 
     def _yield_if_due(self) -> None:
@@ -341,7 +341,7 @@ class Checkpoints:
         if self._record.ending is not None:
             raise self._record.ending[1]
         self._refuse_lost_page()
-        session = self._state.sessions.existing()
+        session = self._context.sessions.existing()
         self._refuse_if(rules.find_obstacle(session, self._atomic_session))
         return session
 
@@ -363,14 +363,13 @@ class Checkpoints:
 
     def _encode(self, value: object, source: object, what: str) -> JSON:
         try:
-            return self._state.records.values.encode(value, source, f"{what} of {self._name}")
+            return self._records.values.encode(value, source, f"{what} of {self._name}")
         except UnserializableJob as error:
             self._record.fail(error)
 
     def _decode(self, encoded: JSON, source: object, what: str) -> object:
         try:
-            records = self._state.records
-            return records.values.decode(encoded, source, f"{what} of {self._name}", load=records.resumption.load_rows)
+            return self._records.values.decode(encoded, source, f"{what} of {self._name}", load=self._records.load_rows)
         except UnrebuildableJob as error:
             self._record.fail(error)
 
@@ -380,7 +379,7 @@ class Checkpoints:
             yield
         except BaseException as error:
             self._has_committed |= self._writes.has_committed
-            for session in {self._state.sessions.existing(), *self._writes.open_sessions}:
+            for session in {self._context.sessions.existing(), *self._writes.open_sessions}:
                 roll_back(session)
             # A job may give up a step. If it gives up a page, its next checkpoint would move the cursor past that work.
             has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)

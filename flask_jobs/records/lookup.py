@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .. import clock
 from ..control import running
@@ -24,10 +24,7 @@ from ..job import Job
 from ..registry.options import read_or_default
 from ..serializer.records import RecordData
 from .info import JobInfo, JobState
-from .service import require_records, store_of
-
-if TYPE_CHECKING:
-    from ..app_state import AppState
+from .service import AppRecords, require_records, store_of
 
 _FIRST_POLL, _LONGEST_POLL = 0.02, 0.5
 
@@ -37,10 +34,11 @@ _PAGE = 100
 class JobLookup:
     """Looks up the jobs of one class or task, or of any class if `of` is None."""
 
-    def __init__(self, state: AppState, of: Any) -> None:
-        self._state = state
-        self._name = None if of is None else state.registry.name_of(of)
-        cls = Job if self._name is None else state.registry.job_class(self._name)
+    def __init__(self, records: AppRecords, of: Any) -> None:
+        self._records = records
+        self._context = context = records.context
+        self._name = None if of is None else context.registry.name_of(of)
+        cls = Job if self._name is None else context.registry.job_class(self._name)
         self._connection = read_or_default(cls, "connection")
 
     def find(self, job: object, *, wait: object, connection: str | None) -> JobInfo[Any] | None:
@@ -67,7 +65,7 @@ class JobLookup:
 
     def results(self, *, within: object, connection: str | None) -> Iterator[Any]:
         """Check the arguments now, and return a lazy iterator over the results in a chain or batch."""
-        options = self._state.records.options_of(self._name or "")
+        options = self._records.options_of(self._name or "")
         if options is None or options.keep_result is None:
             raise InvalidArgument(f"{self._name} stores no results. Add keep_result=3600 (seconds) to its options.")
         run = running.get(None)
@@ -76,19 +74,19 @@ class JobLookup:
         if owner is None:
             raise InvalidArgument("No job of a chain or batch is running. Pass the id of one as within=.")
         driver = run.driver if isinstance(run, JobRun) and owner == own and connection is None else None
-        name = connection or self._connection or self._state.config.default
+        name = connection or self._connection or self._context.config.default
         return self._values(require_records(driver or self._driver(connection, owner), name), owner)
 
     def _values(self, driver: KeepsRecords, owner: str) -> Iterator[Any]:
         after = None
         while page := driver.records(owner, after=after, limit=_PAGE):
-            for data in map(self._state.records.load, page):
+            for data in map(self._records.load, page):
                 if data.has_value and self._matches(data.name):
-                    yield self._state.records.result_of(data.name, data)
+                    yield self._records.result_of(data.name, data)
             after = page[-1].first_id
 
     def _driver(self, connection: str | None, subject: str) -> Driver:
-        driver = store_of(self._state.connections.driver(connection or self._connection, subject))
+        driver = store_of(self._context.connections.driver(connection or self._connection, subject))
         if not driver.durable and isinstance(driver, KeepsRecords):  # no worker expires these records
             driver.delete_old_records()
         return driver
@@ -96,13 +94,13 @@ class JobLookup:
     def _matches(self, name: str | None) -> bool:
         if self._name is None or name is None:
             return True
-        registry = self._state.registry
+        registry = self._context.registry
         with suppress(UnknownJob):
             return registry.job_class(name) is registry.job_class(self._name)
         return False
 
     def _name_if_deferred(self, job_id: str) -> str | None:
-        queued = transactions.queued_for(self._state.sessions.existing(), self._state.dispatcher)
+        queued = transactions.queued_for(self._context.sessions.existing(), self._context.dispatcher)
         pushes = (push for item in queued if isinstance(item, PendingPush) for push in pushes_in(item.package))
         return next((push.envelope.name for push in pushes if push.envelope.id == job_id), None)
 
@@ -111,7 +109,7 @@ class JobLookup:
             raise InvalidArgument("A job cannot wait for another job, which may need its worker. Use a chain or batch.")
         if is_deferred:
             raise InvalidArgument("Cannot wait for a job that is stored only when the session commits. Commit first.")
-        if self._state.sessions.holds_sqlite_lock():
+        if self._context.sessions.holds_sqlite_lock():
             raise InvalidArgument("Cannot wait for a job while the session holds SQLite's write lock. Commit first.")
 
     def _poll(self, driver: Inspectable, job_id: str, seconds: float) -> JobInfo[Any] | None:
@@ -143,7 +141,7 @@ class JobLookup:
         data = RecordData()
         if record is not None and record.job_id == job.envelope.id:
             with suppress(MalformedEnvelope, NewerVersion):  # only the progress is needed
-                data = self._state.records.load(record)
+                data = self._records.load(record)
         if isinstance(job, FailedJob):
             error = f"{job.error.type}: {job.error.message}".splitlines()[0][:500]
             return JobInfo(job.envelope.id, job.name, JobState.FAILED, job.counters.attempts, data.progress, error)
@@ -159,9 +157,9 @@ class JobLookup:
     def _describe_ended(self, driver: Inspectable, job_id: str, record: StoredRecord | None) -> JobInfo[Any] | None:
         if record is None and (not isinstance(driver, RemembersEnds) or driver.ended_at(job_id) is None):
             return None
-        data = RecordData() if record is None else self._state.records.load(record)
+        data = RecordData() if record is None else self._records.load(record)
         state = JobState.DONE if data.has_value else JobState.ENDED
-        decode = partial(self._state.records.result_of, data.name or self._name, data)
+        decode = partial(self._records.result_of, data.name or self._name, data)
         return JobInfo(job_id, data.name, state, data.attempt, data.progress, None, decode)
 
 

@@ -2,19 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
-
-from ..dispatch.write_tracker import current_tracker
 from ..driver import Driver, KeepsRecords
 from ..driver.envelope import Envelope, Event, Reservation
 from ..errors import MalformedEnvelope, NewerVersion
 from ..job import Job
-from ..serializer.codec import Reference
-from .atomic import keep_transaction_open
-
-if TYPE_CHECKING:
-    from ..app_state import AppState
+from .service import AppRecords
 
 _CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED, Event.TIMED_OUT})
 
@@ -22,15 +14,15 @@ _CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED,
 class Resumption:
     """Recognizes and rebuilds the half-finished jobs of one app."""
 
-    def __init__(self, state: AppState) -> None:
-        self._state = state
+    def __init__(self, records: AppRecords) -> None:
+        self._records = records
 
-    def has_checkpoint(self, driver: Driver | None, reservation: Reservation, *, surely: bool = False) -> bool:
+    def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
         """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step.
 
         An operator who retries a job in that state has decided that it is to continue.
         """
-        envelope, records = reservation.envelope, self._state.records
+        envelope, records = reservation.envelope, self._records
         if not isinstance(driver, KeepsRecords):
             return False
         record = driver.find_record(envelope.id)
@@ -47,13 +39,5 @@ class Resumption:
         return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have)
 
     def decode(self, envelope: Envelope) -> Job:
-        """Rebuild the job with `load_rows`."""
-        return self._state.serializer.decode(envelope, self.load_rows, restores=True)
-
-    def load_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
-        """Load rows. One that is gone comes back as a commit leaves a deleted row, detached, but with only its key."""
-        keep_transaction_open(self._state.sessions.current())
-        rows, deleted = self._state.serializer.references.load_remaining(wanted)
-        if (tracker := current_tracker.get()) is not None:
-            tracker.deleted_rows.update(deleted)
-        return {**rows, **deleted}
+        """Rebuild the job with `AppRecords.load_rows`."""
+        return self._records.context.serializer.decode(envelope, self._records.load_rows, restores=True)

@@ -6,10 +6,10 @@ import itertools
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from ..config import ConnectionSettings
 from ..dispatch.results import Batch
+from ..dispatch.write_tracker import current_tracker
 from ..driver import Driver, KeepsRecords
 from ..driver.stored import StoredRecord
 from ..drivers.sync import SyncDriver
@@ -21,10 +21,7 @@ from ..serializer.codec import Reference
 from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
 from ..serializer.signing import Signing
 from .atomic import AtomicRequirements, keep_transaction_open
-from .resumption import Resumption
-
-if TYPE_CHECKING:
-    from ..app_state import AppState
+from .context import RecordContext
 
 _SWEEP_EVERY, _SWEEP_LIMIT = 100, 200
 
@@ -32,25 +29,24 @@ _SWEEP_EVERY, _SWEEP_LIMIT = 100, 200
 class AppRecords:
     """Reads and writes the text of an app's records, and checks whether a connection supports them."""
 
-    def __init__(self, state: AppState) -> None:
-        self._state = state
+    def __init__(self, context: RecordContext) -> None:
+        self.context = context
         self._claims = itertools.count(1)
         self._signers: dict[bool, Signing] = {}
-        self.atomic = AtomicRequirements(state)
-        self.resumption = Resumption(state)
+        self.atomic = AtomicRequirements(context)
 
     @cached_property
     def values(self) -> ValueSerializer:
         """The serializer for results, step values and cursors."""
-        state = self._state
+        context = self.context
         codec = ValueCodec(
             "flask_jobs.batch",
             Batch,
             lambda batch: [batch.id, batch.connection],
-            lambda stored: state.workflows.restore_batch(*stored),
+            lambda stored: context.workflows.restore_batch(*stored),
         )
         return ValueSerializer(
-            state.registry, state.serializer.references, batch_codec=codec, max_payload=state.config.max_payload
+            context.registry, context.serializer.references, batch_codec=codec, max_payload=context.config.max_payload
         )
 
     def load(self, record: StoredRecord) -> RecordData:
@@ -64,14 +60,14 @@ class AppRecords:
     def options_of(self, name: str) -> RecordOptions | None:
         """Return `keep_result` and `atomic` of the job with this name; None if it sets neither or is unknown."""
         try:
-            return record_options(self._state.registry.job_class(name))
+            return record_options(self.context.registry.job_class(name))
         except UnknownJob:
             return None
 
     def result_of(self, name: str | None, data: RecordData) -> object:
         """Decode the result of a job that has ended, or raise `NoResult`."""
         if name is not None and data.has_value:
-            body = body_of(self._state.registry.job_class(name))
+            body = body_of(self.context.registry.job_class(name))
             return self.values.decode(data.value, body, f"the result of {name}", load=self._reload_rows)
         options = None if name is None else self.options_of(name)
         if options is not None and options.keep_result is not None:
@@ -82,6 +78,14 @@ class AppRecords:
             "@jobs.task(), or set it on the job class."
         )
 
+    def load_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+        """Load rows. One that is gone comes back as a commit leaves a deleted row, detached, but with only its key."""
+        keep_transaction_open(self.context.sessions.current())
+        rows, deleted = self.context.serializer.references.load_remaining(wanted)
+        if (tracker := current_tracker.get()) is not None:
+            tracker.deleted_rows.update(deleted)
+        return {**rows, **deleted}
+
     def check(self, cls: type[Job], settings: ConnectionSettings, driver: Driver, *, connect: bool = False) -> None:
         """Raise if the connection cannot honor the job's options. Only `connect` allows it to use the database."""
         options = record_options(cls)
@@ -89,7 +93,7 @@ class AppRecords:
             return
         require_records(driver, settings.name)
         if options.atomic:
-            self.atomic.check(self._state.registry.name_of(cls), settings, driver, connect=connect)
+            self.atomic.check(self.context.registry.name_of(cls), settings, driver, connect=connect)
 
     def sweep_occasionally(self, driver: KeepsRecords) -> None:
         """Delete due records twice as fast as claims create them. Called once per claim."""
@@ -98,16 +102,16 @@ class AppRecords:
                 driver.delete_old_records(_SWEEP_LIMIT)
 
     def _signer(self) -> Signing:
-        has_key = bool(self._state.app.secret_key)  # it may be set after the first use
+        has_key = bool(self.context.app.secret_key)  # it may be set after the first use
         if has_key not in self._signers:
-            self._signers[has_key] = self._state.new_signer(RECORD_SALT)
+            self._signers[has_key] = self.context.new_signer(RECORD_SALT)
         return self._signers[has_key]
 
     def _reload_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
         """Load a result's rows as they are now: the caller may have read them before the job committed."""
-        self._state.sessions.end_snapshot()
-        keep_transaction_open(self._state.sessions.current())
-        return self._state.serializer.references.reload(wanted)
+        self.context.sessions.end_snapshot()
+        keep_transaction_open(self.context.sessions.current())
+        return self.context.serializer.references.reload(wanted)
 
 
 def store_of(driver: Driver) -> Driver:

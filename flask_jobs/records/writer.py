@@ -27,13 +27,11 @@ from ..registry.options import RecordOptions
 from ..serializer.records import RecordData
 from . import claim as claims
 from .claim import Claim, RecordUnavailable, Sleep
-from .service import require_records
+from .service import AppRecords, require_records
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
-
-    from ..app_state import AppState
 
 
 class RecordWriter:
@@ -49,12 +47,12 @@ class RecordWriter:
     is_committing = False
     _claim: Claim | None = None
 
-    def __init__(self, state: AppState, connection: str, run: JobRun) -> None:
-        self._state = state
+    def __init__(self, records: AppRecords, connection: str, run: JobRun) -> None:
+        self._records = records
         self._run = run
         self._name = run.reservation.envelope.name
-        self.settings = state.config.connection(connection)
-        self.options = state.records.options_of(self._name) or RecordOptions()
+        self.settings = records.context.config.connection(connection)
+        self.options = records.options_of(self._name) or RecordOptions()
 
     @property
     def data(self) -> RecordData:
@@ -65,10 +63,9 @@ class RecordWriter:
         """Claim the record, unless that has happened. Ends the attempt if an earlier one has finished the job."""
         if self._claim is not None:
             return self._claim
-        assert self._run.driver is not None
         try:
             driver = require_records(self._run.driver, self.settings.name)
-            self._claim = Claim(self._state.records, driver, self._run.reservation)
+            self._claim = Claim(self._records, driver, self._run.reservation)
             with self._using_store():
                 self._claim.acquire(timeout=self._timeout)
         except CapabilityMissing as error:
@@ -85,10 +82,10 @@ class RecordWriter:
 
     def commit(self, data: RecordData, *, advances: bool = False) -> None:
         """Commit the session and store `data`: in one transaction if the job is atomic, else in that order."""
-        session, claim, connection = self._state.sessions.existing(), self.acquire(), None
+        session, claim, connection = self._records.context.sessions.existing(), self.acquire(), None
         if session is not None and self.options.atomic:
             try:
-                connection = self._state.records.atomic.join(session, self.settings, claim.driver)
+                connection = self._records.atomic.join(session, self.settings, claim.driver)
             except CheckpointError as error:
                 self.fail(error)
         self.is_committing = True
@@ -117,7 +114,7 @@ class RecordWriter:
     def finish(self, data: RecordData) -> None:
         """Mark the record of a job that is not atomic as finished."""
         with suppress(Exception):  # the session's connection may be lost, which must not repeat the job
-            self._state.sessions.remove()  # an uncommitted write may hold SQLite's lock
+            self._records.context.sessions.remove()  # an uncommitted write may hold SQLite's lock
         if data.has_value:
             self.write_after_time_limit(data)
             return

@@ -652,7 +652,7 @@ def test_a_task_may_be_a_coroutine_function(app: App):
 
 def hook(app: App, made: Job | Callable[[], Job], error: BaseException, **given: Any) -> Hook:
     app.jobs["demo"] = (lambda: made) if isinstance(made, Job) else made
-    return app.executor.run_hook(reservation(), error, **given)
+    return app.run_hook(error, **given)
 
 
 def test_the_hook_is_given_the_error_in_a_context_of_its_own(app: App):

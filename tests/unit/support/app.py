@@ -4,15 +4,41 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from dataclasses import replace
+from typing import Any, NoReturn
 
-from flask_jobs.driver.envelope import Envelope
-from flask_jobs.errors import UnknownJob
+from flask_jobs.driver.envelope import Envelope, Hook, Reservation
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.errors import ConfigurationError, UnknownJob
 from flask_jobs.events import JobEvents
-from flask_jobs.execution.executor import Attempt, Executor
+from flask_jobs.execution.executor import Attempt, AttemptScope, Executor, JobLoader
+from flask_jobs.execution.pipeline import AppRuntime, WorkerRuntime, never, untimed
 from flask_jobs.job import Job
+from flask_jobs.registry.options import WorkerDefaults
+from flask_jobs.scoreboard.writer import NullWriter
 
 from .values import reservation
+
+
+def unavailable(*args: object, **kwargs: object) -> NoReturn:
+    raise ConfigurationError("The test app has no store for locks, limits or checkpoints.")
+
+
+class NoServices:
+    """Middleware services without limiters or stores."""
+
+    releases_spend_attempts = False
+    timezone = "UTC"
+    lock_backend = limits = name_of = keep_extending = unavailable
+
+
+class NoResumption:
+    """Reports that no job has passed a checkpoint."""
+
+    decode = unavailable
+
+    def has_checkpoint(self, driver: object, reservation: Reservation, *, surely: bool = False) -> bool:
+        return False
 
 
 class App:
@@ -26,7 +52,19 @@ class App:
         self.on_cleanup: Callable[[], object] = lambda: None
         self.on_teardown: Callable[[], object] = lambda: None
         self.events = JobEvents(self, "main")
-        self.executor = Executor(decode=self.decode, context=self.context, cleanup=self.cleanup, events=self.events)
+        loader = JobLoader(self.decode, find_redactor=lambda envelope: None, retry_options=lambda envelope: {})
+        scope = AttemptScope(self.context, self.cleanup, holds_sqlite_lock=lambda: False, run_in_span=None)
+        runtime = AppRuntime(
+            middleware=(),
+            services=NoServices(),
+            find_batch=lambda batch_id: None,
+            reload_rows=lambda envelope: None,
+            track_writes=lambda: None,
+            record_options=lambda name: None,
+            new_checkpoints=unavailable,
+            resumption=NoResumption(),
+        )
+        self.executor = Executor(loader=loader, scope=scope, app=runtime, events=self.events)
 
     def decode(self, envelope: Envelope) -> Job:
         self.calls.append("decode")
@@ -52,10 +90,17 @@ class App:
         self.on_cleanup()
 
     def run(self, job: Job | Callable[[], Job], **given: Any) -> Attempt:
-        """One attempt of the job; `given` is for the executor."""
+        """One attempt of the job; `given` overrides the arguments of `Executor.run` and `WorkerRuntime`."""
         self.jobs["demo"] = (lambda: job) if isinstance(job, Job) else job
         held = given.pop("held", None) or reservation()
-        return self.executor.run(held, **given)
+        report, now = given.pop("report", lambda progress: None), given.pop("now", held.now)
+        worker = WorkerRuntime(MemoryDriver(), WorkerDefaults(), untimed, never, NullWriter())
+        return self.executor.run(held, replace(worker, **given), report=report, now=now)
+
+    def run_hook(self, error: BaseException, **overrides: Any) -> Hook:
+        """Call `failed()` of the job, by default without a time limit."""
+        defaults = {"timer": untimed, "limit": lambda job: 0, "driver": MemoryDriver()}
+        return self.executor.run_hook(reservation(), error, **(defaults | overrides))
 
 
 def job(handle: Callable[..., object], **members: Any) -> Job:
