@@ -15,24 +15,18 @@ VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
 class Parameters:
-    """Binds arguments as `inspect.Signature` does, but faster for functions with ordinary parameters only."""
+    """Binds and checks the arguments of a task against its signature."""
 
     def __init__(self, signature: inspect.Signature) -> None:
         parameters = signature.parameters.values()
         self._signature = signature
-        self._names = tuple(signature.parameters)
-        self._known = frozenset(self._names)
+        self._known = frozenset(signature.parameters)
         self._required = frozenset(
             each.name for each in parameters if each.default is each.empty and each.kind not in VARIADIC
         )
-        self._is_simple = all(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
 
     def bind(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
         """Return the arguments of a call by name, in the order of the parameters, or raise `TypeError`."""
-        if self._is_simple and len(args) <= len(self._names):
-            bound = dict(zip(self._names, args, strict=False)) | kwargs
-            if len(bound) == len(args) + len(kwargs) and self.match(bound):
-                return {name: bound[name] for name in self._names if name in bound} if kwargs else bound
         return self._signature.bind(*args, **kwargs).arguments
 
     def match(self, arguments: Mapping[str, object]) -> bool:
@@ -41,12 +35,10 @@ class Parameters:
 
     def missing(self, arguments: Mapping[str, object]) -> list[str]:
         """Return the required parameters without an argument."""
-        return [name for name in self._names if name in self._required and name not in arguments]
+        return [name for name in self._signature.parameters if name in self._required and name not in arguments]
 
     def call(self, function: Callable[..., Any], arguments: Mapping[str, object]) -> Any:
         """Call a function with the arguments by position, because its parameters may have other names."""
-        if self._is_simple and tuple(arguments) == self._names[: len(arguments)]:
-            return function(*arguments.values())
         bound = inspect.BoundArguments(self._signature, dict(arguments))
         return function(*bound.args, **bound.kwargs)
 
