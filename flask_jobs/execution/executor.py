@@ -101,17 +101,8 @@ class Executor:
             run.end(Raised(error))
         options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
         assert run.outcome is not None
-        return Attempt(
-            run.outcome,
-            options,
-            run.job,
-            clock.monotonic() - began,
-            run.undo_calls(),
-            now,
-            run.redactor,
-            run.checkpoints,
-            scope,
-        )
+        seconds, undo = clock.monotonic() - began, run.undo_calls()
+        return Attempt(run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope)
 
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""

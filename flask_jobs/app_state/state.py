@@ -2,95 +2,63 @@
 
 from __future__ import annotations
 
-import logging
 import sys
-import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from flask import Flask, appcontext_pushed, current_app, has_app_context, has_request_context, request_started
+from flask import Flask, current_app, has_app_context, has_request_context
 from flask.ctx import AppContext
 from flask.globals import app_ctx
 
-from . import config, drivers
-from ._internal import log
-from ._internal.cron import Timing
-from .config import ConnectionSettings
-from .dispatch.builder import NamedConnection
-from .dispatch.dispatcher import Dispatcher
-from .dispatch.results import Batch, Options
-from .dispatch.session_discovery import sessions_of, watch_from_first_context
-from .dispatch.sessions import NoSessions, Sessions
-from .dispatch.transactions import open_connection, watch_request_errors
-from .dispatch.workflows import WorkflowDispatcher
-from .dispatch.write_tracker import start_tracking
-from .driver import (
-    Clearable,
-    Driver,
-    Inspectable,
-    KeepsSchedules,
-    Pausable,
-    RunsBatches,
-    StoresFailedJobs,
-)
-from .driver.envelope import Envelope, Reservation, Settled
-from .driver.locks import Store
-from .driver.pushes import Push, Pushed
-from .drivers import Consumer, DriverFactory, Surroundings
-from .drivers.connections import Connections
-from .errors import CapabilityMissing, ConfigurationError, InvalidArgument, JobsError
-from .events import JobEvents
-from .execution.executor import AttemptScope, Executor, JobLoader
-from .execution.inline import run_inline
-from .execution.pipeline import AppRuntime
-from .execution.timeouts import SignalTimer
-from .job import Job
-from .middleware.rate_limited import RateLimited
-from .middleware.services import AppServices, LocalServices
-from .migrations import exclude_tables_from_autogenerate
-from .records.checkpoints import Checkpoints, Simulation
-from .records.resumption import Resumption
-from .records.service import AppRecords
-from .registry.consumers import Message
-from .registry.options import read_or_default, record_options
-from .registry.registry import Registry
-from .registry.schedules import Schedule
-from .scheduling.scheduler import LOOK_EVERY, ScheduleKeeper
-from .serializer.late_references import LateReferences
-from .serializer.metadata import JobTick
-from .serializer.serializer import Serializer
-from .serializer.signing import ENVELOPE_SALT, Signer, Unsigned
+from .. import config, drivers
+from .._internal.cron import Timing
+from ..config import ConnectionSettings
+from ..dispatch.builder import NamedConnection
+from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.results import Batch, Options
+from ..dispatch.session_discovery import sessions_of
+from ..dispatch.sessions import NoSessions, Sessions
+from ..dispatch.workflows import WorkflowDispatcher
+from ..dispatch.write_tracker import start_tracking
+from ..driver import Driver, KeepsSchedules
+from ..driver.envelope import Envelope, Reservation, Settled
+from ..driver.locks import Store
+from ..driver.pushes import Push, Pushed
+from ..drivers import DriverFactory, Surroundings
+from ..drivers.connections import Connections
+from ..errors import ConfigurationError, InvalidArgument
+from ..events import JobEvents
+from ..execution.executor import AttemptScope, Executor, JobLoader
+from ..execution.inline import run_inline
+from ..execution.pipeline import AppRuntime
+from ..execution.timeouts import SignalTimer
+from ..job import Job
+from ..middleware.rate_limited import RateLimited
+from ..middleware.services import AppServices, LocalServices
+from ..records.checkpoints import Checkpoints, Simulation
+from ..records.resumption import Resumption
+from ..records.service import AppRecords
+from ..registry.options import read_or_default, record_options
+from ..registry.registry import Registry
+from ..registry.schedules import Schedule
+from ..scheduling.scheduler import LOOK_EVERY, ScheduleKeeper
+from ..serializer.late_references import LateReferences
+from ..serializer.metadata import JobTick
+from ..serializer.serializer import Serializer
+from ..serializer.signing import ENVELOPE_SALT, Signer, Unsigned
 
 if TYPE_CHECKING:
-    import sqlalchemy as sa
-
-    from .dispatch.rollback_fixtures import RollbackFixture
-    from .tracing import Tracing
-
-logger = logging.getLogger(__name__)
+    from ..dispatch.rollback_fixtures import RollbackFixture
+    from ..tracing import Tracing
 
 EXTENSION = "flask_jobs"
 
 _in_job = ContextVar("flask_jobs.in_job", default=False)
-
-D = TypeVar("D", bound=Driver)
-T = TypeVar("T")
-
-# What a connection cannot do if its driver lacks the capability.
-_PURPOSES: Mapping[type[Driver], str] = {
-    Clearable: "clear queues",
-    Inspectable: "show jobs",
-    KeepsSchedules: "keep schedules",
-    Pausable: "pause queues",
-    RunsBatches: "run batches",
-    StoresFailedJobs: "keep failed jobs",
-}
 
 
 class AppState:
@@ -100,20 +68,29 @@ class AppState:
     any order.
     """
 
-    def __init__(self, app: Flask, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
+    def __init__(
+        self,
+        app: Flask,
+        registry: Registry,
+        session: Any,
+        *,
+        factories: Mapping[str, DriverFactory],
+        surroundings: Callable[[AppState, ConnectionSettings], Surroundings],
+    ) -> None:
         self.app = app
         self.registry = registry
         self.stop_looking_for_sessions: Callable[[], None] = lambda: None
         self.on_first_request: Callable[..., None] | None = None  # the signal does not keep its receivers
         self.trial_ids: set[str] = set()
         """The ids of jobs that `Jobs.run` runs now. They are stored nowhere."""
+        self.used_queues: dict[str, set[str]] = {}
         self._session = session
         self._sessions: Sessions = NoSessions()
         self._serializer: Serializer | None = None
         self._lacks_key = True
         self._factories = factories
+        self._surroundings = surroundings
         self._events: dict[str, JobEvents] = {}
-        self._used_queues: dict[str, set[str]] = {}
         self._executors: dict[str, Executor] = {}
         self._local_services = LocalServices()
         # Never entered, so it stops no job. One object for the app, so that its warning is logged once.
@@ -284,7 +261,7 @@ class AppState:
         # Clients of stores import the interface of OpenTelemetry if it is installed, also where nothing is traced.
         if self.config.trace is None or "opentelemetry.trace" not in sys.modules:
             return None
-        from . import tracing
+        from .. import tracing
 
         return tracing.Tracing(joins=self.config.trace == "parent") if tracing.is_set_up() else None
 
@@ -316,10 +293,10 @@ class AppState:
         """Return the current test's transaction, if the app is being tested and has sessions."""
         if not self.app.testing or isinstance(self.sessions, NoSessions):
             return None
-        from .dispatch.rollback_fixtures import RollbackFixture  # with SQLAlchemy
+        from ..dispatch.rollback_fixtures import RollbackFixture  # with SQLAlchemy
 
         session = self.sessions.existing()
-        with self._context():
+        with self.ensure_context():
             return RollbackFixture(session, self.sessions.bound_connections())
 
     def set_session_aside(self) -> AbstractContextManager[None]:
@@ -358,78 +335,15 @@ class AppState:
         return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or (), salt=salt)
 
     def _make_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
-        surroundings = replace(self._surroundings(settings), answer_within=answer_within)
+        surroundings = replace(self._surroundings(self, settings), answer_within=answer_within)
         return drivers.factory(settings.driver, self._factories)(settings, surroundings)
 
     def _has_limit(self, settings: ConnectionSettings) -> bool:
         is_built_in = isinstance(drivers.factory(settings.driver, self._factories), drivers.BuiltIn)
         return is_built_in and settings.driver not in config.WITHOUT_STORE
 
-    def _surroundings(self, settings: ConnectionSettings) -> Surroundings:
-        def connection(name: str) -> tuple[ConnectionSettings, Surroundings]:
-            other = self.config.connection(name)
-            return other, self._surroundings(other)
-
-        return Surroundings(
-            app_engine=partial(self._app_engine, settings),
-            instance_path=Path(self.app.instance_path),
-            run=partial(self._run_inline, settings.name),
-            testing=self.app.testing,
-            context=_call_weakly(self._context, default=nullcontext()),
-            app_connection=_call_weakly(self._app_connection, default=None),
-            connection=connection,
-            consumer=partial(_call_weakly(self._consumer, default=None), settings.name),
-            queues=_call_weakly(self._declared_queues, default=set()),
-            used_queues=self._used_queues.setdefault(settings.name, set()),
-        )
-
-    def _app_connection(self, engine: sa.Engine) -> sa.Connection | None:
-        return open_connection(self.sessions.existing(), lambda each: each.pool is engine.pool)
-
-    def _declared_queues(self) -> set[str]:
-        return {read_or_default(cls, "queue") for cls in self.registry.jobs().values()} - {None}
-
-    def _consumer(self, connection: str, queue: str) -> Consumer | None:
-        task = self.registry.consumers.find(queue, connection, self.config.default)
-
-        def build(message: Message, job_id: str) -> Push:
-            assert task is not None
-            with self.isolated_context():
-                named = self.dispatcher.builder.connection_for(None, Options(connection=connection))
-                return self.dispatcher.builder.build_scheduled(task(message), named, None, job_id)
-
-        return None if task is None else build
-
-    def begin_before_savepoints(self) -> None:
-        """Let savepoints lie within transactions on each engine of the app that may have to take in jobs."""
-        from .dispatch import session_events  # with SQLAlchemy, which an app without sessions may not need
-
-        for settings in self.config.connections.values():
-            if settings.driver != "database" or settings.options.get("url") is not None:
-                continue
-            engine: object = settings.options.get("engine")
-            if engine is None and settings.options.get("bind") is not None:
-                engine = self.sessions.binds().get(settings.options["bind"])
-            elif engine is None and self.sessions.engines():  # known before a session is used
-                engine = self.sessions.engine()
-            session_events.begin_before_savepoint(engine)
-
-    def _app_engine(self, settings: ConnectionSettings) -> sa.Engine | None:
-        bind = settings.options.get("bind")
-        with self._context():
-            if bind is None:
-                return self.sessions.engine()
-            binds = self.sessions.binds()
-            if bind in binds:
-                return binds[bind]
-            known = ", ".join(repr(name) for name in binds if name is not None)
-            raise ConfigurationError(
-                f"JOBS_CONNECTIONS[{settings.name!r}]['bind'] is {bind!r}, and Flask-SQLAlchemy has no such bind; the "
-                f"choices are: {known or 'none'}."
-            )
-
     @contextmanager
-    def _context(self) -> Iterator[None]:
+    def ensure_context(self) -> Iterator[None]:
         """Use the present context if it is the app's, else enter a new one for the block."""
         if has_app_context() and current_app.extensions is self.app.extensions:
             yield
@@ -438,9 +352,8 @@ class AppState:
         with self.sessions.set_aside(), self.app.app_context():
             yield
 
-    def _run_inline(
-        self, connection: str, driver: Driver, reservation: Reservation
-    ) -> tuple[Settled, Exception | None]:
+    def run_inline(self, connection: str, driver: Driver, reservation: Reservation) -> tuple[Settled, Exception | None]:
+        """Run one attempt in this thread, and return the result of its settlement and the job's error."""
         with self.set_session_aside():
             executor, events = self.inline_executor(connection), self.events(connection)
             return run_inline(
@@ -448,109 +361,12 @@ class AppState:
             )
 
 
-def _call_weakly(method: Callable[..., T], *, default: T) -> Callable[..., T]:
-    """Wrap a method that a driver keeps, so that the driver does not keep the app alive."""
-    reference = weakref.WeakMethod(method)
-    return lambda *args: default if (alive := reference()) is None else alive(*args)
-
-
 def _bind_urls(context: AppContext, base_url: str) -> None:
     parts = urlsplit(base_url)
     context.url_adapter = context.app.url_map.bind(parts.netloc, script_name=parts.path or "/", url_scheme=parts.scheme)
 
 
-def _apply_base_url(app: Flask, **_: object) -> None:
+def apply_base_url(app: Flask, **_: object) -> None:
     """Apply JOBS_BASE_URL to the app context of an attempt, and to any that the job pushes itself."""
     if _in_job.get() and not has_request_context():
         _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)
-
-
-def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
-    """Create the app's state, and watch the app's sessions as soon as they can be found."""
-    if EXTENSION in app.extensions:
-        raise ConfigurationError(
-            f"The app {app.name!r} is already initialised: call init_app once, on one Jobs object."
-        )
-    state = AppState(app, registry, session, factories)
-    app.extensions[EXTENSION] = state
-    watch_request_errors(app, lambda: state.sessions.existing())
-    if state.config.base_url is not None:
-        appcontext_pushed.connect(_apply_base_url, app)
-
-    def begin() -> None:
-        state.begin_before_savepoints()
-        state.sessions.on_dispose(state.connections.close_idle)
-        exclude_tables_from_autogenerate()  # Flask-Migrate may have been imported since `Jobs()`
-
-    def log_warnings(sender: Flask, **_: object) -> None:
-        request_started.disconnect(log_warnings, app)
-        for message in () if app.testing else (*state.config.warnings(), *state.idle_schedules()):
-            log.write(logger, logging.WARNING, "%s", message)
-
-    state.stop_looking_for_sessions = watch_from_first_context(app, lambda: state.sessions, also=begin)
-    # At the first request and not for each command, of which many have nothing to do with jobs.
-    state.on_first_request = log_warnings
-    request_started.connect(log_warnings, app)
-
-
-@dataclass(frozen=True)
-class BoundConnection:
-    """One connection of an app with its driver, as commands, pages and workers use it."""
-
-    state: AppState
-    settings: ConnectionSettings
-    driver: Driver
-
-    @property
-    def name(self) -> str:
-        """The name of the connection."""
-        return self.settings.name
-
-    @property
-    def events(self) -> JobEvents:
-        """Sends the connection's signals and log lines."""
-        return self.state.events(self.name)
-
-    def require(self, capability: type[D], purpose: str = "") -> D:
-        """Return the driver if it has the capability. Otherwise raise an error: the connection "cannot `purpose`"."""
-        if isinstance(self.driver, capability):
-            return self.driver
-        purpose = purpose or _PURPOSES.get(capability, f"be used as {capability.__name__}")
-        raise self._unsupported(f"The connection {self.name!r} (driver {self.settings.driver!r}) cannot {purpose}.")
-
-    def _unsupported(self, message: str) -> JobsError:
-        return CapabilityMissing(message)
-
-
-def current_state() -> AppState:
-    """Return the state of the current app, or raise an error that says what is missing."""
-    app = _current_app()
-    state = app.extensions.get(EXTENSION)
-    if state is None:
-        raise ConfigurationError(f"The app {app.name!r} has no Jobs: call jobs.init_app(app) in its factory.")
-    return state  # type: ignore[no-any-return]  # app.extensions is a plain dict
-
-
-def state_of(registry: Registry) -> AppState:
-    """Return the state of the current app, if it belongs to the `Jobs` object with this registry, or raise."""
-    state = current_state()
-    if state.registry is not registry:
-        raise ConfigurationError(f"The app {state.app.name!r} was initialised with a different Jobs object.")
-    return state
-
-
-def state_if_any(app: Flask | None, registry: Registry) -> AppState | None:
-    """Return the app's state (None: the current app's), if it belongs to the `Jobs` object with this registry."""
-    state: AppState | None = (app or _current_app()).extensions.get(EXTENSION)
-    return state if state is not None and state.registry is registry else None
-
-
-def _current_app() -> Flask:
-    try:
-        # Each use of the proxy would look the app up again.
-        return current_app._get_current_object()  # type: ignore[attr-defined,no-any-return]  # it is a `LocalProxy`
-    except RuntimeError:
-        raise ConfigurationError(
-            "Working outside of an application context. Requests, jobs and flask commands have one; elsewhere, use: "
-            "with app.app_context(): ..."
-        ) from None

@@ -1,0 +1,101 @@
+"""Attaches an `AppState` to an app, and finds the state of the current app."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+from flask import Flask, appcontext_pushed, current_app, request_started
+
+from .._internal import log
+from ..dispatch.session_discovery import watch_from_first_context
+from ..dispatch.transactions import watch_request_errors
+from ..drivers import DriverFactory
+from ..errors import ConfigurationError
+from ..migrations import exclude_tables_from_autogenerate
+from ..registry.registry import Registry
+from .bound import BoundConnection
+from .state import EXTENSION, AppState, apply_base_url
+from .surroundings import build_surroundings
+
+__all__ = ["EXTENSION", "AppState", "BoundConnection", "attach", "current_state", "state_if_any", "state_of"]
+
+logger = logging.getLogger(__name__)
+
+
+def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
+    """Create the app's state, and watch the app's sessions as soon as they can be found."""
+    if EXTENSION in app.extensions:
+        raise ConfigurationError(
+            f"The app {app.name!r} is already initialised: call init_app once, on one Jobs object."
+        )
+    state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
+    app.extensions[EXTENSION] = state
+    watch_request_errors(app, lambda: state.sessions.existing())
+    if state.config.base_url is not None:
+        appcontext_pushed.connect(apply_base_url, app)
+
+    def begin() -> None:
+        _begin_before_savepoints(state)
+        state.sessions.on_dispose(state.connections.close_idle)
+        exclude_tables_from_autogenerate()  # Flask-Migrate may have been imported since `Jobs()`
+
+    def log_warnings(sender: Flask, **_: object) -> None:
+        request_started.disconnect(log_warnings, app)
+        for message in () if app.testing else (*state.config.warnings(), *state.idle_schedules()):
+            log.write(logger, logging.WARNING, "%s", message)
+
+    state.stop_looking_for_sessions = watch_from_first_context(app, lambda: state.sessions, also=begin)
+    # At the first request and not for each command, of which many have nothing to do with jobs.
+    state.on_first_request = log_warnings
+    request_started.connect(log_warnings, app)
+
+
+def _begin_before_savepoints(state: AppState) -> None:
+    """Let savepoints lie within transactions on each engine of the app that may have to take in jobs."""
+    from ..dispatch import session_events  # with SQLAlchemy, which an app without sessions may not need
+
+    for settings in state.config.connections.values():
+        if settings.driver != "database" or settings.options.get("url") is not None:
+            continue
+        engine: object = settings.options.get("engine")
+        if engine is None and settings.options.get("bind") is not None:
+            engine = state.sessions.binds().get(settings.options["bind"])
+        elif engine is None and state.sessions.engines():  # known before a session is used
+            engine = state.sessions.engine()
+        session_events.begin_before_savepoint(engine)
+
+
+def current_state() -> AppState:
+    """Return the state of the current app, or raise an error that says what is missing."""
+    app = _current_app()
+    state = app.extensions.get(EXTENSION)
+    if state is None:
+        raise ConfigurationError(f"The app {app.name!r} has no Jobs: call jobs.init_app(app) in its factory.")
+    return state  # type: ignore[no-any-return]  # app.extensions is a plain dict
+
+
+def state_of(registry: Registry) -> AppState:
+    """Return the state of the current app, if it belongs to the `Jobs` object with this registry, or raise."""
+    state = current_state()
+    if state.registry is not registry:
+        raise ConfigurationError(f"The app {state.app.name!r} was initialised with a different Jobs object.")
+    return state
+
+
+def state_if_any(app: Flask | None, registry: Registry) -> AppState | None:
+    """Return the app's state (None: the current app's), if it belongs to the `Jobs` object with this registry."""
+    state: AppState | None = (app or _current_app()).extensions.get(EXTENSION)
+    return state if state is not None and state.registry is registry else None
+
+
+def _current_app() -> Flask:
+    try:
+        # Each use of the proxy would look the app up again.
+        return current_app._get_current_object()  # type: ignore[attr-defined,no-any-return]  # it is a `LocalProxy`
+    except RuntimeError:
+        raise ConfigurationError(
+            "Working outside of an application context. Requests, jobs and flask commands have one; elsewhere, use: "
+            "with app.app_context(): ..."
+        ) from None

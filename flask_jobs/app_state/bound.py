@@ -1,0 +1,54 @@
+"""A connection together with its app and its driver."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+from ..config import ConnectionSettings
+from ..driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
+from ..errors import CapabilityMissing, JobsError
+from ..events import JobEvents
+from .state import AppState
+
+D = TypeVar("D", bound=Driver)
+
+# What a connection cannot do if its driver lacks the capability.
+_PURPOSES: Mapping[type[Driver], str] = {
+    Clearable: "clear queues",
+    Inspectable: "show jobs",
+    KeepsSchedules: "keep schedules",
+    Pausable: "pause queues",
+    RunsBatches: "run batches",
+    StoresFailedJobs: "keep failed jobs",
+}
+
+
+@dataclass(frozen=True)
+class BoundConnection:
+    """One connection of an app with its driver, as commands, pages and workers use it."""
+
+    state: AppState
+    settings: ConnectionSettings
+    driver: Driver
+
+    @property
+    def name(self) -> str:
+        """The name of the connection."""
+        return self.settings.name
+
+    @property
+    def events(self) -> JobEvents:
+        """Sends the connection's signals and log lines."""
+        return self.state.events(self.name)
+
+    def require(self, capability: type[D], purpose: str = "") -> D:
+        """Return the driver if it has the capability. Otherwise raise an error: the connection "cannot `purpose`"."""
+        if isinstance(self.driver, capability):
+            return self.driver
+        purpose = purpose or _PURPOSES.get(capability, f"be used as {capability.__name__}")
+        raise self._unsupported(f"The connection {self.name!r} (driver {self.settings.driver!r}) cannot {purpose}.")
+
+    def _unsupported(self, message: str) -> JobsError:
+        return CapabilityMissing(message)
