@@ -40,12 +40,12 @@ _FLAGS = {"durable": False, "wal": True, "notify": True}
 
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> DatabaseDriver:
-    """Make the driver of a connection with ``"driver": "database"``."""
+    """Create the driver for a connection with ``"driver": "database"``."""
     return create_as(DatabaseDriver, settings, surroundings)
 
 
 def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings: Surroundings) -> D:
-    """Make a driver of this class for a connection with ``"driver": "database"``."""
+    """Create a `driver_class` instance for a connection with ``"driver": "database"``."""
     where = f"JOBS_CONNECTIONS[{settings.name!r}]"
     flags = {key: _flag(settings, where, key, default) for key, default in _FLAGS.items()}
     url, given = settings.options.get("url"), settings.options.get("engine")
@@ -74,10 +74,10 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
         app_engine=app_engine,
         owns_engine=engine is not app_engine,
     )
-    # The dashboard's readers store nothing, and must not wait for a connection of the app.
+    # The dashboard's drivers are read-only, and must not wait for one of the app's connections.
     if direct_url is not None and app_engine is not None and surroundings.answer_within is None:
         driver.direct_url = DirectUrl(driver.dialect, driver.engine, app_engine, surroundings.app_connection)
-    # Checked here, so that the dispatch fails and not the later commit of a transaction that the job waits for.
+    # Check now, so that the dispatch fails rather than the later commit that the job is deferred to.
     driver.dialect.check_engine(engine)
     return driver
 
@@ -95,7 +95,7 @@ def _direct_url(settings: ConnectionSettings, app_engine: sa.Engine | None, wher
 
 
 def _can_keep_jobs(engine: sa.Engine) -> bool:
-    """Whether the driver can use the engine itself, and not only store jobs in the app's transactions."""
+    """Whether the driver can use this engine for its own transactions, not just to push within the app's."""
     return engine.dialect.name == "sqlite" or engine.dialect.driver in SUPPORTED_DRIVERS
 
 

@@ -1,4 +1,4 @@
-"""The commands of operators: list, count, cancel and clear jobs, pause and resume queues."""
+"""Administrative queries: list, count, cancel and clear jobs; pause and resume queues."""
 
 from __future__ import annotations
 
@@ -29,37 +29,37 @@ _OF_QUEUE = jobs.c.queue == _QUEUE
 _ROW = jobs.c.seq == parameter("row_seq", sa.BigInteger)
 
 
-# How many ready jobs are looked at to find the oldest one.
+# Number of ready jobs inspected to find the oldest.
 _LOOKED_AT = 20
 
-# SQLite joins 500 selects at most, and there is one for each queue that is given.
+# Each queue adds a SELECT to the union, and SQLite allows at most 500.
 _MOST_GIVEN = 256
 
-# Each queue that is only repeated to make up a number costs as much as another one.
+# Pad in small steps, because a queue repeated as padding costs as much as a real one.
 _STEP = 8
 
-# Below so many jobs, those of a queue are quicker found by their queue than by their ids.
+# Below this many jobs, it is faster to find a queue's jobs by queue than to scan by id.
 _FEW = 1_000
 
 
 class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable, Clearable, Pausable):
-    """The operations behind these commands, each one transaction of bounded size."""
+    """Each operation is a single transaction of bounded size."""
 
     ended_jobs: EndedJobs
     workflows: Workflows
 
     def size(self, queue: str) -> Sizes:
-        """Count the jobs of the queue by their state."""
+        """Count the queue's jobs by state."""
         queue_name(queue)
         with self.reading() as transaction:
             return Sizes(*transaction.rows(self._operator_statements.sizes, {"queue": queue})[0])
 
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the jobs of the queue to a bound, and find the oldest due one, all by the index that serves popping."""
+        """Count the queue's jobs up to `upto` and find the oldest due one, using only the pop index."""
         return self.levels_of([queue], upto=upto)[queue]
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
-        """Do the same for several queues, in as few round trips as the server allows."""
+        """Like `levels` for several queues, in as few round trips as possible."""
         names = [*map(queue_name, queues)]
         if len(names) > 1:
             portions = [names[start : start + _MOST_GIVEN] for start in range(0, len(names), _MOST_GIVEN)]
@@ -76,11 +76,11 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
             return None if ended_at is None else float(ended_at)
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as that of a cancelled or cleared job."""
+        """Whether the id is remembered as belonging to a cancelled or cleared job."""
         return bool(self.read_alone(self._operator_statements.was_cancelled, {"job_id": job_id}))
 
     def queues(self) -> list[str]:
-        """Return the sorted names of all queues that have a job or a pause. Invalid names are left out."""
+        """Return the sorted names of all queues that have jobs or are paused, skipping invalid names."""
         with self.reading() as transaction:
             if self.dialect.refresh_statistics is not None:
                 transaction.rows(self.dialect.refresh_statistics, {})
@@ -125,12 +125,12 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
 
     @retry_on_conflict
     def cancel(self, job_id: str) -> bool:
-        """Remove a waiting job, and return whether it was there. A reserved job stays."""
+        """Delete a waiting job, and return whether it existed. A reserved job is left alone."""
         with self.writing() as transaction:
             return self.remove_waiting(transaction, [job_id])[0]
 
     def remove_waiting(self, transaction: Transaction, job_ids: Sequence[str]) -> list[bool]:
-        """Remove waiting jobs within a transaction, and return which of them were there."""
+        """Delete waiting jobs within a transaction, and return for each whether it existed."""
         gone: dict[str, Sequence[Any]] = {}
         # Sorted, because two transactions that remove the same jobs in different orders would deadlock.
         for job_id in sorted(set(job_ids)):
@@ -159,7 +159,7 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
         queue_name(queue)
         with self.writing() as transaction:
             portion = {"queue": queue, "limit": min(limit, PORTION)}
-            # Jobs that wait in partitions come first, so that none of them takes the place of a removed one.
+            # Delete jobs waiting in partitions first, so that none is promoted in place of a deleted job.
             found = transaction.rows(self._operator_statements.waiting, portion)
             found = found or transaction.rows(self._operator_statements.clearable, portion)
             found = found or transaction.rows(self._operator_statements.abandoned, portion)
@@ -175,7 +175,7 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
 
     @retry_on_conflict
     def pause(self, queue: str, *, seconds: float | None = None) -> None:
-        """Give out no jobs of the queue, for so many seconds or until `resume`."""
+        """Pause the queue for `seconds`, or until `resume`."""
         queue_name(queue)
         lasting = None if seconds is None else validation.seconds(seconds, what="seconds")
         with self.writing() as transaction:
@@ -184,7 +184,7 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
 
     @retry_on_conflict
     def resume(self, queue: str) -> bool:
-        """End the pause of the queue. Return whether it was paused."""
+        """Resume the queue. Return whether it was paused."""
         queue_name(queue)
         with self.writing() as transaction:
             was_paused = bool(transaction.rows(self._operator_statements.is_paused, {"queue": queue}))
@@ -193,7 +193,7 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
             return was_paused
 
     def paused(self) -> Mapping[str, float | None]:
-        """Return the paused queues, each with the time at which its pause ends, or None."""
+        """Map each paused queue to the time its pause expires, or None."""
         with self.reading() as transaction:
             return dict(transaction.rows(self._operator_statements.paused, {}))
 
@@ -213,7 +213,7 @@ class _OperatorStatements:
         of_queue = sa.select(jobs.c.seq, *ties).where(_OF_QUEUE)
         is_in_queue = jobs.c.state.in_([constant(READY), constant(DELAYED)])
         self.sizes = compile_(sa.select(*_sizes(compile_)))
-        # The end of a mere reservation has no time until which the id is remembered.
+        # Rows that only record a release have `until` = 0.
         of_job = (ended.c.id == _ID, ended.c.until > constant(0))
         self.ended_at = compile_(sa.select(sa.func.max(ended.c.at)).where(*of_job))
         is_cancelled = (ended.c.id == _ID, ended.c.settlement.is_(None), ended.c.until > compile_.now)
@@ -258,20 +258,20 @@ _NO_NAME = sa.literal_column("''", sa.String)
 
 
 def _distinct_queues() -> Sequence[sa.Select[Any]]:
-    """Select the queues with jobs, by state, for a server that finds different values by steps through the index.
+    """Select the non-empty queues by state, for servers that run DISTINCT as a loose index scan.
 
-    MariaDB takes such steps without fresh statistics only if both columns have a condition.
+    Without fresh statistics, MariaDB does so only if both columns have a condition.
     """
     found = sa.select(jobs.c.state, jobs.c.queue).distinct().where(jobs.c.queue > _NO_NAME)
     return [found.where(jobs.c.state == constant(state)) for state in (READY, DELAYED, RESERVED, WAITING)]
 
 
 def _walk() -> sa.Select[Any]:
-    """Select the queues with jobs, by state, each in one step through the index, however many jobs it has."""
+    """Select the non-empty queues by state, with one index lookup per queue regardless of its size."""
     start = sa.select(constant(READY).label("state"), _NO_NAME.label("queue"))
     walk = start.cte("walk", recursive=True)
     following = lowest(jobs.c.queue, jobs.c.state == walk.c.state, jobs.c.queue > walk.c.queue)
-    # After the last name of a state comes the first one of the next state.
+    # After a state's last queue, continue with the next state's first.
     is_over = walk.c.queue.is_(None)
     step = sa.select(
         sa.case((is_over, walk.c.state + constant(1)), else_=walk.c.state),
@@ -291,7 +291,7 @@ def _measured_each(compile_: Compiler, amount: int) -> sa.Select[Any] | sa.Compo
 
 
 def _measured(compile_: Compiler, queue: sa.ColumnElement[str]) -> sa.Select[Any]:
-    """Select what `_levels` needs, for a queue or for each one of a table."""
+    """Select what `_levels` needs. `queue` is a parameter or a table column."""
     return sa.select(queue, compile_.now, *_sizes(compile_, queue, is_bounded=True), *_due_since(compile_, queue))
 
 
@@ -303,7 +303,7 @@ def _levels(now: float, *found: Any) -> Levels:
 def _sizes(
     compile_: Compiler, queue: sa.ColumnElement[str] = _QUEUE, *, is_bounded: bool = False
 ) -> Sequence[sa.ColumnElement[Any]]:
-    """Return the number of jobs in each state; `is_bounded`: none above the parameter `limit` for each condition."""
+    """Return the job count for each state. With `is_bounded`, each subquery stops at the `limit` parameter."""
 
     def count(*of: sa.ColumnElement[bool]) -> sa.ScalarSelect[Any]:
         if is_bounded:
@@ -322,12 +322,12 @@ def _sizes(
 
 
 def _of(queue: sa.ColumnElement[str], column: sa.ColumnElement[Any]) -> sa.Select[Any]:
-    """Select a column of the jobs of a queue. The queue may be named by a table of the outer query."""
+    """Select a column of a queue's jobs. `queue` may be a column of the outer query."""
     return sa.select(column).where(jobs.c.queue == queue).correlate_except(jobs)
 
 
 def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.ColumnElement[Any]]:
-    """Return when the first ready jobs were pushed, and when the first delay and lease ended. Each may be NULL."""
+    """Return the oldest push time at the queue's head, and the earliest expired delay and lease. Each may be NULL."""
     next_ready = _of(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
     # Jobs at the head of the queue may be younger than those behind them.
     first = next_ready.order_by(jobs.c.at, jobs.c.seq).limit(constant(_LOOKED_AT)).offset(constant(0)).subquery()
@@ -339,17 +339,17 @@ def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.
 
 
 def _page(state: State | None, *, are_few: bool) -> sa.Select[Any]:
-    """Select the jobs of a queue by id. A few are found by their queue and sorted, many among all jobs by id."""
+    """Select a queue's jobs in id order. Small queues are found by queue and sorted; large ones scan the id index."""
     now, is_over = parameter("now", sa.Double), jobs.c.at <= parameter("now", sa.Double)
     states, conditions = {
         None: ((READY, DELAYED, RESERVED, WAITING), ()),
-        # `at` is never above 0 for ready jobs; else it is the end of the delay or lease.
+        # `at` is at most 0 for ready jobs; otherwise it is when the delay or lease expires.
         State.READY: ((READY, DELAYED, RESERVED), (is_over,)),
         State.DELAYED: ((DELAYED,), (jobs.c.at > now,)),
         State.RESERVED: ((RESERVED,), (jobs.c.at > now,)),
         State.WAITING: ((WAITING,), ()),
     }[state]
-    # No index has the sum.
+    # Adding 0 prevents the use of the index on `state`.
     found = jobs.c.state if are_few else jobs.c.state + constant(0)
     page = sa.select(*JOB_COLUMNS).where(_OF_QUEUE, found.in_(map(constant, states)), jobs.c.id > _AFTER, *conditions)
     return limited(page.order_by(jobs.c.id))

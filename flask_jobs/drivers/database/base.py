@@ -1,4 +1,4 @@
-"""Gives the parts of the database driver connections, transactions, tables and translated errors."""
+"""Connections, transactions, table creation and error translation for the database driver."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ logger = logging.getLogger(__name__)
 
 
 class Translation:
-    """Turns errors of the server into errors of the library. No other code does that.
+    """The only place where database errors are translated into library errors.
 
-    `stored` says whether the changes are stored if the connection is lost now.
+    `stored` is whether the changes would be committed if the connection were lost now.
     """
 
     __slots__ = ("_translate", "stored")
@@ -48,17 +48,17 @@ class Translation:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None and isinstance(error, sa.exc.StatementError):
-            error.hide_parameters = True  # they contain the fields of jobs
-        # Only the dialect knows which classes the server's Python driver raises.
+            error.hide_parameters = True  # they contain job arguments
+        # Only the dialect knows the DBAPI's exception classes.
         if isinstance(error, Exception) and (translated := self._translate(error, self.stored)) is not None:
             raise translated from error
 
 
 class DatabaseBase(Driver):
-    """Opens transactions on the driver's own engine and makes sure that the tables exist.
+    """Opens transactions on the driver's engine and ensures that the tables exist.
 
-    `clock` is "store" for the server's time or "local" for the time of this process. `wal` lets `prepare` switch on
-    SQLite's write-ahead log. `close` leaves an engine open that the driver does not own.
+    `clock` is "store" for server time or "local" for this process's time. `wal` lets `prepare` enable SQLite's
+    write-ahead log. `close` disposes of the engine only if the driver owns it.
     """
 
     partitions: Partitions
@@ -79,7 +79,7 @@ class DatabaseBase(Driver):
             raise ConfigurationError(f"clock must be 'store' or 'local', not {clock!r}.")
         self.retry_after = seconds(retry_after, what="retry_after")
         self.remember_ids = seconds(remember_ids, what="remember_ids")
-        # SQLAlchemy would apply the map to some statements of the driver, but not to those that are sent as text.
+        # SQLAlchemy would apply the map to some of the driver's statements, but not to those sent as text.
         is_mapped = "schema_translate_map" in engine.get_execution_options()
         self.engine = engine.execution_options(schema_translate_map=None) if is_mapped else engine
         self.dialect: Dialect = dialect_of(engine)
@@ -96,9 +96,9 @@ class DatabaseBase(Driver):
         self._select_now = self.compile(sa.select(self.compile.now))
 
     def prepare(self) -> None:
-        """Create the tables, check their version, and switch on SQLite's write-ahead log.
+        """Create the tables, check their version, and enable SQLite's write-ahead log.
 
-        If the database refuses what this release adds to the tables of an earlier one, jobs run without the additions.
+        If the database rejects this release's additions to existing tables, jobs run without them.
         """
         try:
             self.create_tables()
@@ -108,7 +108,7 @@ class DatabaseBase(Driver):
             log.write(logger, logging.WARNING, "Could not update the tables; using the existing schema. %s", error)
 
     def create_tables(self) -> None:
-        """Do the same as `prepare`, but raise an error if the tables cannot get all that this release adds."""
+        """Like `prepare`, but raise if the tables cannot be fully upgraded."""
         with self.translating():
             self.dialect.check_engine(self.engine)
             with self.engine.connect() as connection:
@@ -121,13 +121,13 @@ class DatabaseBase(Driver):
         self._ready = True
 
     def problems(self) -> list[str]:
-        """Say whether the tables are missing or of another release, or the server cannot hold jobs."""
+        """Report missing or mismatched tables, or a server that cannot store jobs."""
         try:
             with self.translating(), self._connecting() as connection:
                 self.dialect.check_engine(self.engine)
                 if self.direct_url is not None:
                     self.direct_url.check()
-                if self._is_complete:  # comparing all tables takes dozens of statements, and what they have stays
+                if self._is_complete:  # a full comparison takes dozens of statements, and need not be repeated
                     self._check_version(schema.read_version(connection))
                     self.dialect.check_writable(connection, schema.jobs)
                     return []
@@ -135,7 +135,7 @@ class DatabaseBase(Driver):
                     self._require_right_to_make_tables()
                     return []
                 self.dialect.check_server(connection)
-                # SQLite gets what is missing with the first use.
+                # On SQLite, anything missing is created on first use.
                 if not self.dialect.creates_tables and self._missing_sql(connection):
                     where = mask_password(self.engine.url)
                     raise SchemaMissing(
@@ -151,8 +151,8 @@ class DatabaseBase(Driver):
         return []
 
     def pooler_warnings(self) -> list[str]:
-        """Warn if the driver's own connections may have to wait for those of the app's open transactions."""
-        # A `direct_url` may lead to a pool of its own.
+        """Warn if the driver's connections may have to wait for those held by the app's open transactions."""
+        # A `direct_url` may point to a separate pool.
         if self.direct_url is not None and self.direct_url.has_own_address:
             return []
         with self.translating(), self._connecting() as connection:
@@ -161,9 +161,9 @@ class DatabaseBase(Driver):
         return [f"{mask_password(self.engine.url)} {POOLER_WARNING}"]
 
     def require_table(self, table: sa.Table) -> None:
-        """Make sure that a table exists which was added after the first release.
+        """Ensure that a table added after the first release exists.
 
-        SQLite gets the table now. On a server, the next statement raises `SchemaMissing` without it.
+        On SQLite it is created now. On a server, the next statement raises `SchemaMissing` if it is missing.
         """
         if table.name in self._required or not self.dialect.creates_tables:
             return
@@ -173,7 +173,7 @@ class DatabaseBase(Driver):
         self._required.add(table.name)
 
     def require_table_within(self, connection: sa.Connection, table: sa.Table) -> None:
-        """Do the same within the app's own transaction: its rollback removes the table again."""
+        """Like `require_table`, but in the app's transaction, whose rollback drops the table again."""
         if table.name not in self._required and self.dialect.creates_tables and self.has_tables():
             self.dialect.ensure_app_transaction(connection)
             self._create_tables(connection)
@@ -183,21 +183,21 @@ class DatabaseBase(Driver):
         self.close_idle()
 
     def close_idle(self) -> None:
-        """Close those of the driver's own connections that no thread is using."""
+        """Close the driver's idle connections."""
         self._connection_cache.return_idle()
         if self._owns_engine:
             self.engine.dispose()
 
     @cached_property
     def bookings(self) -> RateLimits:
-        """Charges rate limits, and gives back what a job has booked when the job ends."""
+        """Charges rate limits, and releases a job's bookings when the job ends."""
         return RateLimits(self.compile)
 
     @contextmanager
     def writing(self, *, lasting: bool = True) -> Iterator[OwnTransaction]:
-        """Open a transaction that may read before it writes. An error rolls it back, else it is committed.
+        """Open a read-write transaction. Commit on success, roll back on error.
 
-        A power cut may undo a transaction that is not `lasting`, if the server commits faster that way.
+        Unless `lasting` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
         with self.translating() as translation, self.lending() as connection:
             try:
@@ -217,9 +217,9 @@ class DatabaseBase(Driver):
             self._wake(connection, transaction.queues_to_wake)
 
     def wake(self, queues: Collection[str]) -> None:
-        """Wake the workers that wait for these queues, after a commit has changed the queues. Never raises.
+        """Wake the workers waiting on these queues after a commit. Never raises.
 
-        A worker that gets no notification finds the jobs a little later by itself.
+        A worker that misses the notification finds the jobs on its next poll.
         """
         if queues_due := self.notifier.queues_to_notify(queues):
             with suppress(JobsError), self.translating(), self.lending() as connection:
@@ -233,7 +233,7 @@ class DatabaseBase(Driver):
         statement, parameters = self.notifier.notification(queues)
         alone = SingleStatement(statement, statement.bind(parameters, clocks.now()), (), lasting=True)
         module = self.engine.dialect.loaded_dbapi
-        with suppress(module.Error):  # a failed notification does not undo the commit before it
+        with suppress(module.Error):  # a failed notification does not undo the preceding commit
             self.dialect.run_without_waiting(connection, alone, module)
 
     def run_alone(
@@ -245,9 +245,9 @@ class DatabaseBase(Driver):
         before: Sequence[Statement] = (),
         wakes: Collection[str] = (),
     ) -> Sequence[Row]:
-        """Run one statement in a transaction of its own, after the statements in `before`, and return its rows.
+        """Run `before` and then `statement` in a single transaction, and return the statement's rows.
 
-        Then wake the workers that wait for the queues in `wakes`.
+        After the commit, wake the workers waiting on the queues in `wakes`.
         """
         with self.translating() as translation, self.lending() as connection:
             translation.stored = Stored.UNKNOWN
@@ -256,20 +256,20 @@ class DatabaseBase(Driver):
             return rows
 
     def read_each(self, steps: Sequence[tuple[Statement, Parameters]]) -> list[Sequence[Row]]:
-        """Run statements that only read, in as few round trips as the server allows, and return the rows of each."""
+        """Run read-only statements in as few round trips as possible, and return the rows of each."""
         now, module = clocks.now(), self.engine.dialect.loaded_dbapi
         reads = [SingleStatement(statement, statement.bind(row, now), (), lasting=True) for statement, row in steps]
         with self.translating(), self.lending() as connection:
             return self.dialect.read_each(connection, reads, module)
 
     def read_alone(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
-        """Run one statement that only reads, and return its rows."""
+        """Run one read-only statement, and return its rows."""
         return self.read_each([(statement, parameters)])[0]
 
     def change_alone(
         self, statement: Statement, parameters: Parameters, *, lasting: bool, before: Sequence[Statement] = ()
     ) -> int:
-        """Run one statement like `run_alone`, and return how many rows it changed."""
+        """Like `run_alone`, but return the number of affected rows."""
         with self.translating() as translation, self.lending() as connection:
             translation.stored = Stored.UNKNOWN
             return self._run_alone(connection, statement, parameters, lasting=lasting, before=before).row_count
@@ -294,14 +294,14 @@ class DatabaseBase(Driver):
 
     @contextmanager
     def reading(self) -> Iterator[OwnTransaction]:
-        """Lend a connection for reading. Reading takes no write lock."""
+        """Check out a connection for reading, without taking a write lock."""
         with self.translating(), self.lending() as connection, self.dialect.reading(connection):
             yield OwnTransaction(connection, self.dialect)
             self.dialect.end_reading(connection)
 
     @contextmanager
     def lending(self) -> Iterator[PoolProxiedConnection]:
-        """Lend a connection to a database that has the tables. A lost connection does not go back to the pool."""
+        """Check out a connection once the tables are known to exist. A broken one is not returned to the pool."""
         self._ensure_ready()
         connection = self._connection_cache.lend()
         try:
@@ -316,7 +316,7 @@ class DatabaseBase(Driver):
 
     @contextmanager
     def _connecting(self) -> Iterator[sa.Connection]:
-        """Open a connection to a database that may lack the tables, for reading. It has the limits of a lent one."""
+        """Connect for reading, with the same timeouts as `lending`, but without requiring the tables."""
         with self.engine.connect() as connection, self.dialect.lending(connection.connection):
             yield connection
 
@@ -328,7 +328,7 @@ class DatabaseBase(Driver):
             if self.direct_url is not None:
                 self.direct_url.verify(connection)
             place = self._find_schema(connection)
-            # A rollback of the app removes tables that are created here, so `_ready` stays false.
+            # If the app rolls back, tables created here are dropped, so `_ready` stays false.
             if place is None and not self._ready:
                 self._make_tables_within(connection)
             with AppTransaction(connection, self.dialect, place) as transaction:
@@ -337,9 +337,10 @@ class DatabaseBase(Driver):
                     self.partitions.advance(transaction)
 
     def can_work_beside(self, transaction: Transaction) -> bool:
-        """Whether this is the app's transaction, and the driver can use a connection of its own meanwhile.
+        """Whether this is the app's transaction, and the driver can use its own connection alongside it.
 
-        That keeps searches out of the transaction. If it is serializable, they conflict with unrelated pushes.
+        That keeps lookups out of the app's transaction, where they would conflict with unrelated pushes if it is
+        serializable.
         """
         # A shared engine may have a single connection.
         if not isinstance(transaction, AppTransaction) or not self._owns_engine or self.dialect.has_one_writer:
@@ -347,7 +348,7 @@ class DatabaseBase(Driver):
         return not self.shares_pooler(transaction.connection)
 
     def reading_latest(self, transaction: Transaction) -> AbstractContextManager[Transaction]:
-        """Read what is committed by now, beside the app's transaction. Behind a pooler, use that one if possible."""
+        """Read the latest committed state on another connection. Behind a pooler, prefer the app's transaction."""
         assert isinstance(transaction, AppTransaction)
         return nullcontext(transaction) if self.must_read_within(transaction.connection) else self.reading()
 
@@ -356,7 +357,7 @@ class DatabaseBase(Driver):
         return self.shares_pooler(connection) and self.dialect.sees_new_commits(connection.connection)
 
     def shares_pooler(self, connection: sa.Connection) -> bool:
-        """Whether the driver's own connections go through the same pooler as this connection of the app."""
+        """Whether the driver's connections go through the same pooler as this app connection."""
         if self._shares_pooler is None:
             self._shares_pooler = self.direct_url is None and self.dialect.is_pooled(connection.connection)
         return self._shares_pooler
@@ -365,17 +366,17 @@ class DatabaseBase(Driver):
         """Return the schema in which workers find the tables; None if every connection finds the same tables."""
         if self._schema is not None or not self.dialect.has_schemas:
             return self._schema
-        # A `direct_url` may have another user, and so another search path.
+        # A `direct_url` may use a different user, and therefore a different search path.
         if self.direct_url is None and (
             known := self.dialect.schema_within(of_app.connection, is_pooled=self.shares_pooler(of_app))
         ):
             self._check_version(known[1])
             self._schema = known[0]
             return self._schema
-        # The app's transaction may look for tables elsewhere, and may hold the only connection of the app's pool.
+        # The app's transaction may have a different search path, and may hold the only connection in its pool.
         engine = self.engine if self._owns_engine else engine_beside(self.engine)
         with engine.connect() as connection, self.dialect.lending(connection.connection):
-            connection.detach()  # a process that only pushes in transactions of the app needs no other
+            connection.detach()  # a process that only pushes within app transactions never needs it again
             found = self.dialect.schema_of(connection, schema.schema.name)
             # Tables that do not exist yet may still be created in another schema.
             if self._tables_are_there(connection):
@@ -383,7 +384,7 @@ class DatabaseBase(Driver):
         return found
 
     def has_tables(self) -> bool:
-        """Whether the tables exist. Never creates them, because the app may be in a transaction of its own."""
+        """Whether the tables exist. Never creates them, because the app may have a transaction open."""
         if self._ready:
             return True
         with self.translating():
@@ -392,7 +393,7 @@ class DatabaseBase(Driver):
                 return self._tables_are_there(connection)
 
     def present(self, transaction: OwnTransaction) -> float:
-        """Return the time of the server, or of this process with `clock="local"`."""
+        """Return the server's current time, or this process's with `clock="local"`."""
         return float(transaction.rows(self._select_now, {})[0][0])
 
     def _ensure_ready(self) -> None:
@@ -429,11 +430,11 @@ class DatabaseBase(Driver):
         try:
             self.dialect.rollback(connection)
         except self.engine.dialect.loaded_dbapi.Error:
-            # The server rolls back the transaction of a lost client by itself.
+            # The server rolls back automatically when the client disconnects.
             connection.invalidate()
 
     def _is_unusable(self, error: BaseException, connection: PoolProxiedConnection) -> bool:
-        """Whether the server is gone or read-only, or a signal interrupted its answer."""
+        """Whether the server is unreachable or read-only, or a signal interrupted its response."""
         if not isinstance(error, Exception):
             return True
         if not isinstance(error, self.engine.dialect.loaded_dbapi.Error):
@@ -446,7 +447,7 @@ class DatabaseBase(Driver):
         if connection.is_valid:
             connection.invalidate()
         if self._owns_engine and not alone:
-            # The other idle connections are probably lost, too.
+            # The other idle connections are probably broken too.
             self._connection_cache.return_idle()
             self.engine.dispose()
 
@@ -498,7 +499,7 @@ class DatabaseBase(Driver):
             )
 
     def translating(self) -> Translation:
-        """Return a context manager that turns errors of the server into errors of the library."""
+        """Return a context manager that translates database errors into library errors."""
         return Translation(self._translate)
 
     def _translate(self, error: Exception, stored: Stored) -> JobsError | None:

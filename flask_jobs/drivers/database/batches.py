@@ -1,4 +1,4 @@
-"""Stores batches in tables. The transaction that ends a member also counts it."""
+"""Batch storage. A member is counted in the same transaction that ends it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _INSTANTS = ("cancelled_at", "finished_at")
 class Batches:
     """Pushes batches, counts their members and pushes their callbacks.
 
-    Python computes the new counts, by the rules that all drivers share. The row of the batch stays locked meanwhile.
+    Counts are computed in Python, by rules shared with the other drivers, while the batch's row is locked.
     """
 
     def __init__(self, compile_: Compiler, inserter: JobInserter, planned: PlannedJobs) -> None:
@@ -39,7 +39,7 @@ class Batches:
         self._statements = _BatchStatements(compile_)
 
     def push(self, transaction: Transaction, batch: BatchPush) -> list[Pushed] | None:
-        """Store the batch and push its members. Return None, and change nothing, if its id is stored already."""
+        """Store the batch and push its members. If its id already exists, change nothing and return None."""
         row = {
             "batch": batch.id,
             "name": self._charsets.encodable(transaction, batch.name),
@@ -57,7 +57,7 @@ class Batches:
 
     def add(self, transaction: Transaction, batch_id: str, members: Sequence[Push]) -> list[Pushed] | None:
         """Push more members. Return None if the batch has finished; the caller must then roll back."""
-        # Members are stored before the batch is locked, so that members that end meanwhile do not wait for all inserts.
+        # Store members before locking the batch, so that members finishing meanwhile do not wait for the inserts.
         answers = self._inserter.store(transaction, members)
         return answers if self._count_members(transaction, batch_id, answers) else None
 
@@ -96,7 +96,7 @@ class Batches:
         return transaction.run(self._statements.cancel, {"batch": batch_id}) > 0
 
     def prune(self, transaction: Transaction, age: float, limit: int) -> int:
-        """Delete batches that finished `age` seconds ago and have neither a callback nor a failed member left."""
+        """Delete batches that finished at least `age` seconds ago and have no callbacks or failed members left."""
         ids = [str(id_) for (id_,) in transaction.rows(self._statements.finished, {"age": age, "limit": limit})]
         if ids:
             transaction.run_many(self._statements.delete, [{"batch": id_} for id_ in ids])
@@ -106,9 +106,9 @@ class Batches:
     def _count_members(
         self, transaction: Transaction, batch_id: str, answers: Sequence[Pushed], *, assumed: int = 0
     ) -> bool:
-        """Count the stored members and those that a unique key kept out. Return False if the batch is over.
+        """Count the stored members and those skipped as duplicates. Return False if the batch has finished.
 
-        `assumed` members are counted as pending already.
+        `assumed` is the number of members already counted as pending.
         """
         found = self._lock(transaction, batch_id)
         if found is None or found[0].finished_at is not None:

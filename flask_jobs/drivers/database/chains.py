@@ -1,4 +1,4 @@
-"""Stores chains in tables. The transaction that ends a link also stores the next one."""
+"""Chain storage. The next link is stored in the same transaction that ends the current one."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CHAIN = chains.c.id == parameter("chain", sa.String)
 
 
 class Chains:
-    """Pushes chains, moves them to their next link, and ends them."""
+    """Pushes, advances and ends chains."""
 
     def __init__(self, compile_: Compiler, inserter: JobInserter, planned: PlannedJobs) -> None:
         self._inserter = inserter
@@ -50,7 +50,7 @@ class Chains:
         self._end = compile_(sa.delete(chains).where(_CHAIN))
 
     def push(self, transaction: Transaction, chain: ChainPush) -> Pushed:
-        """Store the chain and push its first link. Nothing is stored if the first link is not."""
+        """Store the chain and push its first link. If that link is not stored, nothing is."""
         (answer,) = self._inserter.store(transaction, chain.links[:1])
         if not answer.stored:
             return answer
@@ -75,7 +75,7 @@ class Chains:
         return StoredChain(chain_id, total, link, job_id, created_at, waiting, catch)
 
     def handle_end(self, transaction: Transaction, chain_id: str, ended: JobEnd) -> Followed | None:
-        """Continue the chain after the end of a link. Return what was pushed or dropped."""
+        """Continue the chain after a link has ended. Return what was pushed or dropped."""
         rows = transaction.rows(self._lock, {"chain": chain_id})
         if not rows or rows[0][1] != ended.ties.link:
             return None
@@ -90,7 +90,7 @@ class Chains:
                 return None
 
     def replace_failed_link(self, transaction: Transaction, ties: Ties, new_id: str) -> None:
-        """Note which job has replaced the failed link of a chain."""
+        """Record which job has replaced a chain's failed link."""
         if ties.chain is not None and not ties.is_callback:
             transaction.run(self._advance, {"chain": ties.chain, "link_now": ties.link, "job_now": new_id})
 
@@ -109,7 +109,7 @@ class Chains:
 
 
 def _find() -> sa.Select[Any]:
-    """Select the chain once for each of its planned pushes, at least once, in one consistent read."""
+    """Select the chain joined with its planned pushes, if any, in one consistent read."""
     of_chain = (chains.c.total, chains.c.link, chains.c.job_id, chains.c.created_at)
     both = chains.outerjoin(planned, planned.c.owner == chains.c.id)
     kept = (planned.c.role, planned.c.push, planned.c.place)
@@ -124,10 +124,10 @@ _PLACE = planned.c.place == parameter("place", sa.Integer)
 
 
 class PlannedJobs:
-    """Keeps the pushes of later links and callbacks until their turn. Each is pushed once.
+    """Stores later links and callbacks until they are due to be pushed. Each is pushed once.
 
-    The caller has locked the row of the chain or batch, and the transaction that pushes a job also deletes its planned
-    push.
+    The caller must have locked the chain's or batch's row. The transaction that pushes a job also deletes its planned
+    row.
     """
 
     def __init__(self, compile_: Compiler, inserter: JobInserter) -> None:
@@ -146,7 +146,7 @@ class PlannedJobs:
         self._drop = compile_(sa.delete(planned).where(_OWNER))
 
     def keep(self, transaction: Transaction, owner: str, pushes: Sequence[tuple[Role, int, Push]]) -> None:
-        """Store these pushes under their owner, each by its role and place."""
+        """Store these pushes, keyed by owner, role and position."""
         rows = []
         for role, place, push in pushes:
             text = dump_push(push)
@@ -156,7 +156,7 @@ class PlannedJobs:
             transaction.run_many(self._keep, rows)
 
     def push_planned(self, transaction: Transaction, owner: str, role: Role, place: int = 0) -> Followed | None:
-        """Push the planned job at this place. Return None if there is none or its row cannot be read."""
+        """Push the planned job at this position. Return None if it is missing or unreadable."""
         at = {"owner": owner, "role": role.value, "place": place}
         rows = transaction.rows(self._find, at)
         if not rows:
@@ -182,7 +182,7 @@ class PlannedJobs:
 
 @dataclass(frozen=True, slots=True)
 class JobEnd:
-    """How a job with ties has ended. `again` says that its batch has counted it as failed before."""
+    """How a job with ties ended. `again` means that its batch has already counted it as failed."""
 
     ties: Ties
     end: End
@@ -191,7 +191,7 @@ class JobEnd:
 
     @classmethod
     def of_settlement(cls, settlement: Ack | Fail) -> JobEnd | None:
-        """Return the end that the settlement brings to a job with ties; None for a job without ties."""
+        """Return the `JobEnd` for this settlement, or None if the job has no ties."""
         envelope = settlement.reservation.envelope
         if envelope.ties is None:
             return None
@@ -199,7 +199,7 @@ class JobEnd:
 
 
 def ends_of_removed(rows: Sequence[tuple[Any, ...]]) -> list[JobEnd]:
-    """Return the ends of waiting jobs that were removed, from their rows of id, ties and retried_from."""
+    """Return a `JobEnd` for each deleted waiting job with ties, from rows of (id, ties, retried_from)."""
     return [
         JobEnd(ties, End.REMOVED, again=retried_from is not None)
         for job_id, text, retried_from in rows
@@ -208,6 +208,6 @@ def ends_of_removed(rows: Sequence[tuple[Any, ...]]) -> list[JobEnd]:
 
 
 def ends_of_forgotten(rows: Sequence[tuple[Any, ...]], *, is_flushed: bool) -> list[JobEnd]:
-    """Return the ends of failed jobs that were forgotten, from their rows of id and ties."""
+    """Return a `JobEnd` for each deleted failed job with ties, from rows of (id, ties)."""
     found = [load_ties(text, job_id=job_id) for job_id, text in rows]
     return [JobEnd(ties, End.REMOVED, again=True, is_flushed=is_flushed) for ties in found if ties is not None]

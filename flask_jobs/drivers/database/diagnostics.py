@@ -24,7 +24,7 @@ _IS_WAITING = jobs.c.state == constant(WAITING)
 
 
 class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
-    """Answers each query from indexes."""
+    """Monitoring queries, all served by indexes."""
 
     def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
         """Return the state of each stored or failed job."""

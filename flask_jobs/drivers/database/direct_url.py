@@ -1,4 +1,4 @@
-"""Verifies that a `direct_url` leads to the job tables that the app reaches through its pooler."""
+"""Verifies that a `direct_url` points to the same job tables that the app reaches through its pooler."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FIND_TABLE = "SELECT to_regclass('flask_jobs')::oid"
 
 
 class DirectUrl:
-    """Compares the driver's `engine` with the app's. `app_connection` is that of `Surroundings`."""
+    """Compares the driver's `engine` with the app's. For `app_connection`, see `Surroundings`."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class DirectUrl:
         return own != of_app
 
     def verify(self, connection: sa.Connection | None = None) -> None:
-        """Raise `ConfigurationError` if the URL leads to another database. Postponed if that might deadlock."""
+        """Raise `ConfigurationError` if the URL points to another database. Deferred if the check might deadlock."""
         if self._is_verified:
             return
         pool = self._app_engine.pool
@@ -50,7 +50,7 @@ class DirectUrl:
                 self._compare_databases(connection)
 
     def check(self) -> None:
-        """Also compare the schemas and permissions of new connections. The caller must not hold one of the app's."""
+        """Like `verify`, but also compare schemas and permissions. The caller must not hold an app connection."""
         if self._app_engine.dialect.is_async:
             return
         with self._app_engine.connect() as of_app:

@@ -1,4 +1,4 @@
-"""Stores and runs jobs in database tables: the class behind ``"driver": "database"``."""
+"""The driver behind ``"driver": "database"``."""
 
 from __future__ import annotations
 
@@ -51,16 +51,16 @@ from .store import DatabaseStore
 from .workflows import WorkflowOperations, Workflows, partitions_of
 
 CHECK_PARTITIONS_EVERY = 5.0
-"""Seconds between two checks of all partitions for those that have stopped without need."""
+"""Seconds between scans for stalled partitions."""
 
 CHECK_REST_AFTER = 0.5
-"""Seconds after which a check goes on with the next portion of partitions."""
+"""Seconds before a scan continues with the next chunk of partitions."""
 
 CHECK_WRITABLE_EVERY = 10.0
-"""Seconds between two checks of an idle worker that the server is still the primary."""
+"""Seconds between an idle worker's checks that the server is still the primary."""
 
 PAUSE_FACTOR = 50
-"""The pause after a check is at least this many times as long as the check."""
+"""The pause after a scan is at least this multiple of the scan's duration."""
 
 
 class TableDriver(
@@ -73,14 +73,14 @@ class TableDriver(
     KeepsLocks,
     KeepsTables,
 ):
-    """Keeps jobs in tables, on an engine of its own (see `open_engine` and `engine_beside`).
+    """Stores jobs in tables, using its own engine (see `open_engine` and `engine_beside`).
 
-    That is all of `DatabaseDriver` except pushing and cancelling in the app's own transactions.
+    This is `DatabaseDriver` without pushing and cancelling in the app's transactions.
 
-    `app_engine` is the app's engine for the same database, if there is one. The app's own transactions can then push
-    jobs. `retry_after` is how long a lease lasts. `remember_ids` is how long the driver remembers an id after its push,
-    and `keep_failed` how long it keeps a failed job, None for ever.
-    `clock` is "store" for the server's time or "local" for the time of this process.
+    `app_engine` is the app's engine for the same database, if any; it allows pushing in the app's transactions.
+    `retry_after` is the lease duration. `remember_ids` is how long an id is remembered after its push, and
+    `keep_failed` how long failed jobs are retained (None: forever). `clock` is "store" for server time or "local" for
+    this process's time.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class TableDriver(
 
     @retry_on_conflict
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs in one transaction. A job whose id is known already is not stored again."""
+        """Store the jobs in one transaction, skipping those whose id is already known."""
         check_names(pushes)
         if not pushes:
             return []
@@ -145,7 +145,7 @@ class TableDriver(
             return self._inserter.store(transaction, pushes)
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Reserve due jobs in one transaction, in the order of the queues. An idle queue is only read."""
+        """Reserve due jobs in one transaction, in queue order. Polling an idle queue writes nothing."""
         names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
@@ -153,12 +153,12 @@ class TableDriver(
             summary = self._summarize(names)
             if not summary.has_work:
                 return summary.popped()
-        # Not `self.exchange`: a subclass may do more there, and does the same in its own `pop`.
+        # Not `self.exchange`: a subclass that extends it also extends `pop`, and would do its work twice.
         return TableDriver.exchange(self, (), names, token, room).popped
 
     @retry_on_conflict
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Apply each settlement completely or not at all, then push what follows. Return the stale settlements."""
+        """Apply each settlement atomically, then push follow-up jobs. Return the stale settlements."""
         if not settlements:
             return Settled()
         if self._single_round_trip is not None and self._single_round_trip.can_settle(settlements):
@@ -189,13 +189,13 @@ class TableDriver(
             return self._leasing.recover(transaction, token, keep)
 
     def held(self, token: str) -> list[Reservation]:
-        """Return the jobs that this pop still holds, in the order of the pop or of the latest renewals."""
+        """Return the jobs that this pop still holds, in the order they were popped or last renewed."""
         with self.reading() as transaction:
             return self._leasing.held(transaction, token, self.present(transaction))
 
     @retry_on_conflict
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend the live leases by `retry_after` from now, and return the reservations that are lost."""
+        """Extend the live leases to `retry_after` from now, and return the lost reservations."""
         if not reservations:
             return []
         with self.writing() as transaction:
@@ -216,12 +216,12 @@ class TableDriver(
 
     @cached_property
     def store(self) -> DatabaseStore:
-        """The store for locks, rate limits and counts, in tables of the same database."""
+        """The store for locks, rate limits and counters, in the same database."""
         return _PARTS[type(self.dialect)].store(self)
 
     def shares(self, engine: sa.Engine) -> bool:
         """Whether this is the app's engine, and the driver can send statements through its connections."""
-        # An engine with other execution options is another object on the same pool.
+        # An engine with different execution options is a separate object that shares the pool.
         is_the_apps = self._app_engine is not None and engine.pool is self._app_engine.pool
         return is_the_apps and engine.dialect.paramstyle in PARAMETER_STYLES
 
@@ -254,14 +254,14 @@ class TableDriver(
             return settle(), popped
 
     def _advance_stopped_partitions(self) -> None:
-        """Look now and then for partitions that wait although their first job has gone, and let them go on."""
+        """Periodically advance partitions that are stalled although their first job is gone."""
         began = clocks.monotonic()
         if began < self._check_partitions_at:
             return
         with self.reading() as transaction:
             stopped, is_more = self.partitions.find_stopped(transaction)
         now = clocks.monotonic()
-        # On a large or busy store a check may take long, and then is rare.
+        # A scan can be slow on a large or busy database, so back off in proportion.
         self._check_partitions_at = now + max(
             CHECK_REST_AFTER if is_more else CHECK_PARTITIONS_EVERY, PAUSE_FACTOR * (now - began)
         )
@@ -285,13 +285,13 @@ class TableDriver(
         if self.has_one_writer or clocks.monotonic() < self._check_writable_at:
             return
         self._check_writable_at = clocks.monotonic() + CHECK_WRITABLE_EVERY
-        with suppress(StoreRefused):  # a read-only server's refusal has closed the connections to it
+        with suppress(StoreRefused):  # if the server is read-only, the error has already closed its connections
             self.change_alone(self._write_nothing, {"queue": ""}, lasting=True)
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen = self._current_watch(), None
         while not stopping() and (left := deadline - clocks.monotonic()) > 0:
-            # Counted before the queues are read, so that a commit after the reading changes the next count.
+            # Read the counter before the queues, so that a commit in between changes the next count.
             count = watch.count(queues)
             if count is not None and count != seen:
                 seen = count
@@ -317,10 +317,10 @@ class TableDriver(
 
 
 class DatabaseDriver(TableDriver, CancelsWithin):
-    """Keeps jobs in tables, and stores and cancels them in the app's own transactions, too."""
+    """Stores jobs in tables, and can also push and cancel them in the app's transactions."""
 
     def push_within(self, connection: sa.Connection, packages: Sequence[Package]) -> list[Pushed]:
-        """Store the jobs in the app's own transaction. Workers see them after its commit, or never."""
+        """Store the jobs in the app's transaction. Workers see them only if it commits."""
         for package in packages:
             check_names(pushes_in(package))
         if not packages:
@@ -339,20 +339,19 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             return self.keys.holder(transaction.rows, digest)
 
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
-        """Remove waiting jobs in the app's own transaction, and return which of them were removed.
+        """Delete waiting jobs in the app's transaction, and return for each whether it was deleted.
 
-        A job stays if the server would undo the whole transaction for locking its row, or if the transaction cannot see
-        the job.
+        A job is left alone if the transaction cannot see it, or if locking its row would abort the transaction.
         """
         with self.within(connection) as transaction:
             lockable = job_ids if self._snapshots is None else self._snapshots.lockable(transaction, job_ids)
             gone = dict(zip(lockable, self.remove_waiting(transaction, lockable), strict=True))
-            # Of several cancellations of one job, only the first has removed it.
+            # If an id is repeated, only its first occurrence counts as deleted.
             return [gone.pop(job_id, False) for job_id in job_ids]
 
     def committed(self, packages: Sequence[Package]) -> None:
-        """Wake the workers that wait for these jobs, after a transaction of the app has committed them."""
-        # The app's pool may have a single connection, and a transaction around the session's may hold that connection.
+        """Wake the workers waiting for these jobs, after the app's transaction has committed them."""
+        # The app's pool may have a single connection, held by a transaction that encloses the session's.
         if self._owns_engine:
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
             # A partition wakes the workers when it advances.
@@ -360,7 +359,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         self._advance_committed(partitions_of(packages))
 
     def cancellation_committed(self, job: StoredJob) -> None:
-        """Advance the partition of a job that a committed transaction of the app has removed."""
+        """Advance the partition of a job that the app's transaction has deleted and committed."""
         if job.envelope.partition is not None:
             self._advance_committed([job.envelope.partition])
 
@@ -374,12 +373,12 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             start_with_signals_blocked(threading.Thread(target=self._advance_after_commit, args=(joined,), daemon=True))
 
     def _advance_after_commit(self, joined: Mapping[int, str]) -> None:
-        with suppress(JobsError):  # a worker finds these partitions, only later
+        with suppress(JobsError):  # a worker's periodic scan finds these partitions later
             self._advance(joined)
 
 
 class _Parts(NamedTuple):
-    """The classes that work on one kind of server."""
+    """The implementation classes for one kind of server."""
 
     inserter: type[JobInserter] = JobInserter
     reserver: type[JobReserver] = JobReserver
@@ -404,12 +403,12 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
 }
 
 
-# A server's clock may stand still for this long. A job must be due by that clock, too, when the wait ends.
+# The server's clock may lag by this much, and the job must also be due by that clock when the wait ends.
 _CLOCK_RESOLUTION = 0.001
 
 
 def _look_again_at(summary: QueueSummary) -> float:
-    """Return when to read the queues again, by the monotonic clock."""
+    """Return the monotonic time at which to poll the queues again."""
     if summary.next_due is None:
         return float("inf")
     return clocks.monotonic() + max(0.0, summary.next_due - summary.now) + _CLOCK_RESOLUTION

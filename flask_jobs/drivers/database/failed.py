@@ -1,4 +1,4 @@
-"""Lists, retries and forgets failed jobs. Each step is one transaction of bounded size."""
+"""Lists, retries and deletes failed jobs. Each operation is a single transaction of bounded size."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 
 
 class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
-    """Keeps failed jobs until they are retried or forgotten."""
+    """Stores failed jobs until they are retried or deleted."""
 
     keys: UniqueKeys
     workflows: Workflows
@@ -69,7 +69,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
             return int(transaction.rows(count, filters)[0][0])
 
     def causes(self, *, limit: int = 50) -> list[FailureCause]:
-        """Return the causes of the failed jobs, that of the latest failure first."""
+        """Return the failure causes, most recent first."""
         self.require_table(failed)
         with self.reading() as transaction:
             found = transaction.rows(self._failed_statements.causes, {"limit": limit})
@@ -86,10 +86,10 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         ]
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Give their causes to some failed jobs that have none, and return how many."""
+        """Assign causes to one chunk of failed jobs that have none, and return how many."""
         self.require_table(failed)
         with self.reading() as transaction:
-            # Few at a time, because each row has a traceback.
+            # Small chunks, because each row includes a traceback.
             found = transaction.rows(self._failed_statements.without_cause, {"limit": min(limit, _GROUPED_AT_ONCE)})
         numbers: dict[str, list[int]] = {}
         for seq, name, *error in found:
@@ -100,7 +100,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
 
     @retry_on_conflict
     def _set_causes(self, numbers: Mapping[str, Sequence[int]]) -> None:
-        # Sorted, because a retry locks the same rows in that order, and another order could end in a deadlock.
+        # Sorted, because a retry locks the same rows in that order, and any other order could deadlock.
         rows = sorted((seq, cause) for cause, of_cause in numbers.items() for seq in of_cause)
         with self.writing(lasting=False) as transaction:
             transaction.run_many(
@@ -152,7 +152,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         oldest = self._failed_statements.oldest[_filter_key(queue, name, cause)]
         has_records = self.has_records_table()
         with self.writing() as transaction:
-            # If several jobs want the same unique key, the first job takes it, and the next query skips the others.
+            # If several jobs need the same unique key, the first takes it and the next query skips the others.
             while found := transaction.rows(oldest, filters):
                 jobs_found, spread = [_Retried._make(row) for row in found], (delay, every)
                 retried_ids, _ = self._put_back(transaction, jobs_found, new_id, spread if delay or every else None)
@@ -217,9 +217,9 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         new_id: Callable[[], str],
         spread: tuple[float, float] | None = None,
     ) -> tuple[list[tuple[str, str]], str | None]:
-        """Retry the jobs whose unique keys are free. Return old and new ids, and the last job that holds a key.
+        """Retry the jobs whose unique keys are free. Return (old, new) id pairs, and the first blocking key holder.
 
-        `spread`: in how many seconds the first job is due, and how many seconds lie between two jobs.
+        `spread` is (delay of the first job, interval between jobs), in seconds.
         """
         if not found:
             return [], None
@@ -248,7 +248,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     def _insert_again(
         self, transaction: OwnTransaction, found: Sequence[_Retried], rows: Sequence[Parameters], *, is_delayed: bool
     ) -> list[str | None]:
-        """Store the jobs again. Return None for each stored job, else the holder of its unique key."""
+        """Reinsert the jobs. Return None for each inserted job, otherwise the holder of its unique key."""
         if any(job.unique_key for job in found):
             insert = self._failed_statements.put_back_keyed[is_delayed]
             return [self._insert_keyed(transaction, job, row, insert) for job, row in zip(found, rows, strict=True)]
@@ -342,7 +342,7 @@ class _FailedStatements:
         self.set_body = compile_(sa.update(failed).where(of_id).values(body=parameter("new_body", sa.Text)))
         self.note_hook = compile_(sa.update(failed).where(of_id).values(hook=parameter("hook_now", sa.String)))
         key = {"unique_key": failed.c.unique_key, "key_until": compile_.instant("key")}
-        # By whether the jobs are delayed.
+        # Keyed by whether the jobs are delayed.
         self.put_back = {
             is_delayed: compile_(sa.insert(jobs).from_select(*_put_back(is_delayed))) for is_delayed in _YES_NO
         }
@@ -366,7 +366,7 @@ class _FailedStatements:
 
 
 def _for_each_filter(compile_: Compiler, select: sa.Select[Any]) -> dict[_FilterKey, Any]:
-    """Compile the query for all failed jobs, and for those of a queue, a job name, a cause, or several of them."""
+    """Compile the query for every combination of the queue, job name and cause filters."""
     columns = (failed.c.queue, failed.c.name, failed.c.cause)
     return {
         key: compile_(
@@ -384,13 +384,13 @@ def _for_each_filter(compile_: Compiler, select: sa.Select[Any]) -> dict[_Filter
 
 def _key_is_free(compile_: Compiler) -> sa.ColumnElement[bool]:
     holder = sa.select(jobs.c.seq).where(jobs.c.unique_key == failed.c.unique_key, holds_key(compile_))
-    # With an offset the server runs this subquery for each row, and does not join it to all jobs.
+    # The offset makes the server run this subquery per row instead of joining all jobs.
     holder = holder.limit(constant(1)).offset(constant(0))
     return sa.or_(failed.c.unique_key.is_(None), ~sa.exists(holder))
 
 
 def _oldest(compile_: Compiler, by_age: bool, by_queue: bool, by_cause: bool) -> sa.Select[Any]:
-    """Select the oldest failed jobs, in the order of an index."""
+    """Select the oldest failed jobs, in index order."""
     old = limited(sa.select(failed.c.seq, failed.c.id, failed.c.ties))
     if by_queue:
         old = old.where(failed.c.queue == parameter("queue", sa.String))

@@ -1,4 +1,4 @@
-"""Lists the jobs of one queue or all queues in the order of the index that serves popping."""
+"""Lists the jobs of one queue or all queues in pop index order."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, WAITING, jobs
 from .statements import Compiler, limited, parameter
 
-# Beyond all instants and all numbers of partitions.
+# Larger than any timestamp or partition number.
 _FAR = 1e18
 
 
 class _Range(NamedTuple):
-    """Jobs that follow each other in the index. `at` lies between these two differences from the present."""
+    """A contiguous range of the index. `low` and `high` bound `at`, as offsets from now."""
 
     shown: State
     stored: int
@@ -40,7 +40,7 @@ _RANGES = (
 
 
 class _Place(NamedTuple):
-    """Where a job stands: the number of its range, and its values in the index."""
+    """A pagination cursor: the number of a job's range, and its index values."""
 
     range: int
     at: float
@@ -63,7 +63,7 @@ class _Place(NamedTuple):
 
 
 class Listing(DatabaseBase, ListsInOrder):
-    """Reads pages of jobs, each range of the index with one statement."""
+    """Reads pages of jobs, with one statement per index range."""
 
     def jobs_in_order(
         self,
@@ -74,7 +74,7 @@ class Listing(DatabaseBase, ListsInOrder):
         limit: int = 50,
         backwards: bool = False,
     ) -> list[tuple[str, StoredJob]]:
-        """Return a page of the jobs of one queue or all queues, each job after its place."""
+        """Return a page of (cursor, job) pairs for one queue or all queues."""
         self.check_order(queue, backwards=backwards)
         last = _Place.parse(after) if after else None
         numbers = [number for number, each in enumerate(_RANGES) if state in (None, each.shown)]
@@ -89,7 +89,7 @@ class Listing(DatabaseBase, ListsInOrder):
         return found
 
     def _read(self, place: _Place, queue: str | None, limit: int, *, backwards: bool) -> list[tuple[str, StoredJob]]:
-        """Read the jobs of a range after a place."""
+        """Read the jobs that follow the cursor within its range."""
         kind = _RANGES[place.range]
         values = {
             **place._asdict(),
@@ -111,7 +111,7 @@ class Listing(DatabaseBase, ListsInOrder):
 
 
 def _first(number: int, *, backwards: bool) -> _Place:
-    """Return the place before all jobs of a range, or behind them."""
+    """Return the cursor at the start of a range, or at its end if `backwards`."""
     return _Place(number, _FAR, 2**63 - 1, "") if backwards else _Place(number, -_FAR, 0, "")
 
 

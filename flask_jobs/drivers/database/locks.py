@@ -1,4 +1,4 @@
-"""Keeps locks in a table, with one row for each place of a key that was ever held."""
+"""Lock storage, with one row per slot of a key."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ _HOLDER = parameter("lock_holder", sa.String)
 _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
-# After how many acquires abandoned places are removed, and how many at once.
+# Sweep abandoned slots once per this many acquires, and at most this many at a time.
 _SWEEP_EVERY, _SWEEP_LIMIT = 50, 20
 
-# How often an acquire tries again because another process took the free place first.
+# Maximum attempts when other processes keep taking the free slot first.
 _MAX_ATTEMPTS = 100
 
 
 class Locks:
-    """Takes, extends and releases places of keys."""
+    """Acquires, extends and releases lock slots."""
 
     def __init__(self, database: DatabaseBase, *, retry_after: float) -> None:
         compile_ = database.compile
@@ -54,7 +54,7 @@ class Locks:
 
     @retry_on_conflict
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        """Take one of the key's places, or return the holder whose place ends first."""
+        """Acquire one of the key's slots, or return the holder whose slot expires first."""
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
         with self._database.writing(lasting=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
@@ -68,22 +68,22 @@ class Locks:
 
     @retry_on_conflict
     def extend(self, key: str, holder: Holder, seconds: float) -> bool:
-        """Extend a place. Return False if the holder has lost it."""
+        """Extend a slot. Return False if the holder has lost it."""
         row = {"lock_key": key, "lock_holder": holder.id, "seconds": seconds}
         with self._database.writing(lasting=False) as transaction:
             if holder.delivery is not None:
-                # The place of a job lasts as long as its lease, which the worker renews.
+                # A job holds its slot as long as its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
             return transaction.run(self._extend, row) > 0
 
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
-        """Release the holder's place. Return False if the holder has none."""
+        """Release the holder's slot. Return False if it holds none."""
         with self._database.writing(lasting=False) as transaction:
             return transaction.run(self._release, {"lock_key": key, "lock_holder": holder_id}) > 0
 
     def page(self, after: tuple[str, int], limit: int) -> list[Hold]:
-        """Return the held places that follow this key and place."""
+        """Return the held slots after the given (key, slot)."""
         key, place = after
         page = {"lock_key": key, "lock_place": place, "limit": limit, "now": clock.now()}
         with self._database.reading() as transaction:
@@ -91,7 +91,7 @@ class Locks:
 
     @retry_on_conflict
     def sweep(self) -> None:
-        """Remove some abandoned places, once in `_SWEEP_EVERY` calls."""
+        """Delete some abandoned slots, once every `_SWEEP_EVERY` calls."""
         self._calls += 1
         if self._calls < _SWEEP_EVERY:
             return
@@ -114,7 +114,7 @@ class Locks:
     def _try(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
         """Try once, with the existing rows locked. Return None if another process may have added a row meanwhile."""
         known = {place for (place,) in transaction.rows(self._rows, row)}
-        # A statement of its own sees what was committed while the first one waited for the rows.
+        # A separate statement, so that it sees what was committed while the first waited for the row locks.
         live = transaction.rows(self._live, {**row, "now": clock.now()})
         if any(found == holder for _, found, _, _ in live):
             return Held()
@@ -169,7 +169,7 @@ def _is_live(compile_: Compiler) -> sa.ColumnElement[bool]:
 
 
 def _live(compile_: Compiler) -> sa.Select[Any]:
-    """Select the places that are held, with their holders and ends."""
+    """Select the held slots with their holders and expiry times."""
     both = sa.outerjoin(locks, jobs, sa.and_(*_live_reservation(compile_)))
     has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
     return (
@@ -180,7 +180,7 @@ def _live(compile_: Compiler) -> sa.Select[Any]:
 
 
 def _page(compile_: Compiler) -> sa.Select[Any]:
-    """Select the places that are held, by key and place."""
+    """Select the held slots, ordered by key and slot."""
     both = sa.outerjoin(locks, jobs, sa.and_(*_live_reservation(compile_)))
     has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
     is_next = (locks.c.key >= _KEY, sa.or_(locks.c.key > _KEY, locks.c.place > _PLACE))

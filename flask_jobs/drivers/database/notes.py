@@ -1,6 +1,6 @@
-"""Keeps notes in a table: small documents that processes write for each other, each until its end.
+"""Storage for notes: small, expiring documents that processes share.
 
-Schedules are notes, too. The jobs of their ticks are pushed in the transaction that writes the notes.
+Schedule state is stored as notes too. Scheduled jobs are pushed in the transaction that updates it.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from .statements import Compiler, OwnTransaction, constant, in_portions, limited
 _KIND = parameter("note_kind", sa.String)
 _KEY = parameter("note_key", sa.String)
 
-# After how many new notes old ones are deleted.
+# Delete old notes once per this many new ones.
 _SWEEP_EVERY = 100
 
-# Before and after all instants.
+# Bounds on all timestamps.
 _FIRST, _LAST = -1e18, 1e18
 
 
 class Notes(DatabaseBase, KeepsSchedules):
-    """Writes, reads and deletes notes, and takes the steps of schedules, each call in one transaction."""
+    """Writes, reads and deletes notes, and advances schedules. Each call is one transaction."""
 
     _inserter: JobInserter
 
@@ -113,7 +113,7 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     @retry_on_conflict
     def _delete_old(self, kinds: Collection[str], keep: int, limit: int) -> None:
-        """Delete notes that have ended, and the oldest ones beyond the newest `keep` of each kind."""
+        """Delete expired notes, and all but the newest `keep` of each kind."""
         statements = self._note_statements
         with self.writing(lasting=False) as transaction:
             old = {*transaction.rows(statements.ended, {"limit": limit})}
@@ -125,7 +125,7 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     @retry_on_conflict
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Take the steps whose notes have not changed."""
+        """Apply the schedule steps whose notes are unchanged."""
         check_names([step.push for step in steps if step.push is not None])
         self.require_table(table)
         answers: dict[int, Pushed | bool] = {}
@@ -139,7 +139,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         return [answers.get(place, False) for place in range(len(steps))]
 
     def _write_step(self, transaction: OwnTransaction, step: ScheduleStep, now: float) -> Callable[[], int]:
-        """Write the note if it has the expected text. The returned function says how many notes were written."""
+        """Write the note if it has the expected text. Return a function that gives the affected row count."""
         row = {**_note_parameters(step.note, now), "note_before": step.before}
         if step.before is not None:
             return transaction.run_later(self._schedule_statements.change, row)
@@ -148,7 +148,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         return lambda: int(is_added)
 
     def _push_jobs(self, transaction: OwnTransaction, steps: dict[int, ScheduleStep]) -> dict[int, Pushed]:
-        """Push the jobs of the steps, and correct the notes of those whose unique key is held."""
+        """Push the steps' jobs, and correct the notes of steps whose unique key is held."""
         pushes = {place: step.push for place, step in steps.items() if step.push is not None}
         if not pushes:
             return {}
@@ -170,7 +170,7 @@ class Notes(DatabaseBase, KeepsSchedules):
 
 
 def _note_parameters(note: Note, now: float) -> dict[str, object]:
-    """Return the note as parameters, with its instant and its end."""
+    """Return the note as parameters, including its timestamp and expiry."""
     at = instant(note.at, now)
     return {
         "note_kind": note.kind,
@@ -223,13 +223,13 @@ class _NoteStatements:
         )
         self.ended = compile_(limited(names.where(table.c.until <= compile_.now).order_by(table.c.until)))
         self.surplus = compile_(surplus.offset(parameter("keep", sa.Integer)))
-        # A note that was written again since it was found has another instant, and stays.
+        # A note rewritten since it was selected has a different timestamp, and is not deleted.
         self.delete_old = compile_(sa.delete(table).where(of_kind, of_key, table.c.at == at))
 
 
 def _newest(sorted_notes: sa.Select[Any], most: sa.BindParameter[int]) -> sa.Select[Any]:
-    """Select the first notes, and before each one its kind, as a part of a union."""
-    # In a subquery, because SQLite neither sorts nor limits a part of a union.
+    """Select the first notes, with their kind as the first column, for use in a UNION."""
+    # A subquery, because SQLite does not allow ORDER BY or LIMIT on a member of a UNION.
     first = sorted_notes.add_columns(table.c.kind).limit(most).offset(constant(0)).subquery()
     return sa.select(first.c.kind, *[column for column in first.c if column.name != "kind"])
 
@@ -251,9 +251,9 @@ class _ScheduleStatements:
 
 
 def _rounds(steps: Sequence[ScheduleStep]) -> list[list[int]]:
-    """Return the places of the steps in rounds, with one step of each note in a round.
+    """Group the steps' indexes into rounds, with at most one step per note in each.
 
-    Within a round, the notes are in the order of their names, so that two transactions do not lock each other out.
+    Each round is sorted by note key, so that concurrent transactions do not deadlock.
     """
     seen: Counter[tuple[str, str]] = Counter()
     rounds: list[list[int]] = []

@@ -1,4 +1,4 @@
-"""Wakes the workers that wait on PostgreSQL for a queue. Workers on other servers look for jobs by themselves."""
+"""Wakes workers that are waiting on a queue in PostgreSQL. On other servers, workers poll."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from .servers.postgresql.dialect import CHANNEL, Postgresql, text_statement
 from .statements import Compiler, OwnTransaction, Transaction
 
 AWAKE = 0.003
-"""Seconds after a notification in which a queue gets no other one. A woken worker looks again after that time."""
+"""Minimum seconds between notifications for a queue. A woken worker polls again after this interval."""
 
 
 class QueueNotifier:
-    """Wakes workers by NOTIFY, unless their queue is paused. Does nothing on other servers or with `notify=False`.
+    """Wakes workers with NOTIFY, unless their queue is paused. A no-op on other servers or with `notify=False`.
 
-    NOTIFY locks the whole server until its transaction ends. In the transaction that writes jobs and waits for the
-    disk, it would let only one commit at a time pass, the app's own included. So the notification has its own
-    transaction after that commit, which waits for nothing.
+    NOTIFY holds a server-wide lock until its transaction ends. In the transaction that writes jobs and flushes to disk,
+    it would serialize all commits, including the app's. So it is sent after that commit, in a separate transaction that
+    does not flush.
     """
 
     def __init__(self, compile_: Compiler, *, notify: bool) -> None:
@@ -34,9 +34,9 @@ class QueueNotifier:
             transaction.queues_to_wake.update(queues)
 
     def queues_to_notify(self, queues: Collection[str]) -> list[str]:
-        """Return the queues without a notification in the last `AWAKE` seconds.
+        """Return the queues that have not been notified in the last `AWAKE` seconds.
 
-        The workers of the other queues look again by themselves.
+        Workers on the other queues will poll again anyway.
         """
         if not (self.is_active and queues):
             return []

@@ -1,11 +1,11 @@
-"""Lets the jobs of a partition run one after the other: the transaction that ends the first lets the next one run.
+"""Runs a partition's jobs sequentially: the transaction that ends the first job enqueues the next.
 
-A job joins its partition in the state `WAITING`, where no pop sees it, even if there is no job before it. Then the
-partition advances: in the same transaction, or right after the commit if the transaction is the app's own. That one may
-see an old state of the partition, and would block workers until it ends.
+A job joins its partition in the `WAITING` state, invisible to pops, even if no job is ahead of it. The partition then
+advances in the same transaction or, if that is the app's, right after the commit. The app's transaction may see a stale
+snapshot of the partition, and would block workers until it ends.
 
-A partition can stop although its first job has gone: a worker of an earlier release does not know partitions, and a
-process can die between the commit of the app and the step after it. So drivers that pop also look for such partitions.
+A partition can stall although its first job is gone: workers of an earlier release do not know about partitions, and a
+process can die between the app's commit and the advance. So drivers that pop also scan for stalled partitions.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _OF_PARTITION = (
 
 
 class Partitions:
-    """Puts the next job of a partition into its queue."""
+    """Moves each partition's next job into its queue."""
 
     def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
         self._notifier = notifier
@@ -82,25 +82,27 @@ class Partitions:
         )
         self._stopped = compile_(_stopped(compile_))
         self._next_rows = compile_(_next_rows())
-        # The last numbers that `find_stopped` has seen, 0 at the beginning.
+        # The last partition numbers that `find_stopped` has scanned; 0 at the start of a scan.
         self._seen = self._row_seen = 0.0
         self._is_used = False
 
     def advance(self, transaction: Transaction) -> None:
-        """Let the next job run in each partition that the transaction has changed, if its first job has gone."""
+        """Enqueue the next job of each partition that the transaction changed, if its first job is gone."""
         changed, transaction.partitions = sorted(transaction.partitions.items()), {}
         self._is_used = True
         for start in range(0, len(changed), PORTION):
             self._advance(transaction, dict(changed[start : start + PORTION]))
 
     def job_removed(self, transaction: Transaction, partition: Partition) -> None:
-        """Note that a job was removed that may have been the first."""
-        # Without a lock: a transaction that lets a removed job run waits for that job's row, which is locked here.
+        """Mark the partition for advancing if the deleted job was its first."""
+        # No lock needed: a transaction that tries to enqueue the deleted job waits for its row, which is locked here.
         if transaction.rows(self._vacant(1), {"number0": float(partition.number)}):
             transaction.partitions[partition.number] = partition.queue
 
     def job_retried(self, transaction: Transaction, ties: Ties, *, old_id: str, new_id: str, due: object) -> None:
-        """Let the retried job be the first if the failed one still was, else wait at the end and keep its due time."""
+        """If the failed job was still first, the retry replaces it. Otherwise the retry goes last, with its due
+        time.
+        """
         if (partition := ties.partition) is None:
             return
         row = {"partition": float(partition.number), "job_id": old_id, "first_now": new_id}
@@ -110,12 +112,12 @@ class Partitions:
             transaction.partitions[partition.number] = partition.queue
 
     def line(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
-        """Return where the waiting job stands in its partition."""
+        """Return the waiting job's position in its partition."""
         rows = transaction.rows(self._line, {"job_id": job_id})
         return PlaceInLine(str(rows[0][0]), int(rows[0][1]) + 2, bool(rows[0][2])) if rows else None
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
-        """Return those of the next partitions whose first job has gone, and whether there are more to look at."""
+        """Scan the next chunk of partitions. Return those whose first job is gone, and whether more remain."""
         after, self._seen, queue = self._seen, 0.0, ""
         stopped: dict[int, str] = {}
         while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
@@ -123,7 +125,7 @@ class Partitions:
             stopped |= {int(number): queue for number, has_first in rows if not has_first}
             if len(rows) == _SEEN_AT_ONCE:
                 self._seen = min(self._seen or rows[-1][0], rows[-1][0])
-        # Partitions without a waiting job. Their table may be missing as long as there has been none.
+        # Partitions with no waiting jobs. The table may not exist until partitions are first used.
         if stopped or self._is_used:
             rows = transaction.rows(self._next_rows, {"number_after": self._row_seen, "limit": _SEEN_AT_ONCE})
             stopped |= {int(number): of_queue for number, of_queue, has_first in rows if not has_first}
@@ -141,7 +143,7 @@ class Partitions:
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
                 _run_for_each(transaction, self._remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]
-            # A job that another transaction has removed meanwhile leaves its partition vacant again.
+            # If another transaction has deleted the next job meanwhile, its partition is vacant again.
             are_all_there = self._let_run(transaction, following)
             left = [] if are_all_there else [float(number) for number in changed]
             self._notifier.wake_after_commit(transaction, {changed[int(row["partition"])] for row in following})
@@ -151,7 +153,7 @@ class Partitions:
         return transaction.rows(self._vacant(len(given)), given)
 
     def _let_run(self, transaction: Transaction, rows: Sequence[dict[str, Any]]) -> bool:
-        """Put the waiting jobs into their queues. Return whether all of them were still there."""
+        """Move the waiting jobs into their queues. Return whether all of them still existed."""
         if not rows:
             return True
         _run_for_each(transaction, self._set_first, rows)
@@ -160,12 +162,12 @@ class Partitions:
         return transaction.run_many(self._run, rows) == len(rows)
 
 
-# Partitions that one look for stopped ones reads.
+# Partitions read per `find_stopped` query.
 _SEEN_AT_ONCE = 500
 
 
 def _run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[Parameters]) -> None:
-    """Run the statement for each row; for a single one in the same round trip as the next statement."""
+    """Run the statement for each row. A single row is deferred, to share the next statement's round trip."""
     if len(rows) == 1 and isinstance(transaction, OwnTransaction):
         transaction.run_later(statement, rows[0])
     else:
@@ -185,14 +187,14 @@ def _has_first() -> sa.ColumnElement[bool]:
 
 
 def _is_first_in(table: sa.Table) -> sa.ColumnElement[bool]:
-    """Whether the table has the first job of a partition."""
-    # With an offset the server runs this subquery for each row. Else MariaDB reads the whole table first.
+    """Whether the table contains a partition's first job."""
+    # The offset makes the server run this subquery per row. Otherwise MariaDB reads the whole table first.
     found = sa.select(table.c.seq).where(table.c.id == partitions.c.first).limit(constant(1)).offset(constant(0))
     return sa.exists(found.correlate(partitions))
 
 
 def _vacant(amount: int) -> sa.Select[Any]:
-    """Select those of the partitions whose first job has gone, each with the row of its next job."""
+    """Select those of the given partitions whose first job is gone, each with its next job."""
     numbers = placeholders("number", amount, sa.Double)
 
     def of_next(column: sa.Column[Any]) -> sa.ScalarSelect[Any]:
@@ -222,7 +224,7 @@ def _next_rows() -> sa.Select[Any]:
 
 
 def _stopped(compile_: Compiler) -> sa.Select[Any]:
-    """Select the next partitions of a queue in which jobs wait, and whether each has a first job."""
+    """Select a queue's next partitions that have waiting jobs, and whether each has a first job."""
     found = _walk() if compile_.dialect.knows_subquery_bounds else _distinct_numbers()
     has_first = sa.select(partitions.c.number).where(partitions.c.number == found.c.number, _has_first())
     is_led = sa.exists(has_first.limit(constant(1)).offset(constant(0)).correlate(found))
@@ -235,13 +237,13 @@ _WAITS_IN_QUEUE = (jobs.c.state == constant(WAITING), jobs.c.queue == parameter(
 
 
 def _distinct_numbers() -> sa.FromClause:
-    """Select the next numbers, by reading all jobs that wait in these partitions."""
+    """Select the next partition numbers by reading all their waiting jobs."""
     numbers = limited(sa.select(jobs.c.at.label("number")).distinct().where(*_WAITS_IN_QUEUE, jobs.c.at > _AFTER))
     return numbers.order_by(jobs.c.at).subquery("found")
 
 
 def _walk() -> sa.FromClause:
-    """Select the next numbers, each in one step through the index, however many jobs wait in the partition."""
+    """Select the next partition numbers, with one index lookup per partition regardless of its size."""
 
     def next_number(after: sa.ColumnElement[float]) -> sa.ScalarSelect[Any]:
         found = sa.select(jobs.c.at).where(*_WAITS_IN_QUEUE, jobs.c.at > after).order_by(jobs.c.at)

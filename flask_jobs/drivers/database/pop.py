@@ -17,12 +17,12 @@ from .schema import DELAYED, READY, RESERVED, jobs, paused
 from .servers.dialect import Parameters, Statement
 from .statements import Compiler, OwnTransaction, Row, constant, limited, lowest, parameter
 
-# Leases tell the order in which jobs were popped: each ends this much later than the one before.
+# Lease expiry times encode the pop order: each is this much later than the previous one.
 LEASE_STEP = 1e-6
 """Seconds between the leases of jobs that are popped together."""
 
 MANY_QUEUES = 16
-"""From this many queues on, it is cheaper to list the queues that have jobs than to look into each one."""
+"""With this many queues or more, listing the non-empty ones is cheaper than checking each."""
 
 QUEUE = parameter("queue", sa.String)
 _NOW = parameter("now", sa.Double)
@@ -41,13 +41,13 @@ class QueueSummary:
     next_due: float | None
 
     def popped(self) -> Popped:
-        """Return the answer of a pop that finds nothing."""
+        """Return the result of an empty pop."""
         return Popped((), self.now, self.next_due)
 
 
 @dataclass(frozen=True, slots=True)
 class QueueState:
-    """Which kinds of jobs a queue has to give now, and when the next delay or lease ends."""
+    """Which kinds of jobs are available in a queue now, and when the next delay or lease expires."""
 
     queue: str
     now: float
@@ -56,18 +56,18 @@ class QueueState:
     has_expired: bool = False
     due_times: tuple[float, ...] = ()
     ready: Sequence[JobRow] = ()
-    """Ready jobs that are read and locked already. `has_ready` says whether there may be more."""
+    """Ready jobs that are already read and locked. `has_ready` is whether there may be more."""
 
 
 class JobReserver:
-    """Takes jobs in the order of the queues. Within a queue, ready jobs and jobs with an ended delay take turns.
+    """Reserves jobs in queue order. Within a queue, it alternates between ready jobs and due delayed jobs.
 
-    So neither kind blocks the other. Jobs at the head of the queue, which were pushed to the front or recovered, come
-    before both.
+    That way neither kind starves the other. Jobs at the head of the queue, which were pushed to the front or recovered,
+    precede both.
     """
 
     columns: ClassVar[Sequence[sa.ColumnElement[Any]]] = JOB_COLUMNS
-    """The columns that are read of a job."""
+    """The columns selected for each job."""
 
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         self.retry_after = retry_after
@@ -152,7 +152,7 @@ class JobReserver:
     def _next_jobs(self, transaction: OwnTransaction, state: QueueState, limit: int, now: float) -> Iterator[JobRow]:
         parameters = {"queue": state.queue, "now": now, "limit": limit}
         due_first = self.due_first.get(state.queue, False)
-        # Only kinds of jobs that the queue had are queried. Jobs whose lease has just expired are due now.
+        # Query only the kinds of jobs that the queue had. Jobs that were just reclaimed are due now.
         ready = self._read_ready(transaction, state, parameters)
         due = self._read(transaction, self._due, parameters) if state.has_due or state.has_expired else iter(())
         for row in in_turn(ready, due, due_first=due_first):
@@ -175,18 +175,18 @@ class JobReserver:
             yield from (row for row in self._read(transaction, self._ready, parameters) if row.seq not in read)
 
     def _read(self, transaction: OwnTransaction, statement: Statement, parameters: Parameters) -> Iterator[JobRow]:
-        """Read jobs one by one. A generator, so that the query runs only when its turn comes."""
+        """Stream jobs. A generator, so that the query runs only when its rows are needed."""
         yield from map(self.row, transaction.stream(statement, parameters))
 
     def row(self, read: Row) -> JobRow:
-        """Return the row with these columns."""
+        """Convert a row of `columns` to a `JobRow`."""
         return job_row(read)
 
 
 def queue_state(
     queue: str, now: float, ready: object, delayed: object, reserved: object, paused_until: float
 ) -> QueueState:
-    """Return the state of the queue; `delayed` and `reserved` are when the first delay and the first lease end."""
+    """Build a `QueueState`. `delayed` and `reserved` are when the first delay and the first lease expire."""
     if paused_until > now:
         return QueueState(queue, now, due_times=(paused_until,))
     # SQLite sorts text after all numbers, so a job whose time was overwritten with text never becomes due.

@@ -1,4 +1,4 @@
-"""Stores jobs, each id once."""
+"""Inserts jobs, deduplicated by id."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from .statements import (
 
 
 class JobInserter:
-    """Stores jobs whose ids are not stored, have not failed and are not remembered."""
+    """Inserts jobs unless their id belongs to a stored, failed or recently ended job."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         compile_ = database.compile
@@ -68,8 +68,8 @@ class JobInserter:
         return [Pushed(pushes[0].envelope.id, stored=bool(stored))]
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the new jobs in portions, and return for each push whether it was stored."""
-        # The first statement writes. On SQLite a transaction that reads first fails if another one writes before it.
+        """Store the new jobs in chunks, and return for each push whether it was stored."""
+        # Write first. On SQLite, a transaction that reads first fails if another one writes before it does.
         self._prune(transaction, pushes)
         if isinstance(transaction, OwnTransaction):
             self.queue_for_keys(transaction, pushes)
@@ -84,11 +84,11 @@ class JobInserter:
     def _without_used_since(
         self, transaction: Transaction, pushes: Sequence[Push], pushed: Sequence[Pushed]
     ) -> list[Pushed]:
-        """Remove the jobs that the app's transaction stored under an id that another job has used meanwhile.
+        """Delete jobs that the app's transaction stored under an id that another job has used in the meantime.
 
-        The app's transaction may see an older state. A locking read would undo that transaction on some servers, and
-        block other transactions on the rest. So a connection of the driver reads the current state. No id can become
-        used after that: the id is stored, and using it would need the lock that the app's transaction holds.
+        The app's transaction may see a stale snapshot. A locking read would abort it on some servers, and block other
+        transactions on the rest, so the current state is read on a driver connection. No id can become used after that:
+        the id is stored, and using it would need the lock that the app's transaction holds.
         """
         chosen = {push.envelope.id for push in pushes if not push.has_new_id}
         ids = [answer.id for answer in pushed if answer.stored and answer.id in chosen]
@@ -101,7 +101,7 @@ class JobInserter:
         return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in pushed]
 
     def find_used_ids(self, transaction: Transaction, ids: Sequence[str]) -> set[str]:
-        """Return the ids that have failed or are remembered, as far as the transaction can see."""
+        """Return the ids that the transaction sees as failed or remembered."""
         found: set[str] = set()
         for portion in in_portions(ids):
             rows = padded("id", portion)
@@ -109,13 +109,13 @@ class JobInserter:
         return found
 
     def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
-        """Wait for other transactions that take some of the same unique keys, to avoid a deadlock.
+        """Wait for other transactions that acquire any of the same unique keys, to avoid a deadlock.
 
-        SQLite needs no wait, because it lets one transaction write at a time.
+        Unnecessary on SQLite, which has a single writer.
         """
 
     def _free_expired_keys(self, pushes: Sequence[Push]) -> None:
-        """Free expired keys in a transaction of the driver, so that the app's transaction need not lock their rows."""
+        """Release expired keys in a driver transaction, so that the app's transaction need not lock their rows."""
         keys = [key for push in pushes if (key := key_of(push)) is not None]
         digests = [key.digest for key in keys if key.seconds is not None]
         if not digests:
@@ -130,8 +130,8 @@ class JobInserter:
             self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
 
     def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the new ones of up to `PORTION` jobs."""
-        # Marks the rows of this push, to tell them from rows that were stored before.
+        """Store up to `PORTION` jobs, skipping duplicates."""
+        # Distinguishes the rows of this push from rows stored earlier.
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)
         tied = have_ties(pushes)
@@ -145,7 +145,7 @@ class JobInserter:
         return self._answers(transaction, pushes, push_token)
 
     def store_single(self, transaction: Transaction, row: Parameters) -> Pushed:
-        """Store one job with ties. If its unique key is held, the answer names the holder."""
+        """Store one job with ties. If its unique key is held, the result names the holder."""
         for _ in range(MAX_KEY_ATTEMPTS):
             if self.insert_with_ties(transaction, row):
                 return Pushed(str(row["id"]))
@@ -154,7 +154,7 @@ class JobInserter:
         raise conflict_error(f"The push of {row['id']}")
 
     def explain_refusal(self, transaction: Transaction, row: Parameters) -> Pushed | None:
-        """Return the answer for a job that was not stored; None if the reason is gone by now."""
+        """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
         id_, digest = str(row["id"]), row["unique_key"]
         if transaction.rows(self._find_known_id, {"id": id_}):
             return Pushed(id_, stored=False)
@@ -173,12 +173,12 @@ class JobInserter:
             transaction.run_many(self._ended_jobs.insert_used_id, [{"id": id_} for id_ in ids])
 
     def refuse_too_large(self, envelope: Envelope, text: str) -> None:
-        """Raise `StoreRefused` if the server does not take a statement with this text."""
+        """Raise `StoreRefused` if a statement containing this text is too large for the server."""
 
     def heads(self, transaction: Transaction, pushes: Sequence[Push]) -> dict[str, float]:
-        """Return the position before all ready jobs, for each queue that gets a job at its front.
+        """Return a position ahead of all ready jobs, for each queue with a push to the front.
 
-        Jobs that are pushed to the front together share one position, and so keep their order.
+        Jobs pushed to the front together share one position, which preserves their order.
         """
         queues = {push.envelope.queue for push in pushes if push.front}
         read = self._database.read_alone if self._database.can_work_beside(transaction) else transaction.rows
@@ -203,7 +203,7 @@ def check_names(pushes: Sequence[Push]) -> None:
 
 
 def select_head() -> sa.Select[Any]:
-    """Select the position before all ready jobs of a queue."""
+    """Select a position ahead of all ready jobs in a queue."""
     first = lowest(jobs.c.at, jobs.c.state == constant(READY), jobs.c.queue == parameter("queue", sa.String))
     return sa.select(sa.func.coalesce(first, sa.literal_column("0.0", sa.Double)) - constant(1))
 
@@ -231,14 +231,14 @@ def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[st
 def push_rows(
     pushes: Sequence[Push], push_token: str, heads: Mapping[str, float], *, tied: bool
 ) -> list[dict[str, object]]:
-    """Return the pushes as parameters, all with the same names; `tied` adds those for ties."""
+    """Return the pushes as parameter sets with identical keys. `tied` adds the parameters for ties."""
     if not tied:
         return [push_row(push, push_token, heads) for push in pushes]
     return [{**push_row(push, push_token, heads), **_tie_parameters(push.envelope.ties)} for push in pushes]
 
 
 def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
-    """Let `Partitions.advance` know which partitions the stored jobs have joined."""
+    """Record which partitions the stored jobs have joined, for `Partitions.advance`."""
     for push in pushes:
         ties = push.envelope.ties
         if ties is not None and (partition := ties.partition) is not None:
@@ -246,13 +246,13 @@ def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
 
 
 def have_ties(pushes: Sequence[Push]) -> bool:
-    """Whether a job has ties, so that the columns for ties must be written."""
+    """Whether any job has ties, in which case those columns must be written."""
     return any(push.envelope.ties is not None for push in pushes)
 
 
 def have_unused_ids(transaction: Transaction, pushes: Sequence[Push]) -> bool:
     """Whether the ids are known to be unused, so that they need no lookup."""
-    # In the driver's own transaction, a generated id may belong to a push that is repeated after a lost reply.
+    # In the driver's own transaction, a generated id may belong to a push that is retried after a lost reply.
     return not isinstance(transaction, OwnTransaction) and all(push.has_new_id for push in pushes)
 
 
@@ -318,13 +318,13 @@ def _find_used_ids(compile_: Compiler, amount: int) -> sa.CompoundSelect[Any]:
 
 
 def _expired_keys(compile_: Compiler, amount: int) -> sa.Select[Any]:
-    """Select the jobs whose time with one of these keys is over."""
+    """Select the jobs whose hold on one of these keys has expired."""
     of_digests = jobs.c.unique_key.in_(placeholders("digest", amount, sa.String))
     return sa.select(jobs.c.id).where(of_digests, jobs.c.key_until <= compile_.now)
 
 
 MAX_KEY_ATTEMPTS = 5
-"""How often a job is stored again because the holder of its unique key was gone at the second look."""
+"""Maximum insert attempts when the unique key's holder is gone by the time it is looked up."""
 
 _OF_DIGEST = jobs.c.unique_key == parameter("digest", sa.String)
 
@@ -350,7 +350,7 @@ class UniqueKeys:
         return str(rows[0][0]) if rows else None
 
     def blocking_holder(self, transaction: Transaction, digest: str) -> str | None:
-        """Return the id of the job that blocks an insert by its unique key; None if no job does by now."""
+        """Return the id of the job whose unique key blocks an insert, or None if there no longer is one."""
         found = self.row_with_key(transaction, digest)
         if found is None:
             return None
@@ -361,19 +361,19 @@ class UniqueKeys:
         return None
 
     def row_with_key(self, transaction: Transaction, digest: str) -> tuple[str, bool] | None:
-        """Return the job that has the key in its row, and whether it still holds the key."""
+        """Return the id of the job whose row has this key, and whether it still holds the key."""
         rows = transaction.rows(self._find_row, {"digest": digest})
         return (str(rows[0][0]), bool(rows[0][1])) if rows else None
 
     def free_expired(self, transaction: Transaction, job_id: str) -> None:
-        """Remove the unique key from a job if its time is over."""
+        """Clear a job's unique key if it has expired."""
         transaction.run(self._free_expired, {"job_id": job_id})
 
     def insert(self, transaction: Transaction, statement: Statement, row: Parameters) -> bool:
         """Run an `insert_unless_taken`, and return whether it has inserted the row."""
         try:
             return transaction.run(statement, row) > 0
-        except Exception as error:  # only the dialect knows the class of the Python driver's error
+        except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
                 raise
             return False
@@ -417,6 +417,6 @@ def _tie_parameters(ties: Ties | None) -> dict[str, object]:
 
 
 def key_until_parameters(ties: Ties | None) -> dict[str, object]:
-    """Return when the unique key expires, as the parameters of an instant named `key`."""
+    """Return the unique key's expiry as the parameters of a timestamp named `key`."""
     seconds = None if ties is None or ties.key is None else ties.key.seconds
     return instant_parameters("key", None if seconds is None else After(seconds))

@@ -1,4 +1,4 @@
-"""Keeps rate limits in tables: how much of each quota is used, and which jobs have booked a turn."""
+"""Rate limit storage: the usage of each quota, and which jobs have booked a future start (a turn)."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ _SLICE = (slices.c.key == _QUOTA, slices.c.number == _NUMBER)
 _BOOKING = (bookings.c.owner == _OWNER, bookings.c.name == _NAME, bookings.c.key == _QUOTA)
 _END = parameter("end", sa.BigInteger)
 
-# How many old rows are removed at once.
+# Maximum rows deleted per sweep.
 _SWEEP_LIMIT = 100
 
 
 @dataclass(frozen=True, slots=True)
 class _Booking:
-    """A slice that a job has booked."""
+    """A time slice that a job has booked."""
 
     owner: str
     name: str
@@ -49,7 +49,7 @@ class _Booking:
 
 
 class RateLimits:
-    """Charges quotas and books turns. All transactions lock limits by key first, and then the other rows."""
+    """Charges quotas and books turns. Every transaction locks the limit rows first, in key order."""
 
     def __init__(self, compile_: Compiler) -> None:
         dialect = compile_.dialect
@@ -79,7 +79,7 @@ class RateLimits:
     ) -> Granted | Turn:
         """Charge all quotas now if all allow it. Otherwise book the earliest turn that all allow."""
         held = self._lock_limits(transaction, quotas)
-        # Read after all rows are locked, so that this time is later than all earlier bookings.
+        # Read the time after locking all rows, so that it is later than that of every earlier booking.
         now = self._now(transaction)
         own = [found for found in self._booked_by(transaction, owner) if found.name == name]
         by_key = {found.key: found.number for found in own}
@@ -97,25 +97,25 @@ class RateLimits:
         return self._book_new(transaction, quotas, held, now, owner=owner, name=name, ahead=ahead)
 
     def release(self, transaction: Transaction, *owners: str) -> bool:
-        """Give back the bookings of these owners. Return whether there were any."""
+        """Cancel these owners' bookings. Return whether there were any."""
         booked = self._booked_by(transaction, *owners)
         self._release(transaction, booked)
         return bool(booked)
 
     def return_places(self, transaction: OwnTransaction, places: Sequence[Place]) -> None:
-        """Give back places that were granted and not used."""
+        """Refund starts that were granted but not used."""
         for place in sorted(places, key=lambda place: place.quota.key):
             row = {"quota_key": place.quota.key, "slice_number": place.number}
             transaction.run(self._reopen, {**row, "reopens": reopens(place.quota, place.number)})
             transaction.run(self._put_back, row)
 
     def turns(self, transaction: OwnTransaction, limit: int) -> list[BookedTurn]:
-        """Return the booked turns that are not over, those that end first."""
+        """Return the unexpired booked turns, earliest expiry first."""
         rows = transaction.rows(self._turns, {"limit": limit, "now": clock.now()})
         return [BookedTurn(key, owner, float(until)) for key, owner, until in rows]
 
     def sweep(self, transaction: OwnTransaction) -> None:
-        """Remove some old bookings and quotas."""
+        """Delete one chunk of expired bookings and quotas."""
         for owner, name, key in transaction.rows(self._old_bookings, {"limit": _SWEEP_LIMIT}):
             transaction.run(self._remove_booking, {"owner": owner, "limiter": name, "quota_key": key})
         for (key,) in transaction.rows(self._old_limits, {"limit": 1 + _SWEEP_LIMIT // 10}):
@@ -167,7 +167,7 @@ class RateLimits:
     def _store_limits(
         self, transaction: OwnTransaction, lines: Sequence[Line], places: Sequence[Place], now: float
     ) -> None:
-        """Store where the quotas have room, and charge the places that are taken."""
+        """Store each quota's first slice with capacity, and charge the slices that were taken."""
         for line in sorted(lines, key=lambda line: line.quota.key):
             quota = line.quota
             row = {
@@ -182,11 +182,11 @@ class RateLimits:
             row = {"quota_key": place.quota.key, "slice_number": place.number}
             if not transaction.run(self._take, row):
                 transaction.run(self._add_slice, row)
-                # One new slice removes a portion of old ones, so that old slices cannot pile up.
+                # Each new slice deletes a chunk of old ones, so that they cannot accumulate.
                 self._remove_old(transaction, place.quota.key, before=reopens(place.quota, place.quota.slice_at(now)))
 
     def _remove_old(self, transaction: OwnTransaction, key: str, *, before: int | None) -> bool:
-        """Remove some slices before this one, or of all slices with None. Return whether there were any."""
+        """Delete one chunk of slices older than `before` (any age if None). Return whether any were deleted."""
         row = {"quota_key": key, "end": 1 << 62 if before is None else before, "limit": _SWEEP_LIMIT}
         old = transaction.rows(self._old_slices, row)
         if old:
@@ -213,7 +213,7 @@ class RateLimits:
         for one in sorted(booked, key=lambda one: one.key):
             row = {"quota_key": one.key, "slice_number": one.number, "reopens": one.reopens}
             transaction.run(self._reopen, row)
-            # Only the transaction that removes the booking gives its slice back.
+            # Only the transaction that deletes the booking refunds its slice.
             if transaction.run(self._remove_booking, {**row, "owner": one.owner, "limiter": one.name}):
                 transaction.run(self._put_back, row)
 
@@ -230,7 +230,7 @@ class _LimitRow:
     last: int
 
     def line(self, quota: Quota, now: float, read: Any) -> Line:
-        # Where there is room depends on the amount, which the app may change at any time.
+        # The frontier depends on the amount, which the app may change at any time.
         frontier = self.frontier if self.amount == quota.amount else None
         return Line(quota, now, read, frontier=frontier, last=self.last)
 

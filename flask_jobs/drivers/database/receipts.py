@@ -1,7 +1,6 @@
-"""Identifies reservations in SQL, locks their rows, and remembers how jobs have ended.
+"""Identifies reservations in SQL, locks their rows, and records how jobs ended.
 
-Every transaction locks rows in the order of their numbers. Any other order could lead to a deadlock, which the server
-takes a while to find.
+Every transaction locks rows in `seq` order. Any other order could cause a deadlock, which the server is slow to detect.
 """
 
 from __future__ import annotations
@@ -37,14 +36,14 @@ IS_LIVE = (
 
 
 class RowLocks:
-    """Locks rows of jobs until the transaction ends."""
+    """Locks job rows until the transaction ends."""
 
     def __init__(self, compile_: Compiler) -> None:
         self._lock_live = cache(lambda amount: compile_(_lock_in_order(compile_, *all_live(amount))))
         self._lock_all = cache(lambda amount: compile_(_lock_in_order(compile_, _named(amount))))
 
     def lock_live(self, transaction: OwnTransaction, holder: str, numbers: Sequence[int]) -> set[int]:
-        """Lock those rows that the pop still holds, and return their numbers."""
+        """Lock the rows that the pop still holds, and return their `seq` values."""
         live: set[int] = set()
         for portion in in_portions(sorted(numbers)):
             rows = {"holder": holder, **padded("seq", portion)}
@@ -52,14 +51,14 @@ class RowLocks:
         return live
 
     def lock_in_order(self, transaction: OwnTransaction, numbers: Sequence[int]) -> None:
-        """Lock these rows in the order of their numbers, before several statements change them."""
+        """Lock these rows in `seq` order, before changing them with several statements."""
         for portion in in_portions(sorted(numbers)):
             rows = padded("seq", portion)
             transaction.run_later(self._lock_all(len(rows)), rows)
 
 
 def row_number(reservation: Reservation) -> int:
-    """Return the number of the reserved row."""
+    """Return the `seq` of the reserved row."""
     return int(reservation.receipt.partition(":")[0])
 
 
@@ -71,7 +70,7 @@ def receipt_parameters(reservation: Reservation) -> dict[str, Any]:
 
 def all_live(amount: int) -> list[sa.ColumnElement[bool]]:
     """Return the condition `IS_LIVE` for several reservations of one pop."""
-    # Written as a sum, so that the server uses the index of the row numbers and no other.
+    # Adding 0 makes the server use the primary key rather than the index on `state`.
     is_reserved = jobs.c.state + constant(0) == constant(RESERVED)
     return [_named(amount), jobs.c.token == parameter("holder", sa.String), is_reserved]
 
@@ -91,10 +90,10 @@ _SETTLEMENT = parameter("settlement", sa.String)
 
 
 class EndedJobs:
-    """Remembers how jobs and reservations have ended, and deletes old notes in small portions.
+    """Records how jobs and reservations ended, and prunes old rows in small chunks.
 
     An id is remembered for `remember_ids` seconds from its push. A settlement is remembered for at least `retry_after`
-    seconds, because a worker may repeat a settlement whose answer was lost.
+    seconds, because a worker may retry a settlement whose reply was lost.
     """
 
     def __init__(self, compile_: Compiler, *, remember_ids: float, retry_after: float) -> None:
@@ -111,20 +110,20 @@ class EndedJobs:
             )
         )
         self.insert_used_id = compile_(_insert_used_id(compile_, remember_ids))
-        # Starts full, so that short-lived processes delete old notes, too.
+        # Start at the threshold, so that short-lived processes prune too.
         self._noted = _PRUNE_EVERY
 
     def insert_end(self, *of: sa.ColumnElement[bool]) -> Statement:
-        """Compile a statement that notes the end of a job. The parameter `settlement` says how it ended."""
+        """Compile a statement that records a job's end. The `settlement` parameter is how it ended."""
         return self._insert_notes(self._select_notes(_SETTLEMENT, self._id_used_until).where(*of))
 
     def insert_ends(self, amount: int, settlement: sa.ColumnElement[str]) -> Statement:
-        """Compile a statement that notes the end of several live reservations of one pop."""
+        """Compile a statement that records the end of several live reservations from one pop."""
         notes = self._select_notes(settlement, self._id_used_until).where(*all_live(amount))
         return self._insert_notes(self._compile.dialect.by_primary_key(notes, jobs))
 
     def insert_release(self, *of: sa.ColumnElement[bool]) -> Statement:
-        """Compile a statement that notes the end of a reservation. The id of the job stays in use."""
+        """Compile a statement that records a release. The job's id stays in use."""
         return self._insert_notes(self._select_notes(_SETTLEMENT, sa.literal_column("0.0", sa.Double)).where(*of))
 
     def has_settlement(self, transaction: Transaction, job_id: str, settlement: str) -> bool:
@@ -132,7 +131,7 @@ class EndedJobs:
         return bool(transaction.rows(self._find, {"id": job_id, "settlement": settlement}))
 
     def prune_in_own_transaction(self, database: DatabaseBase, noted: int) -> None:
-        """Do the work of `prune` in a transaction of its own."""
+        """Like `prune`, but in a separate transaction."""
         if (portion := self._portion(noted, always=False)) is None:
             return
         if self._compile.dialect.knows_subquery_bounds:
@@ -142,19 +141,18 @@ class EndedJobs:
             self._forget_oldest(transaction, portion)
 
     def prune(self, transaction: Transaction, noted: int, *, always: bool = False) -> None:
-        """Delete old notes, about once in a hundred new notes and twice as many as were added."""
+        """About once per hundred new rows, delete up to twice as many expired rows as were added."""
         portion = self._portion(noted, always=always)
         if portion is None:
             return
-        # The delete stops at a row that is counted from the oldest, so that it never reads more rows than it may
-        # delete.
+        # The delete is bounded by the nth oldest row, so that it never reads more rows than it may delete.
         if self._compile.dialect.knows_subquery_bounds:
             transaction.run(self._forget_at_once, {"keep": self._keep, "limit": portion})
             return
         self._forget_oldest(transaction, portion)
 
     def _forget_oldest(self, transaction: Transaction, portion: int) -> None:
-        # By key: InnoDB would make a range wait for a cancellation that the app has not committed yet.
+        # Delete by key: on InnoDB, a range would wait for a cancellation that the app has not committed yet.
         expired = [seq for (seq,) in transaction.rows(self._expired, {"keep": self._keep, "limit": portion})]
         for numbers in in_portions(sorted(expired)):
             rows = padded("seq", numbers)
@@ -175,13 +173,13 @@ class EndedJobs:
 
 
 def _insert_used_id(compile_: Compiler, seconds: float) -> sa.Insert:
-    """Compile the insert for an id that was never stored."""
+    """Build the insert that remembers an id that was never stored."""
     until = compile_.now + sa.literal_column(repr(seconds), sa.Double)
     return sa.insert(ended).values(id=parameter("id", sa.String), settlement=sa.null(), at=compile_.now, until=until)
 
 
 def _oldest(*columns: sa.Column[Any]) -> sa.Subquery:
-    """Select the oldest rows. They are counted, because servers may skip numbers."""
+    """Select the oldest rows by count rather than by `seq` range, because sequences may have gaps."""
     # The lower bound keeps the server from scanning the whole index.
     return limited(sa.select(*columns).where(ended.c.seq > constant(0)).order_by(ended.c.seq)).subquery()
 

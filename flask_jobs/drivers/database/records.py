@@ -1,4 +1,4 @@
-"""Job records in a table of their own, so that an app transaction that writes one never locks the job's row."""
+"""Job record storage. The table is separate, so that writing a record in an app transaction never locks the job."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class _StaleClaim(Exception):
 
 
 class Records(DatabaseBase, WritesRecordsWithin):
-    """Keeps job records. Only creating one requires the table, which databases of earlier releases lack."""
+    """Stores job records. Only creating one requires the table, which databases from earlier releases lack."""
 
     @retry_on_conflict
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
@@ -52,14 +52,14 @@ class Records(DatabaseBase, WritesRecordsWithin):
         statements, envelope = self._record_statements, reservation.envelope
         new = StoredRecord.new(envelope, new_stamp())
         row = {"record_id": new.job_id, "new_stamp": new.stamp}
-        # Not lasting: the first durable commit that depends on the claim also flushes it.
+        # No flush needed: the first durable commit that depends on the claim also flushes it.
         with suppress(_StaleClaim), self.writing(lasting=False) as transaction:
             if envelope.retried_from is not None:
                 self.move_records(transaction, {envelope.retried_from: envelope.id})
             if create:
                 values = {"first": new.first_id, "owner_id": new.owner, "seconds": UNFINISHED_RECORD}
                 transaction.run_later(statements.insert, {**row, **values})
-            # This waits for a checkpoint that is being committed. The lease may pass meanwhile, so it is checked last.
+            # This waits for a checkpoint that is being committed. The lease may expire meanwhile, so check it last.
             transaction.run_later(statements.restamp, row)
             found, is_live = transaction.rows_of_each(
                 [(statements.by_id, row), (statements.is_live, receipt_parameters(reservation))]
@@ -99,7 +99,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
 
     @retry_on_conflict
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Give the record to another job, unless that job has one."""
+        """Reassign the record to another job, unless that job already has one."""
         if self.has_records_table():
             with self.writing() as transaction:
                 self.move_records(transaction, {old_id: new_id})

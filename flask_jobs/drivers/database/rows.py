@@ -1,4 +1,4 @@
-"""Converts rows of the tables to the values of the driver's interface, and back."""
+"""Converts between table rows and the driver interface's value types."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class JobRow(NamedTuple):
 
     @property
     def envelope(self) -> Envelope:
-        """The job itself."""
+        """The job's envelope."""
         # Positional arguments, because this runs for each popped job.
         ties = None if self.ties is None else load_ties(self.ties, job_id=self.id)
         return Envelope(self.id, self.name, self.queue, self.body, self.retried_from, ties)
@@ -68,8 +68,8 @@ class JobRow(NamedTuple):
         return Counters(self.attempts, self.errors, self.releases, self.interruptions)
 
     def reservation(self, token: str, now: float) -> Reservation:
-        """Return the reservation that the pop with this token makes of the waiting job."""
-        # By position: keywords in a call of a class cost a dictionary for each job.
+        """Return the reservation of this waiting job by the pop with this token."""
+        # Positional arguments, because keywords in a constructor call allocate a dict per job.
         return Reservation(
             self.envelope,
             Counters(self.attempts + 1, self.errors, self.releases, self.interruptions),
@@ -82,11 +82,11 @@ class JobRow(NamedTuple):
         )
 
     def held_reservation(self, token: str, now: float) -> Reservation:
-        """Return the reservation of a job that the pop with this token has reserved before."""
+        """Return the reservation of a job that this token has already reserved."""
         return replace(self.reservation(token, now), counters=self.counters)
 
     def stored_job(self, now: float) -> StoredJob:
-        """Return the job as operators see it."""
+        """Return the row as a `StoredJob`."""
         return StoredJob(
             envelope=self.envelope,
             state=self._seen_state(now),
@@ -100,8 +100,8 @@ class JobRow(NamedTuple):
         )
 
     def _seen_state(self, now: float) -> State:
-        # `at` is the end of the delay or of the lease, never above 0 for ready jobs, and above every instant for jobs
-        # that wait in their partition.
+        # `at` is when the delay or lease expires. It is at most 0 for ready jobs, and larger than any timestamp for
+        # jobs waiting in a partition.
         if self.at <= now:
             return State.READY
         return _STATES.get(self.state, State.DELAYED)
@@ -111,9 +111,9 @@ _STATES = {RESERVED: State.RESERVED, WAITING: State.WAITING}
 
 
 def job_row(row: Sequence[Any]) -> JobRow:
-    """Return the row as a `JobRow`. A damaged number counts as 0, as in SQL.
+    """Return the row as a `JobRow`. A corrupt number counts as 0, as in SQL.
 
-    A name that is not text becomes the text of its `repr`, which is the name of no job.
+    A name that is not text is replaced with its `repr`, which matches no job.
     """
     job = JobRow._make(row)
     # One check for all columns, because this runs for each popped job.
@@ -197,13 +197,13 @@ def counter_parameters(counters: Counters) -> dict[str, object]:
 
 
 def history_after(reservation: Reservation, entry: Entry | None) -> str | None:
-    """Return the history with one more entry, as the column stores it."""
+    """Return the serialized history with `entry` appended."""
     entries = () if entry is None else (entry,)
     return history.dump(history.extended(reservation.history, *entries))
 
 
 def dump_progress(progress: Progress) -> str:
-    """Return the progress as the column stores it."""
+    """Serialize progress."""
     return json.dumps([progress.done, progress.total, progress.message])
 
 
@@ -212,21 +212,21 @@ def _load_progress(text: str | None) -> Progress | None:
         return None
     try:
         done, total, message, *_ = json.loads(text)
-    except (ValueError, TypeError):  # damaged progress must not make the whole row unreadable
+    except (ValueError, TypeError):  # corrupt progress must not make the whole row unreadable
         return None
     return Progress(done, total, message)
 
 
 def dump_ties(ties: Ties) -> str:
-    """Return the ties as text."""
+    """Serialize ties."""
     return _dump(_ties_object(ties))
 
 
 def load_ties(text: object, *, job_id: str) -> Ties | None:
-    """Read the ties from the column of a job.
+    """Deserialize a job's ties.
 
-    Damaged ties must not keep the job from running. They are logged and count as none: the job runs like a single job,
-    and its chain or batch does not learn of its end.
+    Corrupt ties must not prevent the job from running. They are logged and ignored: the job runs standalone, and its
+    chain or batch is not told when it ends.
     """
     if text is None:
         return None
@@ -239,18 +239,18 @@ def load_ties(text: object, *, job_id: str) -> Ties | None:
 
 
 def dump_waiting_ties(ties: Ties, not_before: object) -> str:
-    """Return the ties of a job that waits in a partition, with its due time, for which its row has no column."""
+    """Serialize the ties of a job waiting in a partition, with its due time, for which the row has no column."""
     return dump_ties(ties) if not_before is None else _dump({**_ties_object(ties), "not_before": not_before})
 
 
 def load_not_before(text: object) -> float:
-    """Return the due time in the readable ties of a job that waits in a partition; 0 if it has none."""
+    """Return the due time stored in a waiting job's ties, or 0. The ties must be valid."""
     not_before = _load_object(text).get("not_before")
     return not_before if isinstance(not_before, int | float) else 0.0
 
 
 def dump_push(push: Push) -> str:
-    """Return the whole push as text, to be stored until its turn."""
+    """Serialize a push, to be stored until it is needed."""
     envelope = push.envelope
     return _dump(
         {
@@ -267,7 +267,7 @@ def dump_push(push: Push) -> str:
 
 
 def load_push(text: object) -> Push | None:
-    """Read the push from its text. Return None if that fails."""
+    """Deserialize a push. Return None if it is corrupt."""
     try:
         row = _load_object(text)
         ties = None if row["ties"] is None else _read_ties(row["ties"])

@@ -1,4 +1,4 @@
-"""The tables, their indexes and their version. `metadata` serves Alembic and Flask-Migrate."""
+"""The tables, their indexes and their version. `metadata` is for Alembic and Flask-Migrate."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
 
 from ...driver.locks import READABLE
 
-# SQLite numbers rows by itself only if the column has exactly this type.
+# SQLite autoincrements a column only if it has exactly this type.
 SEQUENCE = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
 
-# MySQL's TEXT ends at 64 kB, and its usual collations treat A and a as equal.
+# MySQL's TEXT is limited to 64 kB, and its usual collations are case-insensitive.
 _MYSQL_LONG = mysql.LONGTEXT(charset="utf8mb4", collation="utf8mb4_bin")
 
 LONG_TEXT = sa.Text().with_variant(_MYSQL_LONG, "mysql", "mariadb")
@@ -57,7 +57,8 @@ def _whole_job() -> Sequence[sa.Column[Any]]:
         sa.Column("retry_until", sa.Double),
         sa.Column("retried_from", sa.String(36)),
         sa.Column("history", LONG_TEXT),
-        # The job's place in a chain or batch, and the digest of its unique key. Both are NULL for a job without ties.
+        # The job's position in a chain or batch, and the digest of its unique key. Both are NULL for a job without
+        # ties.
         sa.Column("ties", LONG_TEXT),
         sa.Column("unique_key", sa.String(64)),
         sa.Column("body", LONG_TEXT, nullable=False),
@@ -78,7 +79,7 @@ jobs = sa.Table(
     sa.Column("token", sa.String(64)),
     sa.Column("alone", sa.Boolean(create_constraint=False), nullable=False, server_default=sa.false()),
     sa.Column("progress", LONG_TEXT),
-    # When another job can take the unique key although this job still exists.
+    # When the unique key expires, even if this job still exists.
     sa.Column("key_until", sa.Double),
     *_whole_job(),
     sa.UniqueConstraint("id", name="uq_flask_jobs_id"),
@@ -100,7 +101,7 @@ failed = sa.Table(
     sa.Column("error_message", LONG_TEXT, nullable=False),
     sa.Column("error_traceback", LONG_TEXT, nullable=False),
     sa.Column("error_causes", LONG_TEXT, nullable=False),
-    # What groups the failed jobs that one change would repair. NULL until `group_failed`.
+    # Groups failed jobs that the same fix would resolve. NULL until `group_failed` runs.
     sa.Column("cause", sa.String(16)),
     *_whole_job(),
     sa.Index("ix_flask_jobs_failed_id", "id"),
@@ -112,7 +113,7 @@ failed = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# How reservations ended, to recognise a repeated settlement, and until when an id counts as used.
+# How reservations ended, to detect a retried settlement, and until when an id counts as used.
 ended = sa.Table(
     "flask_jobs_ended",
     metadata,
@@ -125,7 +126,7 @@ ended = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# A chain that has not ended: which link (from 1) waits, runs or has failed, and the id of its job.
+# An unfinished chain: its current link (from 1), which is waiting, running or failed, and that link's job id.
 chains = sa.Table(
     "flask_jobs_chains",
     metadata,
@@ -137,7 +138,7 @@ chains = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# A batch and how its members have ended. `total` is the sum of the four numbers after it.
+# A batch and its member counts. `total` is the sum of the four columns after it.
 batches = sa.Table(
     "flask_jobs_batches",
     metadata,
@@ -153,7 +154,7 @@ batches = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Later links of a chain and callbacks of chains and batches: each is a whole push that waits for its turn.
+# Serialized pushes that are not due yet: later chain links, and callbacks of chains and batches.
 planned = sa.Table(
     "flask_jobs_planned",
     metadata,
@@ -164,8 +165,8 @@ planned = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# The first job of each partition: it is in its queue, runs, or has failed and `stops` the partition. The transaction
-# that lets a job join the partition, or the next one run, locks the row.
+# The first job of each partition, which is queued, running, or has failed and `stops` the partition. A transaction
+# locks the row when it adds a job to the partition or enqueues the next one.
 partitions = sa.Table(
     "flask_jobs_partitions",
     metadata,
@@ -184,8 +185,8 @@ paused = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Who holds a place of a lock. A job holds its place as long as its reservation is live; `until` then says when to check
-# whether the place is abandoned. Any other holder has the place until `until`.
+# The holders of lock slots. A job holds its slot while its reservation is live; `until` is then when to check whether
+# the slot is abandoned. For any other holder, the slot expires at `until`.
 locks = sa.Table(
     "flask_jobs_locks",
     metadata,
@@ -200,7 +201,7 @@ locks = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# The quotas of rate limits: where to look for room (see `turns`), and until when the row matters.
+# Rate limit quotas: which slices to search for capacity (see `driver.rate_limits`), and when the row expires.
 limits = sa.Table(
     "flask_jobs_limits",
     metadata,
@@ -223,7 +224,7 @@ slices = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Which job has booked a slice, for which limiter. `reopens` is the first slice that may have room after a cancellation.
+# Which job booked a slice, and for which limiter. `reopens` is the first slice that a cancellation may free up.
 bookings = sa.Table(
     "flask_jobs_bookings",
     metadata,
@@ -247,7 +248,7 @@ tallies = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Small documents of supervisors, commands and dashboards, each until its end.
+# Small, expiring documents written by supervisors, commands and dashboards.
 notes = sa.Table(
     "flask_jobs_notes",
     metadata,
@@ -261,7 +262,7 @@ notes = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# The steps, cursors and result of a job (see `StoredRecord`). It may be deleted from `until` on.
+# A job's steps, cursors and result (see `StoredRecord`). The row may be deleted after `until`.
 records = sa.Table(
     "flask_jobs_records",
     metadata,
@@ -287,14 +288,14 @@ schema = sa.Table(
 _note_version = sa.insert(schema).values(version=sa.literal_column(str(VERSION)))
 
 
-# A later release may add tables, columns that can be NULL, and indexes. They are described above and nowhere else.
-# VERSION stays the same: during a deploy, workers of the release before run beside the new ones, and refuse another
-# version. Until `flask jobs init-db` has run, new code meets tables without the additions. So no statement that stores
-# or runs a job may need an addition, and other code calls `DatabaseBase.require_table` before it uses a new table.
+# A later release may add tables, nullable columns and indexes, defined above and nowhere else. VERSION stays the same:
+# during a deploy, workers of the previous release run alongside the new ones, and reject any other version. Until
+# `flask jobs init-db` has run, new code sees tables without the additions. So no statement that stores or runs a job
+# may depend on an addition, and other code calls `DatabaseBase.require_table` before it uses a new table.
 
 
 def create_tables(connection: sa.Connection, missing: Iterable[str]) -> None:
-    """Create what `missing_sql` has found missing, and store the version of the tables, in the same transaction."""
+    """Run the statements from `missing_sql`, and store the schema version in the same transaction."""
     for statement in missing:
         connection.exec_driver_sql(statement)
     if connection.execute(sa.select(schema.c.version)).first() is None:
@@ -333,7 +334,7 @@ def found_version(connection: sa.Connection) -> int | None:
 
 
 def read_version(connection: sa.Connection) -> int | None:
-    """Return the version of tables that exist."""
+    """Return the schema version. The tables must exist."""
     return connection.execute(sa.select(sa.func.max(schema.c.version))).scalar()
 
 

@@ -1,6 +1,6 @@
 """Applies settlements: acks, releases and failures of reserved jobs.
 
-The receipt fences late settlements. Each is applied completely or not at all, and a repeated one is recognised.
+The receipt fences late settlements. Each is applied atomically, and a retried one is detected.
 """
 
 from __future__ import annotations
@@ -59,14 +59,14 @@ class SettlementWriter:
         return RateLimits(self._compile)
 
     def settle(self, transaction: OwnTransaction, settlements: Sequence[Settlement]) -> Callable[[], Settled]:
-        """Apply the settlements of live reservations, and push the jobs that follow.
+        """Apply the settlements of live reservations, and push follow-up jobs.
 
-        The returned function gives the stale settlements. Call it in the same transaction, after all other statements.
+        Return a function that gives the stale settlements. Call it in the same transaction, after all other statements.
         """
         acks = [settlement for settlement in settlements if isinstance(settlement, Ack)]
         plain = [ack for ack in acks if not _is_tied(ack)]
         rows = rows_by_token(plain)
-        # One statement locks its rows in the order of their numbers, but several statements together do not.
+        # A single statement locks its rows in `seq` order, but a series of statements does not.
         if len(settlements) > 1 and (len(plain) < len(settlements) or len(rows) > 1):
             self._row_locks.lock_in_order(transaction, [row_number(one.reservation) for one in settlements])
         acked = self._ack(transaction, rows)
@@ -111,7 +111,7 @@ class SettlementWriter:
         return transaction.run(self._give_back_key, receipt_parameters(reservation)) == 1
 
     def _ack(self, transaction: OwnTransaction, rows: Mapping[str, Sequence[int]]) -> list[Callable[[], int]]:
-        """Acknowledge the live reservations of these rows. The returned functions say how many there were."""
+        """Acknowledge these rows' live reservations. Return functions that give the affected row counts."""
         counts: list[Callable[[], int]] = []
         for holder, numbers in rows.items():
             for portion in in_portions(sorted(numbers)):
@@ -152,7 +152,7 @@ class SettlementWriter:
             **error_parameters(fail.error, partial(self._charsets.encodable, transaction)),
             **counter_parameters(fail.counters),
             "past": history_after(fail.reservation, fail.entry),
-            # The key of the push: a retry takes it again even if the job has released it.
+            # The key from the original push: a retry reacquires it even if the job has released it.
             "key_again": digest_of(fail.reservation.envelope.ties),
         }
         if not transaction.run(self._note_end, row):
@@ -240,7 +240,7 @@ class Leases:
         self._head = compile_(select_head())
 
     def renew(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend the live leases, and return the reservations whose lease is over."""
+        """Extend the live leases, and return the reservations whose lease has expired."""
         if len(reservations) > 1:
             self._row_locks.lock_in_order(transaction, [row_number(reservation) for reservation in reservations])
         renewed = [
@@ -252,13 +252,13 @@ class Leases:
         return [one for one, row_count in zip(reservations, renewed, strict=True) if not row_count()]
 
     def recover(self, transaction: OwnTransaction, token: str, keep: Collection[str]) -> int:
-        """Return the jobs of the pop to the heads of their queues, in the order of the pop, except those to keep."""
+        """Return the pop's jobs, except those in `keep`, to the heads of their queues in their original order."""
         found = transaction.rows(self._held_by, {"holder": token})
         to_free = [(seq, queue) for seq, job_id, queue in found if job_id not in keep]
-        # Rows of jobs to keep are not locked, because another thread may be settling them.
+        # The rows in `keep` are not locked, because another thread may be settling them.
         held = self._row_locks.lock_live(transaction, token, [seq for seq, _ in to_free])
         lost = [(seq, queue) for seq, queue in to_free if seq in held]
-        # The last job first, because each goes before all others.
+        # In reverse, because each job is inserted ahead of all others.
         for seq, queue in reversed(lost):
             head = transaction.rows(self._head, {"queue": queue})[0][0]
             transaction.run(self._recover, {"row_seq": seq, "head": head})
@@ -266,7 +266,7 @@ class Leases:
         return len(lost)
 
     def held(self, transaction: OwnTransaction, token: str, now: float) -> list[Reservation]:
-        """Return the reservations that the token holds, in the order of the pop or of the latest renewals."""
+        """Return the token's reservations, in the order they were popped or last renewed."""
         rows = map(job_row, transaction.rows(self._find_held, {"holder": token}))
         return [row.held_reservation(token, now) for row in rows]
 

@@ -1,7 +1,7 @@
-"""Compiles statements of SQLAlchemy Core once for a server, and then runs them as text.
+"""Compiles SQLAlchemy Core statements once per server, then runs them as text.
 
 Compiling takes longer than running. A worker runs the same few statements all day, and most processes never run the
-others, so that a statement is compiled when it is first used.
+others, so each statement is compiled on first use.
 """
 
 from __future__ import annotations
@@ -30,42 +30,42 @@ _VALUES_AT_ONCE = 512
 
 
 def parameter(name: str, type_: sa.types.TypeEngine[Any] | type[sa.types.TypeEngine[Any]]) -> sa.BindParameter[Any]:
-    """Return a parameter that gets its value when the statement runs.
+    """Return a bind parameter.
 
-    In an UPDATE its name must differ from all columns. Core would otherwise take it for the column's new value.
+    In an UPDATE, its name must differ from every column's. Otherwise Core treats it as that column's new value.
     """
     return sa.bindparam(name, type_=type_)
 
 
 def constant(value: int) -> sa.ColumnElement[int]:
-    """Return a number that is written into the statement, so that the server's planner sees it."""
+    """Return an inline integer literal, so that the query planner sees its value."""
     return sa.literal_column(str(value), sa.Integer)
 
 
 def in_portions(values: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split the values into portions that fit into one statement."""
-    # SQLite before 3.32 takes 999 parameters, and a statement has some more.
+    """Split the values into chunks that fit into one statement."""
+    # SQLite before 3.32 allows 999 parameters, and the statement has a few others.
     for start in range(0, len(values), _VALUES_AT_ONCE):
         yield values[start : start + _VALUES_AT_ONCE]
 
 
 def padded(name: str, values: Sequence[object], *, step: int | None = None) -> dict[str, object]:
-    """Return the values as parameters.
+    """Return the values as numbered parameters.
 
-    The last value is repeated up to a power of two, or a multiple of `step`, so that few statements serve all amounts.
+    The last value is repeated up to a power of two, or a multiple of `step`, so that a few statements cover all sizes.
     """
     amount = 1 << (len(values) - 1).bit_length() if step is None else -(-len(values) // step) * step
     return {f"{name}{place}": values[min(place, len(values) - 1)] for place in range(amount)}
 
 
 def placeholders(name: str, amount: int, type_: type[sa.types.TypeEngine[Any]]) -> list[sa.BindParameter[Any]]:
-    """Return the parameters that `padded` gives values to."""
+    """Return the bind parameters for the values from `padded`."""
     return [parameter(f"{name}{place}", type_) for place in range(amount)]
 
 
 def limited(select: sa.Select[Any]) -> sa.Select[Any]:
     """Limit the rows to the parameter `limit`."""
-    # Without this offset, Core adds an offset parameter with a name of its own.
+    # Without an explicit offset, Core adds an offset parameter with a generated name.
     return select.limit(parameter("limit", sa.Integer)).offset(constant(0))
 
 
@@ -93,21 +93,21 @@ class Compiler:
         return _CompiledStatement(statement, self._engine.dialect)
 
     def instant(self, name: str) -> sa.ColumnElement[float]:
-        """Return an instant that is given by the parameters of `instant_parameters`."""
-        # Some servers compute the time again at each mention. The CASE saves that for absolute instants.
+        """Return a timestamp expression that takes the parameters from `instant_parameters`."""
+        # Some servers recompute the time at each reference. The CASE avoids that for absolute timestamps.
         is_relative = parameter(f"{name}_relative", sa.Integer) == constant(1)
         since = sa.case((is_relative, self.now), else_=sa.literal_column("0.0", sa.Double))
         return parameter(f"{name}_amount", sa.Double) + since
 
 
 class _CompiledStatement(Statement):
-    """A statement whose text and names are made when they are first read."""
+    """A statement that is compiled on first use."""
 
     def __init__(self, element: sa.sql.ClauseElement, dialect: sa.Dialect) -> None:
         self._element = element
         self._dialect = dialect
 
-    # mypy takes a cached property for read-only.
+    # mypy treats a cached property as read-only.
     @cached_property
     def text(self) -> str:  # type: ignore[override]
         return str(self._compiled)
@@ -164,18 +164,18 @@ class Transaction(Protocol):
         """Run the statement, and return how many rows it changed."""
 
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
-        """Run the statement once for each row of parameters, and return how many rows changed in all."""
+        """Run the statement once per parameter set, and return the total number of affected rows."""
 
     def rows(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
         """Run the statement, and return its rows."""
 
 
-# The timeout for an answer starts again after so many rows.
+# The response timeout restarts after this many rows.
 _ROWS_AT_ONCE = 100
 
 
 class OwnTransaction:
-    """A transaction on a connection of the driver's own."""
+    """A transaction on one of the driver's own connections."""
 
     def __init__(self, connection: PoolProxiedConnection, dialect: Dialect) -> None:
         self._connection = connection
@@ -193,7 +193,7 @@ class OwnTransaction:
         return self._cursor.rowcount
 
     def run_later(self, statement: Statement, parameters: Parameters) -> Callable[[], int]:
-        """Run the statement before the next one or the commit. The returned function says how many rows changed.
+        """Run the statement before the next one or the commit. Return a function that gives the affected row count.
 
         Calling that function early may cost a round trip.
         """
@@ -202,7 +202,7 @@ class OwnTransaction:
 
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
         row_count = 0
-        # Some clients send the rows one by one, and a thousand answers may take longer than the timeout for one.
+        # Some clients send the rows one by one, and a thousand round trips may exceed the response timeout.
         for start in range(0, len(rows), _ROWS_AT_ONCE):
             self._note_answer()
             self._cursor.executemany(statement.text, statement.bind_all(rows[start : start + _ROWS_AT_ONCE], self._now))
@@ -219,7 +219,7 @@ class OwnTransaction:
         return [self.rows(statement, parameters) for statement, parameters in steps]
 
     def stream(self, statement: Statement, parameters: Parameters) -> Iterator[Row]:
-        """Run the statement, and read its rows one by one as the caller asks for them."""
+        """Run the statement, and fetch its rows lazily."""
         self._note_answer()
         cursor = self._connection.cursor()
         self._streams.append(cursor)
@@ -240,14 +240,14 @@ class OwnTransaction:
 
 
 PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
-"""The parameter styles of the app's Python driver for which a statement can be adapted."""
+"""The DBAPI parameter styles that a statement can be adapted to."""
 
 
 class AppTransaction(ExitStack):
-    """Runs statements in the app's own transaction, so that the app's logs and counters see them.
+    """Runs statements in the app's transaction, so that the app's logs and query counters see them.
 
-    `schema` is the schema with the tables of jobs. The transaction itself may use another schema, such as that of a
-    tenant. Settings are overridden from the first statement that searches a table until the end of the `with` block.
+    `schema` contains the job tables. The transaction itself may use another schema, such as a tenant's. Settings are
+    overridden from the first statement that searches a table until the end of the `with` block.
     """
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, schema: str | None = None) -> None:
@@ -290,7 +290,7 @@ _SEARCH = re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs")
 
 @lru_cache(maxsize=64)
 def _adapt(text: str, names: tuple[str, ...] | None, schema: str | None, *, by_position: bool) -> Statement:
-    """Put the schema before each table, and write the parameters in the style of the app's Python driver."""
+    """Qualify each table with the schema, and convert the parameters to the style of the app's DBAPI."""
     if schema is not None:
         place = schema.replace("%", "%%") if names is None else schema
         text = _TABLE.sub(lambda found: f"{place}.{found[0]}", text)
@@ -352,7 +352,7 @@ class PipelinedTransaction(OwnTransaction):
         return statement.text, statement.bind(parameters, self._now)
 
     def _send_now(self, steps: Sequence[BoundStatement]) -> list[StatementResult]:
-        """Send the deferred statements and then these, and return the results of these."""
+        """Send the deferred statements followed by `steps`, and return the results of `steps`."""
         deferred, self._deferred = self._deferred, []
         answers = self._send([*(one.step for one in deferred), *steps])
         for one in deferred:
@@ -362,7 +362,7 @@ class PipelinedTransaction(OwnTransaction):
 
 @dataclass(slots=True)
 class _DeferredStatement:
-    """A statement that is not sent yet. `row_count` is set once the server has answered."""
+    """A statement that has not been sent yet. `row_count` is set once the server has responded."""
 
     step: BoundStatement
     row_count: int | None = None

@@ -1,4 +1,4 @@
-"""The store of a database connection, for locks, rate limits and counts."""
+"""The database `Store`: locks, rate limits and counters."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ from .schema import tallies
 from .servers.errors import retry_on_conflict
 from .statements import Compiler, OwnTransaction, in_portions, limited, padded, parameter, placeholders
 
-# After how many bookings, or changes of counts, old rows are removed.
+# Delete expired rows once per this many bookings or counter updates.
 _SWEEP_EVERY = 50
 
 
 class DatabaseStore(InspectableStore):
-    """Runs each operation on locks, limits and counts in a transaction of the driver's own."""
+    """Runs each lock, rate limit and counter operation in a separate driver transaction."""
 
     locks_class: ClassVar[type[Locks]] = Locks
 
@@ -49,20 +49,20 @@ class DatabaseStore(InspectableStore):
         self._calls = _SWEEP_EVERY
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Take one of the key's places, or return the holder whose place ends first."""
+        """Acquire one of the key's slots, or return the holder whose slot expires first."""
         self._locks.sweep()
         return self._locks.acquire(stored_key(key), holder, places, length(seconds, what="seconds"))
 
     def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
-        """Extend the place to `seconds` from now. Return False if the holder has lost it."""
+        """Extend the slot to `seconds` from now. Return False if the holder has lost it."""
         return self._locks.extend(stored_key(key), holder, length(seconds, what="seconds"))
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's own place, and no other."""
+        """Release this holder's slot, and no other."""
         return self._locks.release(stored_key(key), holder.id)
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Start now if all quotas allow it, and charge them. Otherwise return the next turn."""
+        """Charge the quotas if they all allow a start now. Otherwise return the next turn."""
         self._calls += 1
         if self._calls >= _SWEEP_EVERY:
             self._calls = 0
@@ -74,7 +74,7 @@ class DatabaseStore(InspectableStore):
 
     @retry_on_conflict
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Give back what the owner has booked, and the places that it did not use."""
+        """Cancel the owner's bookings, and refund the unused starts in `places`."""
         stored_places = [Place(_with_stored_key(place.quota), place.number) for place in places]
         with self._database.writing(lasting=False) as transaction:
             was_booked = owner is not None and self._bookings.release(transaction, owner)
@@ -82,31 +82,31 @@ class DatabaseStore(InspectableStore):
             return was_booked
 
     def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
-        """Return a page of the held places, by key and place."""
+        """Return a page of held slots, ordered by key and slot."""
         return self._locks.page(after, limit)
 
     def free(self, hold: Hold) -> bool:
-        """Release the place in the name of its holder. Return false if that holder has none."""
+        """Release the slot on behalf of its holder. Return False if that holder has none."""
         return self._locks.release(hold.key, hold.holder)
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the booked turns that are not over, those that end first."""
+        """Return the unexpired booked turns, earliest expiry first."""
         with self._database.reading() as transaction:
             return self._bookings.turns(transaction, limit)
 
     def tally(self, key: str, add: int = 1, *, seconds: float) -> Tally:
-        """Add to a count, and return the new count."""
+        """Add to a counter, and return its new value."""
         if not add:
             return self._counts.read(stored_key(key))
         return self._counts.add(stored_key(key), add, length(seconds, what="seconds"))
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
-        """Read several counts, each 0 if it has ended."""
+        """Read several counters. Expired ones are 0."""
         found = self._counts.read_many([stored_key(key) for key in keys])
         return {key: found.get(stored_key(key), 0) for key in keys}
 
     def clear(self, key: str) -> bool:
-        """Remove the count. Return whether there was one."""
+        """Delete the counter. Return whether it existed."""
         return self._counts.clear(stored_key(key))
 
     @retry_on_conflict
@@ -127,14 +127,14 @@ def _with_stored_key(quota: Quota) -> Quota:
 _COUNT_KEY = parameter("tally_key", sa.String)
 _OF_COUNT = tallies.c.key == _COUNT_KEY
 
-# How many old counts are removed at once.
+# Maximum counters deleted per sweep.
 _SWEEP_LIMIT = 20
 
 _MAX_ATTEMPTS = 100
 
 
 class Counts:
-    """Keeps counts in a table, each until its end."""
+    """Stores expiring counters in a table."""
 
     def __init__(self, database: DatabaseBase) -> None:
         compile_ = database.compile
@@ -156,13 +156,13 @@ class Counts:
 
     @retry_on_conflict
     def read(self, key: str) -> Tally:
-        """Return the count without changing it."""
+        """Return the counter without changing it."""
         now, count, until = self._database.read_alone(self._read, {"tally_key": key})[0]
         return Tally(0, now, 0.0) if until is None or until <= now else Tally(count, until, until - now)
 
     @retry_on_conflict
     def read_many(self, keys: Sequence[str]) -> dict[str, int]:
-        """Return the counts of these keys that have not ended."""
+        """Return the values of the unexpired counters with these keys."""
         found: dict[str, int] = {}
         with self._database.reading() as transaction:
             for portion in in_portions(keys):
@@ -172,7 +172,7 @@ class Counts:
 
     @retry_on_conflict
     def add(self, key: str, add: int, seconds: float) -> Tally:
-        """Add to the count. The first addition sets when the count ends."""
+        """Add to the counter. The first addition sets its expiry."""
         self._sweep()
         with self._database.writing(lasting=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
@@ -189,7 +189,7 @@ class Counts:
 
     @retry_on_conflict
     def clear(self, key: str) -> bool:
-        """Remove the count. Return whether there was one."""
+        """Delete the counter. Return whether it existed."""
         with self._database.writing(lasting=False) as transaction:
             now = self._now(transaction)
             found = transaction.rows(self._find, {"tally_key": key})

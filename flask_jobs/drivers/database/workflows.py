@@ -1,4 +1,4 @@
-"""Stores and continues what belongs together: chains, batches, and jobs with a unique key or a partition."""
+"""Stores and advances related jobs: chains, batches, and jobs with a unique key or a partition."""
 
 from __future__ import annotations
 
@@ -85,19 +85,19 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
 
     @retry_on_conflict
     def cancel_batch(self, batch_id: str) -> bool:
-        """Let the remaining members end without running. Return False if the batch has ended or is unknown."""
+        """Skip the batch's remaining members. Return False if the batch has ended or is unknown."""
         with self.writing() as transaction:
             return self.workflows.batches.cancel(transaction, batch_id)
 
     @retry_on_conflict
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
-        """Delete up to `limit` old finished batches that have neither a callback nor a failed member left."""
+        """Delete up to `limit` old finished batches that have no callbacks or failed members left."""
         age = seconds(older_than, what="older_than")
         with self.writing() as transaction:
             return self.workflows.batches.prune(transaction, age, min(limit, PORTION))
 
     def require_partitions(self, packages: Sequence[Package]) -> None:
-        """Make sure that the table of partitions exists, if a job has a partition."""
+        """Ensure that the partitions table exists if any job has a partition."""
         if partitions_of(packages):
             self.require_table(partitions)
 
@@ -117,7 +117,7 @@ class Workflows:
         self.batches = Batches(compile_, inserter, planned)
 
     def push(self, transaction: Transaction, packages: Sequence[Package]) -> list[Pushed]:
-        """Store the packages in their order, and return the answers of `Transactional.push_within`."""
+        """Store the packages in order, and return the results for `Transactional.push_within`."""
         self._inserter.queue_for_keys(transaction, _pushed_now(packages))
         answers: list[Pushed] = []
         for group in _grouped(packages):
@@ -166,12 +166,12 @@ def partitions_of(packages: Sequence[Package]) -> list[Partition]:
 
 
 def not_stored(pushes: Sequence[Push]) -> list[Pushed]:
-    """Return the answers for jobs that were stored before."""
+    """Return the results for jobs that were already stored."""
     return [Pushed(push.envelope.id, stored=False) for push in pushes]
 
 
 def _pushed_now(packages: Sequence[Package]) -> list[Push]:
-    """Return the jobs that are stored now. Planned jobs take their unique keys when their turn comes."""
+    """Return the jobs that are stored immediately. Planned jobs acquire their unique keys when they are pushed."""
     stored: list[Push] = []
     for package in packages:
         match package:
@@ -185,7 +185,7 @@ def _pushed_now(packages: Sequence[Package]) -> list[Push]:
 
 
 def _grouped(packages: Sequence[Package]) -> Iterator[Sequence[Push] | ChainPush | BatchPush]:
-    """Group consecutive single jobs; chains and batches stay alone."""
+    """Group consecutive single jobs. Each chain or batch is its own group."""
     pushes: list[Push] = []
     for package in packages:
         if isinstance(package, Push):

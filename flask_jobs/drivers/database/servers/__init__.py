@@ -1,1 +1,1 @@
-"""What is special to one database server."""
+"""Server-specific code."""

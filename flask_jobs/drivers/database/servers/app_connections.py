@@ -1,7 +1,7 @@
-"""Opens connections of the library in the same way as the app's engine opens its own.
+"""Opens the library's connections the same way that the app's engine opens its own.
 
-SQLAlchemy does not show the `connect_args` or the `creator` of an engine, and listeners may change the arguments of
-each connection. So the app's engine also opens the library's connections, with some arguments changed.
+SQLAlchemy does not expose an engine's `connect_args` or `creator`, and listeners may change the arguments per
+connection. So the app's engine opens the library's connections too, with some arguments overridden.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from sqlalchemy.pool import ConnectionPoolEntry
 from ....errors import ConfigurationError
 
 Arguments = Mapping[str, Any]
-"""The named arguments with which a Python driver connects."""
+"""Keyword arguments for the DBAPI's `connect()`."""
 
 Change = Callable[[Arguments], Arguments]
-"""Turns the arguments for a connection of the app into those for a connection of the library."""
+"""Converts the app's connection arguments into the library's."""
 
 Context = Callable[[], AbstractContextManager[object]]
-"""Returns an app context, which listeners of the app may need."""
+"""Returns an app context, which the app's listeners may need."""
 
 Limit = Callable[[Any], AbstractContextManager[object]]
-"""Limits how long the statements of a new connection wait for an answer."""
+"""Applies a response timeout to the statements on a new connection."""
 
 _CONNECTS = "_flask_jobs_connects"
 
@@ -38,7 +38,7 @@ _change: ContextVar[Change | None] = ContextVar("flask_jobs.change", default=Non
 
 
 class AppConnections:
-    """Opens connections like the app's engine, within a `context` of the app. A `url` replaces the engine's."""
+    """Opens connections like the app's engine, inside the app's `context`. `url` overrides the engine's URL."""
 
     def __init__(self, engine: sa.Engine, context: Context = nullcontext, url: sa.URL | None = None) -> None:
         self._engine = engine
@@ -51,7 +51,7 @@ class AppConnections:
 
     @property
     def driver(self) -> str:
-        """The name of the app's Python driver."""
+        """The name of the app's DBAPI driver."""
         dialect = self._engine.dialect
         # SQLAlchemy has one name for the sync and the async driver of psycopg.
         return f"{dialect.driver} (async)" if dialect.is_async else dialect.driver
@@ -59,7 +59,7 @@ class AppConnections:
     def creator_with(
         self, change: Change, limit: Limit = nullcontext
     ) -> Callable[[ConnectionPoolEntry], DBAPIConnection]:
-        """Return a `creator` for an engine of the library. A `creator` of the app gets no changed arguments."""
+        """Return a `creator` for a library engine. If the app has its own `creator`, `change` is not applied."""
 
         def creator(connection_record: ConnectionPoolEntry) -> DBAPIConnection:
             with self._context():
@@ -71,11 +71,11 @@ class AppConnections:
         """Return the arguments that are not in the URL; None if the app's `creator` or listener connects."""
         with self._context(), _changing(_capture):
             try:
-                self._engine.pool._invoke_creator(None).close()  # type: ignore[arg-type]  # no pool asks for it
+                self._engine.pool._invoke_creator(None).close()  # type: ignore[arg-type]  # not opened for a pool
             except _Captured as captured:
                 _, in_url = self._engine.dialect.create_connect_args(self._engine.url)
                 return {name: value for name, value in captured.arguments.items() if in_url.get(name) != value}
-            except Exception:  # the app's function may raise anything, for instance while the server is down
+            except Exception:  # the app's function may raise anything, for example while the server is down
                 return None
         return None
 
@@ -88,8 +88,8 @@ class AppConnections:
 
     def _open(self, entry: Any, change: Change, limit: Limit) -> DBAPIConnection:
         pool = self._engine.pool
-        # A pool from `pool.recreate()` would also send "checkout". Listeners of that event set what belongs to one
-        # request, such as its tenant.
+        # A pool from `pool.recreate()` would also emit "checkout", whose listeners set per-request state such as the
+        # tenant.
         with _changing(change):
             connection = pool._invoke_creator(entry)
         try:
@@ -139,7 +139,7 @@ def _connect(
     return dialect.connect(*positional, **change(arguments))
 
 
-# Arguments that have the same names in PyMySQL and in other Python drivers for MySQL.
+# Arguments that have the same names in PyMySQL and other MySQL drivers.
 _SHARED = frozenset(
     {"init_command", "read_default_file", "read_default_group", "ssl", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket"}
     | {"ssl_verify_cert", "ssl_verify_identity"}
@@ -157,9 +157,9 @@ _HARMLESS = frozenset(
 def connect_options(
     url: sa.URL, app: AppConnections | None, change: Change, limit: Limit = nullcontext
 ) -> dict[str, Any]:
-    """Return options of `create_engine` for an engine that connects like the app's, or by the URL without an app.
+    """Return `create_engine` options that connect like the app's engine, or from the URL if `app` is None.
 
-    Raises `ConfigurationError` if the app uses another Python driver and its connections need more than the URL.
+    Raises `ConfigurationError` if the app uses a different DBAPI driver and needs more than the URL to connect.
     """
     if app is None:
         return {"connect_args": dict(change({}))}

@@ -8,16 +8,16 @@ from functools import cache
 from ....driver import history
 from ..statements import Compiler, OwnTransaction, Transaction
 
-# The servers' names of character sets and their names in Python. PostgreSQL's WIN1252 and the like are code pages, too.
+# Maps the servers' character set names to Python codecs. PostgreSQL's WIN1252 and the like map to code pages.
 _CODECS = {"latin1": "cp1252", **dict.fromkeys(("KOI8R", "koi8r"), "koi8-r"), "KOI8U": "koi8-u"}
 _CODE_PAGE = re.compile(r"WIN(\d+)")
 
-# Characters that are in Python's character sets, and not in those of the same name on MySQL and MariaDB.
+# Characters that Python's codecs have, but MySQL's and MariaDB's character sets of the same name lack.
 _LACKING = {"greek": "ͺ‘’€₯", "hebrew": "¯", "cp866": "¤№", "cp1256": "ٹڈڑکںھہے"}
 
 _WHOLE = {"utf8mb4", "UTF8"}
 
-# Character sets of MySQL without the characters after the first 65,536, such as emojis.
+# MySQL character sets limited to the Basic Multilingual Plane, which excludes emoji.
 _SHORT = {"utf8", "utf8mb3", "ucs2"}
 _BEYOND = re.compile("[\U00010000-\U0010ffff]")
 _FIRST_KANA, _ONE = "\u3041", "\u4e00"
@@ -32,15 +32,15 @@ class Charsets:
         self._own: list[str] | None = None
 
     def encodable(self, transaction: Transaction, text: str) -> str:
-        """Return the text as this transaction can store it, cut at the limit of `history.storable`."""
+        """Return the text escaped for this transaction, and truncated by `history.storable`."""
         if text.isascii() or self._query is None:
             return history.storable(text)
         names = self._names(transaction)
-        # `storable` marks a cut with a character that may be missing, too.
+        # The truncation marker that `storable` adds may need escaping too.
         return escaped(history.storable(escaped(text, names)), names)
 
     def _names(self, transaction: Transaction) -> list[str]:
-        """Return the character sets that a text passes on its way into a table."""
+        """Return the character sets that text is converted through on its way into a table."""
         assert self._query is not None
         if isinstance(transaction, OwnTransaction) and self._own is not None:
             return self._own
@@ -51,7 +51,7 @@ class Charsets:
 
 
 def escaped(text: str, charsets: list[str]) -> str:
-    """Escape the characters that are missing in one of these character sets."""
+    """Escape the characters that any of these character sets lacks."""
     for name in charsets:
         text = _escaped(text, name)
     return text
@@ -81,7 +81,7 @@ def _has(codec: str, character: str) -> bool:
         return False
     if not _is_east_asian(codec):
         return True
-    # Servers and Python differ in signs and in later additions, but not in these letters.
+    # Servers and Python disagree on symbols and later additions, but not on these letters.
     return len(encoded) == 2 and character.isalpha() and character >= _FIRST_KANA
 
 

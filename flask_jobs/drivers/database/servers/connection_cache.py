@@ -1,4 +1,4 @@
-"""Keeps the connection that was used last, because a pool takes as long for a checkout as a short statement."""
+"""Caches the most recently used connection, because a pool checkout takes as long as a short statement."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolProxiedConnection, Qu
 from .... import clock
 
 KEPT_OPEN, AT_MOST = 5, 15
-"""How many connections to a server a process keeps open, and how many it opens at most."""
+"""Connections per process and server: the number kept open, and the maximum."""
 
 KEPT_SECONDS = 300.0
-"""Seconds for which a connection to a server is used. After a failover, its address may lead to another server."""
+"""Maximum connection age in seconds. After a failover, the address may point to another server."""
 
 IsUsable = Callable[[], bool]
-"""Says whether a connection can still be used."""
+"""Checks whether a connection is still usable."""
 
 _IS_USABLE = "flask_jobs.is_usable"
 
@@ -32,12 +32,12 @@ class ConnectionOrigin:
         self._opened_at = clock.monotonic()
 
     def is_outdated(self) -> bool:
-        """Whether a new connection may lead to another server: this one is old, or the engine was disposed."""
+        """Whether a new connection might reach another server: this one is old, or the engine was disposed."""
         return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > KEPT_SECONDS
 
 
 def check_on_checkout(engine: sa.Engine, look: Callable[[Any, ConnectionPoolEntry], IsUsable]) -> None:
-    """Let the engine replace unusable connections. `look` returns the check for a new connection."""
+    """Make the engine replace unusable connections. `look` builds the check for each new connection."""
 
     def opened(connection: DBAPIConnection, entry: ConnectionPoolEntry) -> None:
         entry.info[_IS_USABLE] = look(connection, entry)
@@ -47,17 +47,17 @@ def check_on_checkout(engine: sa.Engine, look: Callable[[Any, ConnectionPoolEntr
 
 
 class ConnectionCache:
-    """Lends the connections of an engine. Keeps one at hand if it can check that the connection is usable."""
+    """Checks out an engine's connections, and caches one if its usability can be checked."""
 
     def __init__(self, engine: sa.Engine) -> None:
         self._engine = engine
         self._kept: list[tuple[PoolProxiedConnection, IsUsable, Pool]] = []
 
     def lend(self) -> PoolProxiedConnection:
-        """Return a connection that is usable, as far as this process can see."""
+        """Return a connection that appears to be usable."""
         if self._kept and (kept := self._take_kept()) is not None:
             connection, is_usable, pool = kept
-            # A disposed engine has another pool.
+            # A disposed engine has a new pool.
             if pool is self._engine.pool and is_usable():
                 return connection
             connection.invalidate()
@@ -65,7 +65,7 @@ class ConnectionCache:
         return self._engine.raw_connection()
 
     def take_back(self, connection: PoolProxiedConnection) -> None:
-        """Keep the connection for the next call, or return it to the pool."""
+        """Cache the connection for the next call, or return it to the pool."""
         if not self._kept and connection.is_valid and not self._is_awaited():
             is_usable = connection.info.get(_IS_USABLE)
             if is_usable is not None:
@@ -74,12 +74,12 @@ class ConnectionCache:
         connection.close()
 
     def return_idle(self) -> None:
-        """Return the kept connection to the pool."""
+        """Return the cached connection to the pool."""
         while (kept := self._take_kept()) is not None:
             kept[0].close()
 
     def _is_awaited(self) -> bool:
-        """Whether another thread may be waiting for a connection of the pool."""
+        """Whether another thread may be waiting for a pooled connection."""
         pool = self._engine.pool
         # Pools for SQLite files have no limit.
         return isinstance(pool, QueuePool) and pool.size() > 0 and pool.checkedout() >= AT_MOST

@@ -1,4 +1,4 @@
-"""Defines what differs between database servers: time, locks, transactions, waiting and the meaning of errors."""
+"""The differences between database servers: time, locking, transactions, waiting and error codes."""
 
 from __future__ import annotations
 
@@ -27,27 +27,27 @@ Unique = sa.Column[Any] | tuple[sa.Column[Any], ...]
 
 
 def unique_columns(unique: Unique) -> tuple[sa.Column[Any], ...]:
-    """Return the columns that are unique together."""
+    """Return the columns of a unique constraint as a tuple."""
     return unique if isinstance(unique, tuple) else (unique,)
 
 
 class Watch(Protocol):
-    """Tells cheaply whether jobs may have changed. Safe to use from several threads."""
+    """Cheaply detects whether jobs may have changed. Thread-safe."""
 
     def is_current(self) -> bool:
         """Whether the watch still sees the changes that new connections make."""
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return a number that changes after each write, or None if the number cannot be read now.
+        """Return a number that changes after each write, or None if it cannot be read right now.
 
-        If the server says which queue has changed, only changes of these queues count.
+        If the server reports which queue changed, only changes to `queues` count.
         """
 
     def pause(self, limit: float) -> None:
-        """Wait until it makes sense to count again, for at most `limit` seconds."""
+        """Wait until `count` is worth calling again, for at most `limit` seconds."""
 
     def close(self) -> None:
-        """Close the connections and files of the watch."""
+        """Close the watch's connections and files."""
 
 
 class Dialect(ABC):
@@ -63,10 +63,10 @@ class Dialect(ABC):
     """Whether missing tables are created on first use. Otherwise only `flask jobs init-db` creates them."""
 
     charsets: ClassVar[Statement | None] = None
-    """Selects all character sets that a text passes on its way into a table; None if every text can be stored."""
+    """Selects the character sets that stored text is converted through. None if any text can be stored."""
 
     has_schemas: ClassVar[bool] = True
-    """Whether two connections may find different tables by the same name."""
+    """Whether the same table name may resolve differently on different connections."""
 
     refresh_statistics: ClassVar[Statement | None] = None
     """What to run before a statement whose plan depends on statistics."""
@@ -76,7 +76,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def check_engine(self, engine: sa.Engine) -> None:
-        """Raise `ConfigurationError` if this database cannot store jobs, as far as the engine shows."""
+        """Raise `ConfigurationError` if the engine alone shows that this database cannot store jobs."""
 
     def as_double(self, instant: sa.BindParameter[float]) -> sa.ColumnElement[float]:
         """Return the parameter as a double precision number."""
@@ -87,7 +87,7 @@ class Dialect(ABC):
         return []
 
     def advance_sequences(self, engine: sa.Engine) -> None:
-        """Move the sequence of each of these tables past its rows."""
+        """Advance each lagging sequence past its table's rows."""
 
     def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
         """Raise the error that a write to the table would raise, without changing or locking a row."""
@@ -102,9 +102,9 @@ class Dialect(ABC):
 
     @abstractmethod
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
-        """Begin a transaction that reads and then writes, and is protected from writes in between.
+        """Begin a read-write transaction that is protected from writes between its reads and its writes.
 
-        A power cut may undo a transaction that is not `lasting`, if the server commits faster that way.
+        Unless `lasting` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
 
     @abstractmethod
@@ -117,25 +117,25 @@ class Dialect(ABC):
 
     @abstractmethod
     def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
-        """Run the statement and commit. An error rolls it back. `module` is the server's Python driver."""
+        """Run the statement and commit, or roll back on error. `module` is the DBAPI module."""
 
     def run_without_waiting(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:
-        """Run the statement and commit, if possible without waiting for the answer."""
+        """Run the statement and commit, without waiting for the response if possible."""
         self.run_alone(connection, alone, module)
 
     def pipeline(
         self, connection: PoolProxiedConnection
     ) -> Callable[[Sequence[BoundStatement]], Iterator[StatementResult]] | None:
-        """Return a function that sends several statements in one round trip; None if the connection cannot do that.
+        """Return a function that sends several statements in one round trip, or None if unsupported.
 
-        The server runs no statement after one that fails, and the function raises the error.
+        If a statement fails, the server skips the rest, and the function raises the error.
         """
         return None
 
     def read_each(
         self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
     ) -> list[Sequence[tuple[Any, ...]]]:
-        """Run statements that only read, and return the rows of each."""
+        """Run read-only statements, and return the rows of each."""
         cursor = connection.cursor()
         found: list[Sequence[tuple[Any, ...]]] = []
         for read in reads:
@@ -145,11 +145,11 @@ class Dialect(ABC):
         return found
 
     def filtered(self, column: sa.ColumnElement[float]) -> sa.ColumnElement[float]:
-        """Return a later column of an index for a condition that must not decide how the index is searched."""
+        """Wrap a trailing index column, so that a condition on it only filters and does not affect the index scan."""
         return column
 
     def by_index(self, found: sa.Select[Any], table: sa.Table, index: str) -> sa.Select[Any]:
-        """Return the selection with a hint to search the table by this index, if the server may choose a worse one."""
+        """Add an index hint to the query, if the server might otherwise choose a worse index."""
         return found
 
     def by_primary_key(self, select: Select, table: sa.Table) -> Select:
@@ -170,27 +170,27 @@ class Dialect(ABC):
         *,
         backwards: bool = False,
     ) -> sa.ColumnElement[bool]:
-        """Return the condition for the rows behind these values in the order of the columns, which an index has."""
+        """Return the keyset pagination condition: rows after `values`, in the order of the indexed `columns`."""
         row, last = sa.tuple_(*columns), sa.tuple_(*values)
         return row < last if backwards else row > last
 
     def reading(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
-        """Within the block, give queries on a lent connection the settings that they depend on."""
+        """Within the block, apply the settings that queries on a checked-out connection depend on."""
         return NO_CHANGE
 
     def end_reading(self, connection: PoolProxiedConnection) -> None:
-        """End the transaction that reading has begun."""
+        """End the transaction that a read has implicitly begun."""
 
     def lending(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
         """Prepare a connection from the pool for the driver, and restore it afterwards."""
         return NO_CHANGE
 
     def note_answer(self, connection: PoolProxiedConnection) -> None:
-        """Restart the answer timeout, because the server has answered."""
+        """Restart the response timeout, because the server has responded."""
 
     @contextmanager
     def creating_tables(self, engine: sa.Engine) -> Iterator[sa.Connection]:
-        """Open a connection to create tables with. Only one process at a time gets one, if the server needs that."""
+        """Open a connection for creating tables, exclusive across processes if the server requires it."""
         with engine.begin() as connection:
             yield connection
 
@@ -203,7 +203,7 @@ class Dialect(ABC):
         return None
 
     def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
-        """Return the schema in which workers find the tables, and their version, if the app's transaction can tell."""
+        """Return the workers' schema and its version, if they can be determined from the app's transaction."""
         return None
 
     def is_pooled(self, connection: PoolProxiedConnection) -> bool:
@@ -211,7 +211,7 @@ class Dialect(ABC):
         return False
 
     def sees_new_commits(self, connection: PoolProxiedConnection) -> bool:
-        """Whether each statement of the open transaction is known to see all that is committed by then."""
+        """Whether each statement in the open transaction is known to see all earlier commits."""
         return False
 
     def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
@@ -219,7 +219,7 @@ class Dialect(ABC):
         return False
 
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
-        """Make sure that the app's connection is in a transaction, which then includes the creation of tables."""
+        """Ensure that the app's connection is in a transaction, so that table creation is part of it."""
 
     def overriding_settings(self, connection: sa.Connection) -> AbstractContextManager[None]:
         """Within the block, give the app's transaction the settings that the driver's queries depend on."""
@@ -234,11 +234,11 @@ class Dialect(ABC):
         return select.with_for_update()
 
     def latest_committed(self, select: Select) -> Select:
-        """Select the rows as they are committed now, even if the app's transaction sees an older state."""
+        """Select the latest committed rows, even if the app's transaction has an older snapshot."""
         return select
 
     def concat(self, first: sa.ColumnElement[Any], *others: sa.ColumnElement[Any]) -> sa.ColumnElement[str]:
-        """Join texts and numbers to one text."""
+        """Concatenate strings and numbers."""
         whole = first
         for other in others:
             whole = whole.op("||")(other)
@@ -250,7 +250,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
-        """Insert a row. If its primary key is in the table, that row gets the other values given."""
+        """Insert a row, or update the other given columns if its primary key exists."""
 
     @abstractmethod
     def insert_unless_taken(self, table: sa.Table, names: Sequence[str], rows: Select) -> sa.Insert:
@@ -260,7 +260,7 @@ class Dialect(ABC):
         """
 
     def is_duplicate(self, error: BaseException) -> bool:
-        """Whether `insert_unless_taken` has raised this error for a taken value. The transaction can go on."""
+        """Whether this is a duplicate key error from `insert_unless_taken`. The transaction remains usable."""
         return False
 
     def configure_database(self, connection: sa.Connection, *, wal: bool) -> None:
@@ -268,13 +268,13 @@ class Dialect(ABC):
 
     @abstractmethod
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
-        """Return the watch that `wait` uses between two looks at the tables."""
+        """Return the watch that `wait` uses between polls."""
 
     @abstractmethod
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
-        """Return the library's error for an error of the server, or None for any other error.
+        """Translate a database error into a library error. Return None for any other error.
 
-        `stored` says whether the changes are stored if this error is a lost connection.
+        `stored` is whether the changes were committed, in case the error is a lost connection.
         """
 
 
@@ -300,10 +300,10 @@ class OnConflictDialect(Dialect):
 Parameters = Mapping[str, object]
 
 BoundStatement = tuple[str, Any]
-"""The text of a statement, and its parameters as the server's Python driver takes them."""
+"""A statement's text, and its parameters in the DBAPI's format."""
 
 NOW = "now"
-"""The parameter for the time of a local clock. All statements of a transaction get the same time."""
+"""The parameter for a local clock's time. All statements in a transaction get the same value."""
 
 
 class Statement:
@@ -322,11 +322,11 @@ class Statement:
         return self.names is None or NOW in self.names
 
     def bind(self, parameters: Parameters, now: float) -> Any:
-        """Return the parameters as the server's Python driver takes them."""
+        """Return the parameters in the DBAPI's format."""
         return self._in_order({NOW: now, **parameters} if self._needs_now else parameters)
 
     def bind_all(self, rows: Sequence[Parameters], now: float) -> Sequence[Any]:
-        """Return the parameters of several runs."""
+        """Like `bind`, for several parameter sets."""
         if self._needs_now:
             return [self._in_order({NOW: now, **row}) for row in rows]
         return list(map(self._in_order, rows))
@@ -334,10 +334,10 @@ class Statement:
 
 @fast_dataclass
 class SingleStatement:
-    """A statement with its parameters that runs in a transaction of its own, after the statements in `before`.
+    """A bound statement that runs in its own transaction, after the statements in `before`.
 
-    Only its own result is returned. A power cut may undo a statement that is not `lasting`, if the server commits
-    faster that way.
+    Only its result is returned. Unless `lasting` is set, the commit may skip the disk flush, and be lost in a power
+    failure.
     """
 
     statement: Statement
@@ -364,7 +364,7 @@ _SHORTEST, _LONGEST = 0.01, 0.05
 
 
 class IntervalWatch:
-    """Lets `wait` read the queues at growing intervals."""
+    """Makes `wait` poll the queues at increasing intervals."""
 
     def __init__(self) -> None:
         self._asked = 0

@@ -26,15 +26,15 @@ from .postgresql.sessions import AnswerTimeout, Session, register_session
 from .sqlite import LimitedFile, OpenFile, Sqlite, use_explicit_transactions
 
 BUSY_TIMEOUT = 5.0
-"""Seconds that SQLite waits for the transaction of another process."""
+"""Seconds that SQLite waits for another process's transaction."""
 
 
 def open_engine(url: str | sa.URL, *, durable: bool = False, answer_within: float | None = None) -> sa.Engine:
-    """Open an engine that only the driver uses, never the app.
+    """Create an engine for the driver's exclusive use.
 
-    On SQLite it waits up to `BUSY_TIMEOUT` for a lock. Committed jobs survive the death of any process. With `durable`
-    they also survive a power cut, at the price of a disk flush for each commit. A server must accept a connection and
-    answer within seconds. With `answer_within`, each statement ends after so many seconds, in the database itself.
+    On SQLite it waits up to `BUSY_TIMEOUT` for a lock. Committed jobs survive a process crash. With `durable` they also
+    survive a power failure, at the cost of a disk flush per commit. Connecting to a server and waiting for its response
+    time out within seconds. `answer_within` is a statement timeout in seconds, enforced by the database.
     """
     return _open(sa.make_url(url), None, durable=durable, answer_within=answer_within)
 
@@ -47,15 +47,15 @@ def engine_beside(
     answer_within: float | None = None,
     direct_url: sa.URL | None = None,
 ) -> sa.Engine:
-    """Open an engine for the driver that connects to the app's database like the app's engine.
+    """Create an engine for the driver that connects to the app's database the way the app's engine does.
 
-    It uses the `connect_args`, the `creator` and the listeners of the app's engine. `context` returns the app context
-    that they may need. `answer_within` is that of `open_engine`. A `direct_url` replaces the URL of the app's engine.
+    It uses that engine's `connect_args`, `creator` and listeners. `context` returns the app context that they may need.
+    `direct_url` overrides the engine's URL. For `answer_within`, see `open_engine`.
     """
     server, dialect = app_engine.url.get_backend_name(), app_engine.dialect
     url = (direct_url or app_engine.url).set(drivername=server if dialect.is_async else f"{server}+{dialect.driver}")
     app = AppConnections(app_engine, context, direct_url)
-    # Neither a `creator` nor the arguments of another Python driver can be pointed at another address.
+    # Neither a `creator` nor another DBAPI driver's arguments can be redirected to a different address.
     is_usable = direct_url is None or (app.driver in SUPPORTED_DRIVERS and app.extra_arguments() is not None)
     return _open(url, app if is_usable else None, durable=durable, answer_within=answer_within)
 
@@ -69,12 +69,12 @@ def _open(url: sa.URL, app: AppConnections | None, *, durable: bool, answer_with
         case "mysql" | "mariadb":
             return _open_mysql(url, app, answer_within=answer_within)
         case other:
-            _dialect_named(other)  # raises before SQLAlchemy asks for a Python driver that would not help
+            _dialect_named(other)  # raises before SQLAlchemy asks for a DBAPI driver that would not help
             return sa.create_engine(url)
 
 
 def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answer_within: float | None) -> sa.Engine:
-    # Each thread gets its own connection, and waits for the lock of the file only. A returned connection has no open
+    # The pool is unbounded, so a thread only ever waits for the file lock. A returned connection has no open
     # transaction, so there is nothing to reset.
     engine = sa.create_engine(
         url,
@@ -94,18 +94,18 @@ def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answ
 
 
 def _readable(stored: bytes) -> str:
-    """Show bytes that are not text as escapes, so that one damaged row does not make the others unreadable."""
+    """Escape undecodable bytes, so that one corrupt row does not make the others unreadable."""
     return stored.decode("utf-8", "backslashreplace")
 
 
 class _SqliteSettings:
-    """Settings of each connection to SQLite."""
+    """Per-connection SQLite settings."""
 
     def __init__(self, *, durable: bool) -> None:
         self._synchronous = "FULL" if durable else "NORMAL"
 
     def apply(self, connection: DBAPIConnection, _entry: ConnectionPoolEntry) -> None:
-        # The driver begins transactions itself. Python's module would begin another kind.
+        # The driver begins transactions itself. The sqlite3 module would begin a different kind.
         use_explicit_transactions(connection)
         connection.isolation_level = None
         connection.text_factory = _readable
@@ -115,22 +115,21 @@ class _SqliteSettings:
 
 
 CONNECT_TIMEOUT = 3
-"""Seconds that a server has to accept a connection."""
+"""Connection timeout in seconds."""
 
 ANSWER_TIMEOUT = 10
-"""Seconds that a server has to answer."""
+"""Seconds to wait for a response from the server."""
 
-# Seconds by which this process waits longer than the server may work on a statement, which can then say why it ended.
+# Seconds to wait beyond the statement timeout, so that the server can report the timeout itself.
 _MARGIN = 0.3
 
-# After so many idle seconds a connection is tested, because it may be lost without notice.
+# Ping a connection after this many idle seconds, because it may have been dropped silently.
 _IDLE = 1.0
 
-# SQLAlchemy always asks MySQL for the first flag. The second allows several statements in one message, to save round
-# trips.
+# SQLAlchemy always sets the first flag. The second allows several statements per message, to save round trips.
 _FOUND_ROWS, _MULTI_STATEMENTS = 1 << 1, 1 << 16
 
-# The connection that was used last is taken first. Surplus connections stay idle until the server closes them.
+# LIFO, so that surplus connections stay idle until the server closes them.
 _POOL: Mapping[str, Any] = {
     "pool_size": KEPT_OPEN,
     "max_overflow": AT_MOST - KEPT_OPEN,
@@ -139,17 +138,17 @@ _POOL: Mapping[str, Any] = {
     "pool_reset_on_return": None,
 }
 
-# The supported Python drivers, the best first, and how to install them.
+# The supported DBAPI drivers in order of preference, and how to install them.
 _POSTGRESQL: Mapping[str, str] = {"psycopg": 'pip install "psycopg[binary]>=3.1"', "psycopg2": "pip install psycopg2"}
 
 _MYSQL: Mapping[str, str] = {"pymysql": 'pip install "PyMySQL[rsa]>=1.1"'}
 
 SUPPORTED_DRIVERS = frozenset({*_POSTGRESQL, *_MYSQL})
-"""The Python drivers through which jobs can be stored on servers."""
+"""The DBAPI drivers that are supported for database servers."""
 
 
 def _with_driver(url: sa.URL, known: Mapping[str, str]) -> sa.URL:
-    """Return the URL with a supported and installed Python driver: the named one, or else the best."""
+    """Return the URL with a supported, installed DBAPI driver: the one it names, or else the preferred one."""
     named = url.drivername.partition("+")[2]
     wanted = {named: known[named]} if named in known else known
     for driver in wanted:
@@ -179,13 +178,13 @@ def _open_postgresql(
         "application_name": "flask_jobs",
     }
     if url.get_driver_name() == "psycopg":
-        # psycopg reuses its names of prepared statements in each session, and a pooler may change the session.
+        # psycopg reuses prepared statement names in each session, and a pooler may switch sessions.
         arguments["prepare_threshold"] = None
     given = _not_in_url(url, arguments)
     if answer_within is not None:
         given["connect_timeout"] = math.ceil(answer_within)
-    # A pooler accepts a connection at once, and makes its first statement wait for a free server connection. For
-    # hstore, psycopg2 would send one without this limit.
+    # A pooler accepts a connection immediately, but its first statement waits for a free server connection. psycopg2's
+    # hstore lookup would run without this timeout.
     limit = partial(AnswerTimeout(ANSWER_TIMEOUT).limiting, session=Session(answer_within))
     connecting = connect_options(url, app, lambda from_app: {**from_app, **given}, limit)
     engine = sa.create_engine(url, isolation_level="AUTOCOMMIT", use_native_hstore=False, **connecting, **_POOL)
@@ -197,7 +196,7 @@ def _open_postgresql(
 
 
 def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
-    """Limit the queries that SQLAlchemy sends through an engine's first connection. No event surrounds them."""
+    """Apply the timeout to SQLAlchemy's queries on an engine's first connection, which no event wraps."""
     initialize = dialect.initialize
 
     def initialize_in_time(connection: sa.Connection) -> None:
@@ -212,7 +211,7 @@ def _not_in_url(url: sa.URL, arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _prepare_nothing(connection: Any, _entry: ConnectionPoolEntry) -> None:
-    # A `creator` of the app does not get the argument `prepare_threshold`.
+    # The app's `creator` does not receive the `prepare_threshold` argument.
     connection.prepare_threshold = None
 
 
@@ -251,7 +250,7 @@ def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within
 _MYSQL_SETTINGS = {
     "sql_mode": "'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'",
     "innodb_lock_wait_timeout": ANSWER_TIMEOUT // 2,
-    # For the change of a table. It waits for each transaction that has used the table, and all others wait for it.
+    # For DDL, which waits for every transaction that has used the table, and blocks all others meanwhile.
     "lock_wait_timeout": ANSWER_TIMEOUT // 2,
 }
 
@@ -262,7 +261,7 @@ _MYSQL_SESSION = (
 
 
 def _prepare_session(connection: Any, entry: ConnectionPoolEntry) -> None:
-    # The app's arguments may switch on autocommit, and its `creator` may set no timeouts.
+    # The app's arguments may enable autocommit, and its `creator` may set no timeouts.
     connection.autocommit(False)
     for limit in ("_read_timeout", "_write_timeout"):
         if getattr(connection, limit, 0) is None:
@@ -271,14 +270,14 @@ def _prepare_session(connection: Any, entry: ConnectionPoolEntry) -> None:
     for statement in _MYSQL_SESSION:
         cursor.execute(statement)
     cursor.close()
-    # A `creator` of the app may have left out the flag.
+    # The app's `creator` may have omitted the flag.
     if connection.client_flag & _MULTI_STATEMENTS:
         entry.info[CONFIGURED] = True
 
 
 def _limit_session(seconds: float, connection: Any, _entry: ConnectionPoolEntry) -> None:
-    """Let the server end each statement after so many seconds, with all waiting for locks."""
-    # Here as well, because a `creator` of the app gets no arguments.
+    """Set a server-side statement timeout, which includes lock waits."""
+    # Set here as well, because the app's `creator` receives no arguments.
     connection._read_timeout = connection._write_timeout = seconds + _MARGIN
     is_mariadb = "MariaDB" in connection.get_server_info()
     limit = f"max_statement_time = {seconds}" if is_mariadb else f"max_execution_time = {seconds * 1_000:.0f}"
@@ -288,7 +287,7 @@ def _limit_session(seconds: float, connection: Any, _entry: ConnectionPoolEntry)
 
 
 class _MysqlSession:
-    """Tests idle connections, or replaces them at once: a test may last as long as a statement."""
+    """Pings idle connections if `is_tested`, otherwise replaces them: a ping may block as long as a statement."""
 
     def __init__(self, connection: Any, *, is_tested: bool) -> None:
         self._is_tested = is_tested
@@ -311,7 +310,9 @@ class _MysqlSession:
 
 
 def _is_silent(socket: Any) -> bool:
-    """Whether the idle connection has nothing to read. A server sends a message only when it ends the session."""
+    """Whether the idle connection has nothing to read. A server only sends unprompted data when it closes the
+    session.
+    """
     try:
         return not wait_readable([socket.fileno()], 0)
     except Exception:  # after any error the connection is unusable

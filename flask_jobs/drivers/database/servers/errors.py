@@ -1,4 +1,4 @@
-"""What the errors of database servers mean, and how to repeat what a conflict has rolled back."""
+"""Classifies database errors, and retries transactions that a conflict has rolled back."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ POOL_EXHAUSTED = (
 
 
 class TransactionConflict(StoreRefused):
-    """The server rolled back this transaction because of a conflict with another. The transaction can run again."""
+    """The server rolled back the transaction because it conflicted with another. It can be retried."""
 
 
 class NotAllowed(StoreRefused):
@@ -39,15 +39,15 @@ class NotAllowed(StoreRefused):
 
 
 class AccessDenied(ConfigurationError, StoreRefused):
-    """The server refuses the connection itself: the user, the password or the database is wrong.
+    """The server rejected the connection: the user, password or database is wrong.
 
-    A command that is starting ends with this error. A running worker tries again, because the password may be changed
-    on the server before the worker is restarted with it.
+    A command that is starting up exits with this error. A running worker retries, because the password may be rotated
+    on the server before the worker is restarted with the new one.
     """
 
 
 class ReadOnly(StoreRefused):
-    """The server takes no writes, for instance a demoted primary. A new connection may lead to the new primary."""
+    """The server rejects writes, as a demoted primary does. A new connection may reach the new primary."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ def access_denied(message: str, where: str) -> AccessDenied:
 
 
 def refused_statement(message: str, where: str) -> StoreRefused:
-    """Return the error for a refused statement without a known reason."""
+    """Return the error for a statement that was rejected for an unclassified reason."""
     return StoreRefused(f"{where} refused a statement ({message}); nothing was written.")
 
 
@@ -111,7 +111,7 @@ def describe_lagging_sequence(table: str, engine: sa.Engine) -> str:
 
 
 def lost_connection(message: str, where: str, stored: Stored) -> ConnectionLost:
-    """Return the error for a server that gave no answer or only a part of it."""
+    """Return the error for a missing or incomplete response."""
     return ConnectionLost(
         f"The connection to {where} failed: {message.rstrip('.')}. Check that the server is running and the URL is "
         "correct.",
@@ -127,7 +127,7 @@ def pool_timeout(error: BaseException, where: str) -> ConnectionLost | None:
 
 
 def driver_error(error: BaseException) -> BaseException | None:
-    """Return the error of the Python driver, without SQLAlchemy's wrapper."""
+    """Return the DBAPI error, without SQLAlchemy's wrapper."""
     return error.orig if isinstance(error, sa.exc.DBAPIError) else error
 
 
@@ -139,15 +139,15 @@ _ATTEMPTS = 12
 
 _FIRST_BACKOFF, _LONGEST_BACKOFF = 0.002, 0.25
 
-# No new attempt begins after so many seconds, because each attempt may wait for a lock as long again.
+# Stop retrying after this many seconds, because each attempt may wait as long again for a lock.
 _SECONDS = 5.0
 
 
 def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
-    """Run the function again after a transaction conflict, and once more if the server was read-only.
+    """Retry the function after transaction conflicts, and once if the server was read-only.
 
-    A failed transaction leaves nothing behind, so that the function can simply run again. After a failover, the second
-    attempt has a new connection, which leads to the new primary.
+    A failed transaction has no effects, so retrying is safe. After a failover, the second attempt uses a new
+    connection, which reaches the new primary.
     """
 
     @functools.wraps(step)
@@ -163,7 +163,7 @@ def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
             except TransactionConflict:
                 if clock.monotonic() >= end:
                     raise
-                # A random pause, so that the same transactions do not meet again.
+                # Jitter, so that the same transactions do not collide again.
                 time.sleep(pause * random.uniform(0.5, 1.5))
                 pause = min(pause * 2, _LONGEST_BACKOFF)
         return step(*args, **kwargs)

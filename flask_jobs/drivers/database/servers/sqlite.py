@@ -32,7 +32,7 @@ _WAL_TIMEOUT = 3.0
 
 
 class Sqlite(OnConflictDialect):
-    """What is special to SQLite: one writer at a time, tables on first use, and a file to watch."""
+    """The dialect for SQLite: a single writer, tables created on first use, and a file to watch."""
 
     has_one_writer = True
 
@@ -48,11 +48,11 @@ class Sqlite(OnConflictDialect):
     )
 
     def filtered(self, column: sa.ColumnElement[float]) -> sa.ColumnElement[float]:
-        # With statistics it would skip from queue to queue, and sort what it finds.
+        # Otherwise, with statistics, SQLite would skip-scan from queue to queue and sort the results.
         return column + sa.literal_column("0.0", sa.Double)
 
     def check_engine(self, engine: sa.Engine) -> None:
-        """Refuse an in-memory database, because only one connection sees it and no worker would find its jobs."""
+        """Reject an in-memory database, because only one connection sees it and no worker would find its jobs."""
         url = engine.url
         file = url.database or ""
         if file in ("", ":memory:") or "mode=memory" in file or ":memory:" in file or url.query.get("mode") == "memory":
@@ -85,8 +85,8 @@ class Sqlite(OnConflictDialect):
         connection.rollback()
 
     def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
-        # A single writing statement waits for the write lock like BEGIN IMMEDIATE. On a connection of the app, Python's
-        # module has begun a transaction before it.
+        # A single write statement waits for the write lock like BEGIN IMMEDIATE. On an app connection, the sqlite3
+        # module implicitly begins a transaction first.
         raw = connection.driver_connection
         assert isinstance(raw, sqlite3.Connection)
         try:
@@ -112,7 +112,7 @@ class Sqlite(OnConflictDialect):
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         raw = connection.connection.driver_connection
         assert isinstance(raw, sqlite3.Connection)
-        # Python's module begins a transaction before INSERT, but not before CREATE TABLE. With the connection's
+        # The sqlite3 module begins a transaction before INSERT, but not before CREATE TABLE. With the connection's
         # `autocommit`, nothing would end a transaction, so none is begun.
         if _has_explicit_transactions(raw) and not raw.in_transaction:
             connection.exec_driver_sql("BEGIN IMMEDIATE")
@@ -127,7 +127,7 @@ class Sqlite(OnConflictDialect):
     def configure_database(self, connection: sa.Connection, *, wal: bool) -> None:
         if not wal:
             return
-        # While another connection writes, this pragma fails at once instead of waiting for the busy timeout.
+        # While another connection writes, this pragma fails immediately instead of waiting for the busy timeout.
         deadline = clock.monotonic() + _WAL_TIMEOUT
         while clock.monotonic() < deadline:
             try:
@@ -189,7 +189,7 @@ def translate(error: sqlite3.Error, file: str) -> JobsError | None:
 
 
 def _code(error: sqlite3.Error) -> int:
-    """Return the primary result code. Errors of Python's own module have none."""
+    """Return the primary result code. Errors raised by the sqlite3 module itself have none."""
     return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)) & 0xFF
 
 
@@ -223,12 +223,12 @@ _EXPLICIT = -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
 
 
 def _has_explicit_transactions(raw: Any) -> bool:
-    """Whether the connection leaves the begin of transactions to the caller."""
+    """Whether the connection leaves it to the caller to begin transactions."""
     return bool(getattr(raw, "autocommit", _EXPLICIT) == _EXPLICIT)
 
 
 def use_explicit_transactions(raw: Any) -> None:
-    """Switch off `autocommit` for good. This commits an open transaction."""
+    """Disable `autocommit` permanently. This commits any open transaction."""
     if _has_explicit_transactions(raw):
         return
     # Only this value ends the transaction that Python has begun.
@@ -238,7 +238,7 @@ def use_explicit_transactions(raw: Any) -> None:
 
 @contextmanager
 def explicit_transactions(raw: Any) -> Iterator[None]:
-    """Switch off `autocommit` for the block. The connection must not have written anything yet."""
+    """Disable `autocommit` for the block. The connection must not have written anything yet."""
     if _has_explicit_transactions(raw):
         yield
         return
@@ -268,16 +268,16 @@ class OpenFile:
         return cls(path, _identity(path))
 
     def is_current(self) -> bool:
-        """Whether the path still leads to the same file."""
+        """Whether the path still refers to the same file."""
         return _identity(self.path) == self.identity
 
 
-# Steps of SQLite's virtual machine between two looks at the clock: about a tenth of a millisecond.
+# SQLite virtual machine steps between deadline checks: about 0.1 ms.
 _STEPS = 10_000
 
 
 class LimitedFile:
-    """The file behind a connection that may be used for so many seconds each time it is lent."""
+    """The file behind a connection that may be used for `seconds` per checkout."""
 
     def __init__(self, connection: Any, seconds: float) -> None:
         self._file = OpenFile.of(connection)
@@ -286,7 +286,7 @@ class LimitedFile:
         connection.set_progress_handler(lambda: clock.monotonic() > self._ends, _STEPS)
 
     def is_current(self) -> bool:
-        """Whether the path still leads to the same file. Called when the connection is lent, so the time begins."""
+        """Whether the path still refers to the same file. Called on checkout, so it also starts the timeout."""
         self._ends = clock.monotonic() + self._seconds
         return self._file.is_current()
 
@@ -299,22 +299,22 @@ def _identity(path: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-# Seconds between two looks at the counter without inotify: short enough to be prompt, long enough to cost little.
+# Seconds between polls of the counter without inotify: a trade-off between latency and CPU use.
 _POLLING = 0.012
 
-# Seconds between two looks with inotify, for file systems that do not report writes and to notice a stop.
+# Seconds between polls with inotify, to cover file systems that do not report writes, and to notice a stop request.
 _RESTING = 0.1
 
-# inotify reports a write before the commit is complete, so the counter is read a few times more.
+# inotify reports a write before the commit is complete, so the counter is read a few more times.
 _SETTLING = 0.002
 
 _SETTLING_TURNS = 5
 
 
 class FileWatch:
-    """Watches one database file by `PRAGMA data_version`, on a connection that never writes.
+    """Watches a database file with `PRAGMA data_version`, on a connection that never writes.
 
-    The counter shows only commits of other connections, so no other code may use this connection.
+    The counter reflects only other connections' commits, so no other code may use this connection.
     """
 
     def __init__(self, engine: sa.Engine) -> None:
@@ -324,7 +324,7 @@ class FileWatch:
         pooled.detach()
         # The counter does not change within a transaction.
         use_explicit_transactions(raw)
-        # A locked file is just being written to, and the next look comes soon.
+        # A locked file is being written to, and the next poll follows soon.
         raw.execute("PRAGMA busy_timeout = 0")
         self._pooled = pooled
         self._file = OpenFile.of(pooled)
@@ -351,7 +351,7 @@ class FileWatch:
             return int(row[0])
 
     def pause(self, limit: float) -> None:
-        """Wait until it makes sense to count again, for at most `limit` seconds."""
+        """Wait until `count` is worth calling again, for at most `limit` seconds."""
         if self._events is None:
             time.sleep(min(_POLLING, limit))
             return
@@ -383,9 +383,9 @@ _MODIFIED, _ATTRIBUTES = 0x2, 0x4
 
 
 class FileEvents:
-    """Waits by inotify until one of the files is written to. Raises `OSError` if inotify is unavailable.
+    """Waits with inotify until one of the files is written to. Raises `OSError` if inotify is unavailable.
 
-    Not every file system reports writes, so the caller must also look from time to time.
+    Not every file system reports writes, so the caller must also poll periodically.
     """
 
     def __init__(self, paths: Sequence[str]) -> None:
@@ -399,7 +399,7 @@ class FileEvents:
         self._watch_files()
 
     def wait(self, seconds: float) -> bool:
-        """Return True after a write to a file, or False after so many seconds."""
+        """Return True after a write to a file, or False after `seconds`."""
         # At least a millisecond, because 0 would make this a busy loop.
         if not wait_readable([self._descriptor], max(0.001, seconds)):
             return False

@@ -1,1 +1,1 @@
-"""What is special to MySQL and MariaDB."""
+"""MySQL and MariaDB support."""

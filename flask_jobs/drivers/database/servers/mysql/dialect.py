@@ -1,4 +1,4 @@
-"""What is special to MySQL 8 and MariaDB 10.6 or later, through PyMySQL."""
+"""The dialect for MySQL 8 and MariaDB 10.6 or later, using PyMySQL."""
 
 from __future__ import annotations
 
@@ -28,26 +28,26 @@ from ..errors import ErrorCodes, TransactionConflict, driver_error, lost_connect
 from .watch import PollingWatch
 
 CONFIGURED = "flask_jobs"
-"""Marks a connection of the pool whose session has all settings of the driver."""
+"""Marks a pooled connection whose session has all the driver's settings."""
 
 READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 
 SEE_ALL = Statement("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED", None)
 """Lets the next transaction see uncommitted changes of other transactions."""
 
-# Shorter than the answer timeout of the driver's connections.
+# Shorter than the response timeout on the driver's connections.
 _LOCK_SECONDS = 8
 
 _quote = mysql.dialect().identifier_preparer.quote
 
 
 class Mysql(Dialect):
-    """Reads committed rows in the driver's transactions: InnoDB then locks no gaps, a cause of deadlocks."""
+    """Runs the driver's transactions as READ COMMITTED, which avoids InnoDB's gap locks and their deadlocks."""
 
     knows_subquery_bounds = False
 
     max_packet: int | None = None
-    """The bytes of the largest statement that the server takes. `check_server` reads this limit."""
+    """The server's maximum statement size in bytes, set by `check_server`."""
 
     # Computed without a time zone, so that the session's zone and daylight saving time do not matter.
     server_time = sa.literal_column("(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)", sa.Double)
@@ -66,7 +66,7 @@ class Mysql(Dialect):
         """Do nothing, because only `check_server` can tell."""
 
     def check_server(self, connection: sa.Connection) -> None:
-        """Refuse a server without SKIP LOCKED, which would give a job to two workers or make all workers wait."""
+        """Reject a server without SKIP LOCKED, where workers would either get the same job or block each other."""
         self.max_packet = connection.exec_driver_sql("SELECT @@max_allowed_packet").scalar()
         try:
             connection.exec_driver_sql("SELECT version FROM flask_jobs_schema LIMIT 1 FOR UPDATE SKIP LOCKED").all()
@@ -80,7 +80,7 @@ class Mysql(Dialect):
             ) from error
 
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
-        # The first statement begins a transaction by itself.
+        # The first statement implicitly begins a transaction.
         if CONFIGURED not in connection.info:
             connection.cursor().execute(READ_COMMITTED)
 
@@ -119,7 +119,7 @@ class Mysql(Dialect):
         return [result.rows for result in send([*steps, ("COMMIT", {})])][:-1]
 
     def by_index(self, found: sa.Select[Any], table: sa.Table, index: str) -> sa.Select[Any]:
-        # With old statistics the parts of `follows` are looked up by several indexes, and all that is found is sorted.
+        # With stale statistics, the server uses several indexes for the terms of `follows`, then sorts all matches.
         return found.with_hint(table, f"FORCE INDEX ({index})")
 
     def by_primary_key(self, select: Select, table: sa.Table) -> Select:
@@ -137,7 +137,7 @@ class Mysql(Dialect):
         *,
         backwards: bool = False,
     ) -> sa.ColumnElement[bool]:
-        # A comparison of whole rows uses no index.
+        # A row comparison would not use an index.
         column, value = columns[0], values[0]
         is_behind = column < value if backwards else column > value
         if len(columns) == 1:
@@ -145,13 +145,13 @@ class Mysql(Dialect):
         return sa.or_(is_behind, sa.and_(column == value, self.follows(columns[1:], values[1:], backwards=backwards)))
 
     def end_reading(self, connection: PoolProxiedConnection) -> None:
-        # Reading has begun a transaction, too. While it is open, the tables cannot be altered.
+        # Reads begin a transaction too, and the tables cannot be altered while it is open.
         connection.rollback()
 
     @contextmanager
     def creating_tables(self, engine: sa.Engine) -> Iterator[sa.Connection]:
         with engine.connect() as connection:
-            # 0 after the timeout, and NULL if the server could not even wait.
+            # 0 on timeout, NULL on error.
             if connection.exec_driver_sql(f"SELECT GET_LOCK('flask_jobs', {_LOCK_SECONDS})").scalar() != 1:
                 raise StoreRefused(
                     f"Another session on {mask_password(engine.url)} is creating the flask_jobs tables: it has held "
@@ -201,20 +201,19 @@ class Mysql(Dialect):
 
 DUPLICATE = 1062
 
-# Deadlock, lock wait timeout, a row that changed after MariaDB's snapshot, and a deadlock or timeout for the next row
-# number.
+# Deadlock, lock wait timeout, row changed since MariaDB's snapshot, and auto-increment deadlock or timeout.
 _CONFLICTS = {1213, 1205, 1020, 1467}
 
-# No such table, column or object. A missing database is a wrong login.
+# No such table or column. A missing database counts as a bad login.
 _NO_TABLES = {1146, 1054}
 
-# A wrong user, password, host or database; a locked account or an expired password; a login method or an encryption
-# that one side lacks. The last three numbers are the client's own.
+# Wrong user, password, host or database; locked account or expired password; unsupported authentication method or
+# encryption. The last three are client-side codes.
 _BAD_LOGIN = {1044, 1045, 1049, 1130, 1251, 1698, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061}
 
 _NO_PERMISSION = {1142}
 
-# Shutdown, killed, aborted, too many connections. The client's own numbers begin at 2000.
+# Shutdown, killed, aborted, too many connections. Client-side codes start at 2000.
 _CONNECTION_LOST = {1040, 1053, 1077, 1079, 1080, 1152, 1184, 1203, 1226, 1927, 4031}
 
 # A read-only server, and a transaction that may not write because of that.
@@ -241,7 +240,7 @@ _ERROR_CODES = ErrorCodes(
 
 
 def number(error: BaseException) -> int:
-    """Return the server's or the client's number of the error, 0 if it has none."""
+    """Return the server's or client's error code, or 0 if there is none."""
     cause = driver_error(error)
     first = cause.args[0] if cause is not None and cause.args else 0
     return first if isinstance(first, int) else 0
@@ -260,7 +259,7 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
     if not isinstance(cause, module.Error):
         return None
     code = number(cause)
-    # The Python driver raises an interface error for a connection that it has closed itself.
+    # The DBAPI raises `InterfaceError` for a connection that it has closed itself.
     is_gone = code in _CONNECTION_LOST or (2000 <= code < 3000 and code not in _BAD_LOGIN)
     if is_gone or (code == 0 and isinstance(cause, module.InterfaceError)):
         return lost_connection(_message(cause), where, stored)
@@ -280,7 +279,7 @@ def _message(cause: BaseException) -> str:
     return str(cause.args[-1] if cause.args else cause).strip().partition("\n")[0]
 
 
-# Characters in one message. A server's `max_allowed_packet` may be little more than a job.
+# Maximum characters per message. A server's `max_allowed_packet` may be barely larger than a job.
 _MOST = 100_000
 
 
@@ -296,12 +295,12 @@ def _send_together(connection: PoolProxiedConnection, steps: Sequence[BoundState
 
 
 def _with_values(raw: Any, text: str, values: Any) -> str:
-    # The same as in PyMySQL, which is slow with numbers, though, and most values are numbers.
+    # Same as PyMySQL's interpolation, but faster for integers, which most values are.
     return text % {name: value if type(value) is int else raw.escape(value) for name, value in values.items()}
 
 
 def _messages(texts: Sequence[str]) -> Iterator[str]:
-    """Join the statements to messages of a limited size. A longer statement is a message of its own."""
+    """Join the statements into messages of limited size. An oversized statement is sent by itself."""
     together: list[str] = []
     size = 0
     for text in texts:

@@ -22,28 +22,28 @@ _NONE = "-"
 
 
 def _as_one_text(*values: sa.ColumnElement[Any]) -> sa.ColumnElement[str]:
-    """Join the values to one text. PyMySQL reads a column more slowly than Python splits a text."""
+    """Concatenate the values, because Python splits a string faster than PyMySQL reads separate columns."""
     return sa.func.concat_ws(sa.literal_column("' '"), *values)
 
 
 class MysqlJobReserver(JobReserver):
-    """Sends statements together where the base class sends one by one."""
+    """Pipelines the statements that the base class sends one by one."""
 
     columns: ClassVar[Sequence[sa.ColumnElement[Any]]] = [
         _as_one_text(
             *(jobs.c[name] for name in _NUMBERS),
             sa.func.coalesce(jobs.c.retry_until, sa.literal_column(f"'{_NONE}'")),
             jobs.c.queue,
-            jobs.c.name,  # the last one, because a name may have blanks
+            jobs.c.name,  # last, because a name may contain spaces
         ),
         *(jobs.c[name] for name in ("id", "retried_from", "history", "ties", "body")),
     ]
-    """The columns of a job. The first joins all numbers, the queue and the name; `row` splits that text again."""
+    """A job's columns. The first concatenates all numbers, the queue and the name; `row` splits it again."""
 
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         super().__init__(compile_, retry_after=retry_after)
         self._due_by_now = compile_(_due_by_now(compile_))
-        # Rows that are read are locked for a moment. So it reads no more than the last pop makes likely.
+        # Reading rows briefly locks them, so read only as many as the previous pop suggests are needed.
         self._read_ahead = 1
         self._reserve_all = cache(lambda amount: compile_(_reserve(amount)))
 
@@ -61,7 +61,7 @@ class MysqlJobReserver(JobReserver):
         return states
 
     def row(self, read: Row) -> JobRow:
-        """Return the row with these columns. Waiting jobs have no progress."""
+        """Convert a row of `columns` to a `JobRow`. Waiting jobs have no progress."""
         text, job_id, *rest = read
         words = text.split(" ", len(_NUMBERS) + 2)
         seq, state, alone, *counters = map(int, words[:-5])
@@ -80,7 +80,7 @@ class MysqlJobReserver(JobReserver):
 
 def _due_by_now(compile_: Compiler) -> sa.Select[Any]:
     def is_any(state: int) -> sa.ColumnElement[bool]:
-        # The latest, because rows that were just reserved stay at the start of the index for a while.
+        # MAX rather than MIN, because entries for just-reserved rows linger at the start of the index.
         of_state = (jobs.c.state == constant(state), jobs.c.queue == QUEUE, jobs.c.at <= compile_.now)
         return sa.select(sa.func.max(jobs.c.at)).where(*of_state).scalar_subquery().is_not(None)
 

@@ -1,7 +1,4 @@
-"""Stores jobs on MySQL and MariaDB.
-
-One statement inserts many rows there, but cannot say which rows it left out.
-"""
+"""Stores jobs on MySQL and MariaDB, where a multi-row insert cannot report which rows it skipped."""
 
 from __future__ import annotations
 
@@ -30,15 +27,15 @@ from ...statements import Compiler, OwnTransaction, Transaction, multi_row_inser
 from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 
-# Bytes of jobs in one statement, well below the smallest max_allowed_packet in use.
+# Bytes of job data per statement, well below the smallest max_allowed_packet in use.
 _STATEMENT_BYTES = 1_000_000
 
-# Bytes of a statement beside the body of a job.
+# Bytes of a statement other than the job's body.
 _BESIDE = 10_000
 
 
 class MysqlJobInserter(JobInserter):
-    """Inserts jobs first, and then removes those with used ids. So no other transaction can use an id in between."""
+    """Inserts jobs first, then deletes those with used ids, so that no other transaction can use an id in between."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -69,13 +66,13 @@ class MysqlJobInserter(JobInserter):
         try:
             before = [self._insert_row[False]]
             return not self._database.change_alone(self._remove_if_used, row, lasting=True, before=before)
-        except Exception as error:  # only the dialect knows the class of the Python driver's error
+        except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
                 raise
             return False
 
     def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the new ones of up to `PORTION` jobs."""
+        """Store up to `PORTION` jobs, skipping duplicates."""
         for push in pushes:
             self.refuse_too_large(push.envelope, push.envelope.body)
         if not isinstance(transaction, OwnTransaction):
@@ -98,12 +95,12 @@ class MysqlJobInserter(JobInserter):
             transaction.rows(self._lock_version_row, {})
 
     def explain_refusal(self, transaction: Transaction, row: Parameters) -> Pushed | None:
-        """Return the answer for a job that was not stored; None if the reason is gone by now."""
+        """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
         if isinstance(transaction, OwnTransaction):
             return super().explain_refusal(transaction, row)
-        # The app's transaction usually sees an older state. MariaDB 11.6 and newer would undo the whole transaction if
-        # it locked a row that has changed since. So a connection of the driver reads the current state, with
-        # uncommitted rows, to see what the app's transaction has stored itself.
+        # The app's transaction usually has an older snapshot, and MariaDB 11.6+ would abort it for locking a row that
+        # has changed since. So read the current state on a driver connection, including uncommitted rows, to see what
+        # the app's transaction has itself stored.
         id_, digest = str(row["id"]), row["unique_key"]
         with self._database.reading() as latest:
             latest.run_later(SEE_ALL, {})
@@ -123,10 +120,10 @@ class MysqlJobInserter(JobInserter):
         return self._insert_all(transaction, [row])
 
     def _insert_part(self, transaction: Transaction, rows: Sequence[Parameters]) -> list[Pushed]:
-        """Insert these rows, or as many of them as are new."""
+        """Insert those of the rows that are new."""
         if self._insert_all(transaction, rows):
             return [Pushed(str(row["id"])) for row in rows]
-        # One by one, to store the new rows and find the reason for each other row.
+        # One by one, to store the new rows and find out why each of the others conflicts.
         return [self._store_if_new(transaction, row) for row in rows]
 
     def _store_if_new(self, transaction: Transaction, row: Parameters) -> Pushed:
@@ -147,7 +144,7 @@ class MysqlJobInserter(JobInserter):
         return used_ids
 
     def refuse_too_large(self, envelope: Envelope, text: str) -> None:
-        """Raise `StoreRefused` if this text of the job is larger than the server's largest packet."""
+        """Raise `StoreRefused` if this text would exceed the server's `max_allowed_packet`."""
         limit = self._dialect.max_packet
         if limit is None or 2 * len(text) + _BESIDE <= limit:
             return
@@ -181,15 +178,15 @@ def _remove_if_used(compile_: Compiler) -> sa.Delete:
     return sa.delete(jobs).where(*is_ours, sa.or_(is_remembered, has_failed))
 
 
-# On since MariaDB 11.6. The server then undoes a whole transaction that locks a row which has changed after its first
-# read.
+# On by default since MariaDB 11.6. The server then aborts a transaction that locks a row that has changed since the
+# transaction's first read.
 
 
 _IS_STRICT = Statement("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'", None)
 
 
 class Snapshots:
-    """Finds the jobs that the app's transaction on MariaDB can lock without being undone."""
+    """Finds the jobs that the app's transaction can lock on MariaDB without being aborted."""
 
     def __init__(self, database: DatabaseBase) -> None:
         self._database = database
@@ -201,7 +198,7 @@ class Snapshots:
         self._booked = database.compile(sa.select(bookings.c.key).where(bookings.c.owner == job_id))
 
     def lockable(self, transaction: Transaction, job_ids: Sequence[str]) -> list[str]:
-        """Return those of the jobs that the transaction can remove."""
+        """Return the ids of the jobs that the transaction can delete."""
         if not any(value == "ON" for _, value in transaction.rows(_IS_STRICT, {})):
             return list(job_ids)
         return [job_id for job_id in job_ids if self._is_unchanged(transaction, {"job_id": job_id})]

@@ -1,4 +1,4 @@
-"""Waits for jobs on MySQL and MariaDB, which send no notifications: repeats one cheap query on its own connection."""
+"""Waits for jobs on MySQL and MariaDB, which lack notifications, by polling on a dedicated connection."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ from ..connection_cache import ConnectionOrigin
 
 logger = logging.getLogger(__name__)
 
-# Seconds between two queries. A new job waits for half of it on average.
+# Seconds between polls. A new job waits half of this on average.
 _PAUSE = 0.025
 
-# Seconds between two looks without a connection, which are full reads of the queues.
+# Without a dedicated connection, each poll reads the queues in full.
 _LOOKING = 0.05
 
-# Seconds until the next try after the server has refused a connection.
+# Seconds before reconnecting after a failed connection attempt.
 _AWAY = 2.0
 
 _QUERY = 3
 _PARTS = ("_execute_command", "_rfile", "_read_query_result")
 
-# The last of the five packets of an answer with one row and one column.
+# The last of the five packets in a response with one row and one column.
 _END = b"\x05\x00\x00\x05\xfe"
 
 
-# All states of `flask_jobs`.
+# The ready, delayed and reserved states.
 _STATES = range(3)
 
 
 class PollingWatch:
-    """Repeats a query for the state of the queues, and compares each answer with the one before.
+    """Polls the state of the queues, and compares each response with the previous one.
 
-    Most answers equal the one before, byte for byte. Comparing the bytes saves the Python driver's parsing, which takes
-    more time than everything else. That needs private attributes of the driver. Without them, and on a pool that is not
-    `marked` as the driver's own, each look counts as a change.
+    Most responses are byte-identical to the last. Comparing raw bytes avoids PyMySQL's parsing, which takes longer than
+    everything else, but relies on its private attributes. Without them, or on a pool that is not `marked` as the
+    driver's own, every poll counts as a change.
     """
 
     def __init__(self, engine: sa.Engine, *, marked: str) -> None:
@@ -58,18 +58,18 @@ class PollingWatch:
         self._try_at = 0.0
 
     def is_current(self) -> bool:
-        """Always true, because a lost connection is opened again."""
+        """Always true, because a lost connection is reopened."""
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return how often an answer differed from the one before, or the server gave none."""
+        """Return the number of polls whose response was different or missing."""
         with self._lock:
             if self._has_changed(_state_query(tuple(queues))):
                 self._changes += 1
             return self._changes
 
     def pause(self, limit: float) -> None:
-        """Wait until it makes sense to count again, for at most `limit` seconds."""
+        """Wait until `count` is worth calling again, for at most `limit` seconds."""
         time.sleep(min(_LOOKING if self._connection is None else _PAUSE, limit))
 
     def close(self) -> None:
@@ -92,7 +92,7 @@ class PollingWatch:
             self._disconnect()
             return True
         except BaseException:
-            self._disconnect()  # the rest of the answer is still to come
+            self._disconnect()  # the rest of the response is still unread
             raise
 
     def _differs(self, query: bytes) -> bool:
@@ -102,7 +102,7 @@ class PollingWatch:
             self._connection._rfile.read(len(answer))
             return False
         self._connection._read_query_result()
-        # A part of an answer could later look like a whole one.
+        # Cache only complete responses: a partial one could later be mistaken for a complete one.
         if answer[-9:-4] == _END:
             self._answers[query] = answer
         return True
@@ -118,7 +118,7 @@ class PollingWatch:
                 self._try_at = float("inf")
                 return
             pooled.detach()
-            # No read may keep a transaction open.
+            # Reads must not leave a transaction open.
             connection.autocommit(True)
         except (sa.exc.SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
             logger.debug("Cannot watch for jobs right now; falling back to polling: %s", error)
@@ -135,7 +135,7 @@ class PollingWatch:
 
 @cache
 def _state_query(queues: tuple[str, ...]) -> bytes:
-    """Return the query for the state of these queues as one text. Their names are valid, and need no escapes."""
+    """Return a query for these queues' state as one string. The names are validated, and need no escaping."""
     parts = [part for queue in queues for part in (*_earliest(queue), _paused(queue))]
     shown = ", ".join(f"COALESCE(({part}), '-')" for part in parts)
     return f"SELECT CONCAT_WS(' ', {shown}) AS shown".encode()

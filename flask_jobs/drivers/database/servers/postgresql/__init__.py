@@ -1,1 +1,1 @@
-"""What is special to PostgreSQL."""
+"""PostgreSQL support."""

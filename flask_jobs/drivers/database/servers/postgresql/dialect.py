@@ -1,7 +1,6 @@
-"""What is special to PostgreSQL, through psycopg or psycopg2.
+"""The dialect for PostgreSQL, using psycopg or psycopg2.
 
-A pooler may change the session after each transaction, so the driver relies on no setting of a session that it has not
-checked.
+A pooler may switch sessions after each transaction, so the driver never relies on unverified session settings.
 """
 
 from __future__ import annotations
@@ -34,10 +33,10 @@ from .watch import NotificationWatch
 CHANNEL = "flask_jobs"
 """The notification channel for the names of queues that have new jobs."""
 
-# One process at a time creates tables. The number only has to differ from those of other locks.
+# One process at a time creates tables. The key is arbitrary, but must differ from other advisory locks.
 _LOCK_FOR_TABLES = "SELECT pg_advisory_xact_lock(7102514736281951)"
 
-# A change of a table waits for each transaction that has used it, and all others then wait for the change.
+# DDL waits for every transaction that has used the table, and blocks all others meanwhile.
 _LOCK_BRIEFLY = "SET LOCAL lock_timeout = '4s'"
 
 # The schema in which the table exists, or would be created.
@@ -47,7 +46,7 @@ SELECT coalesce(
     quote_ident(current_schema())
 )"""
 
-# Each schema with tables of jobs, and whether the transaction resolves names like a new session.
+# Each schema that has job tables, and whether the transaction resolves names as a new session would.
 _OWN_SCHEMAS = """
 SELECT relnamespace::regnamespace::text,
     has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT'), pg_table_is_visible(oid),
@@ -67,7 +66,7 @@ FROM pg_class c JOIN pg_class own ON own.oid = to_regclass('flask_jobs_schema')
 WHERE starts_with(c.relname, 'flask_jobs') AND pg_table_is_visible(c.oid)
     AND NOT EXISTS (SELECT FROM pg_class WHERE relname = c.relname AND relnamespace = own.relnamespace)"""
 
-# Draws a number, because `pg_sequences` shows no value after a restart of the sequence. Read-only sessions get NULL.
+# Calls `nextval`, because `pg_sequences` shows no value after a sequence restart. Read-only sessions get NULL.
 _IS_SEQUENCE_BEHIND = """
 SELECT CASE WHEN current_setting('transaction_read_only') = 'off' AND has_sequence_privilege(name, 'USAGE')
     THEN nextval(name) < (SELECT max(seq) FROM {table}) END
@@ -97,7 +96,7 @@ def text_statement(text: str, *, local_clock: bool) -> Statement:
 class Postgresql(OnConflictDialect):
     """Uses connections with autocommit, and sends BEGIN and COMMIT itself."""
 
-    # The beginning of the statement: constant, so that the server can read an index up to it.
+    # The statement's start time is constant, so the server can use it as an index bound.
     server_time = sa.cast(sa.extract("epoch", sa.func.statement_timestamp()), sa.Double)
 
     charsets = Statement(
@@ -114,7 +113,7 @@ class Postgresql(OnConflictDialect):
         """Do nothing, because every PostgreSQL that SQLAlchemy supports can store jobs."""
 
     def as_double(self, instant: sa.BindParameter[float]) -> sa.ColumnElement[float]:
-        # A bare number would be of the type numeric.
+        # A bare number would have type numeric.
         return sa.cast(instant, sa.Double)
 
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
@@ -152,12 +151,12 @@ class Postgresql(OnConflictDialect):
         if not transaction_settings(self._prepared.session(connection), lasting=True):
             yield
             return
-        # The session is not the driver's alone, so the settings need a transaction.
+        # The session may be shared, so the settings must be scoped to a transaction.
         try:
             self.begin(connection)
             yield
         except Exception:
-            with suppress(Exception):  # the class is the Python driver's own: the connection is lost
+            with suppress(Exception):  # a DBAPI error: the connection is lost
                 self.rollback(connection)
             raise
         self.commit(connection)
@@ -185,7 +184,7 @@ class Postgresql(OnConflictDialect):
             tables = self.tables_ahead_of_sequence(connection)
         for table in tables:
             with self.creating_tables(engine) as connection:
-                # Otherwise a concurrent insert could draw a higher number than the one that is set.
+                # Otherwise a concurrent insert could get a higher value than the one being set.
                 connection.exec_driver_sql(f"LOCK TABLE {table} IN SHARE MODE")
                 if connection.exec_driver_sql(_ADVANCE_SEQUENCE.format(table=table)).scalar() is None:
                     raise NotAllowed(describe_lagging_sequence(table, engine))
@@ -205,7 +204,7 @@ class Postgresql(OnConflictDialect):
         return None
 
     def is_pooled(self, connection: PoolProxiedConnection) -> bool:
-        # A pooler announces a process id of its own. pg8000 does not show the announced one.
+        # A pooler reports its own process id. pg8000 does not expose the reported id.
         announced = getattr(getattr(connection.driver_connection, "info", None), "backend_pid", None)
         return announced is not None and announced != _query(connection, "SELECT pg_backend_pid()")[0][0]
 
@@ -213,7 +212,7 @@ class Postgresql(OnConflictDialect):
         return bool(_query(connection, "SHOW transaction_isolation")[0][0] == "read committed")
 
     def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
-        # A lock tells a database from its replicas and restored copies, which have the same name and identifiers.
+        # A lock distinguishes a database from its replicas and restored copies, which have the same name and ids.
         try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
         with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
             with self._answer_timeout.limiting(own.connection.driver_connection, session_of(own.connection)):

@@ -60,7 +60,7 @@ class SingleRoundTrip:
     def exchange(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
     ) -> tuple[Settled, Popped | None]:
-        """Return the stale settlements and the popped jobs; None for the jobs if a lease has expired.
+        """Return the stale settlements and the popped jobs, or None instead of the jobs if a lease has expired.
 
         The caller must then pop in a transaction that also returns expired jobs to their queues.
         """
@@ -90,9 +90,9 @@ class SingleRoundTrip:
         return settled, Popped(tuple([row.reservation(token, now) for row in taken]), now)
 
     def advance(self, changed: Mapping[int, str]) -> None:
-        """Let the next job run in each of these partitions whose first job has gone.
+        """Enqueue the next job of each of these partitions whose first job is gone.
 
-        The commit does not wait for the disk: if a crash undoes it, workers find the stopped partitions.
+        The commit does not wait for the disk: if a crash undoes it, workers find the stalled partitions.
         """
         partitions = self._partitions
         given = partitions.prepare_advance(changed)

@@ -15,8 +15,8 @@ INSERT INTO flask_jobs_partitions AS p (number, queue)
 SELECT key::float8, value FROM json_each_text(%(partitions)s::json)
 ON CONFLICT (number) DO UPDATE SET queue = excluded.queue WHERE p.queue <> excluded.queue"""
 
-# A separate statement, so that it sees what was committed during the wait for the locks. `FOR UPDATE` passes over a job
-# that another transaction removes. With `at =` instead of a range, the server might read the primary key for its order.
+# A separate statement, so that it sees what was committed during the wait for the locks. `FOR UPDATE` skips a job that
+# another transaction deletes. With `at =` instead of a range, the server might scan the primary key for its order.
 _ADVANCE = """
 WITH vacant AS MATERIALIZED (
     SELECT p.ctid AS spot, n.* FROM json_object_keys(%(partitions)s::json) AS c(number)
@@ -42,7 +42,7 @@ UPDATE flask_jobs SET state = 1, at = greatest({now}, substring(ties, %(due_patt
 WHERE seq = ANY (ARRAY (SELECT seq FROM vacant))
 RETURNING queue"""
 
-# These read what `rows.dump_waiting_ties` writes. A cast to JSON would fail the whole statement for one damaged row.
+# These match what `rows.dump_waiting_ties` writes. A cast to JSON would fail the whole statement on one corrupt row.
 _PATTERNS = {
     "stops_pattern": r'"partition":\["[^"]*",\d+,"(?:[^"\\]|\\.)*",true\]',
     "due_pattern": r'[,{]"not_before":([0-9]{1,17}(?:\.[0-9]+)?(?:e\+[0-9][0-9])?)[,}]',
@@ -50,7 +50,7 @@ _PATTERNS = {
 
 
 class PostgresqlPartitions(Partitions):
-    """Locks partitions with `lock_all`, then lets their next jobs run with `advance_all`."""
+    """Locks partitions with `lock_all`, then enqueues their next jobs with `advance_all`."""
 
     def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
         super().__init__(compile_, notifier)
@@ -58,7 +58,7 @@ class PostgresqlPartitions(Partitions):
         self.advance_all = text_statement(_ADVANCE, local_clock=compile_.local_clock)
 
     def prepare_advance(self, changed: Mapping[int, str]) -> dict[str, object]:
-        """Note that partitions are in use, and return the parameters of both statements."""
+        """Record that partitions are in use, and return the parameters for both statements."""
         self._is_used = True
         return {"partitions": json.dumps(dict(sorted(changed.items()))), **_PATTERNS}
 

@@ -27,7 +27,7 @@ from ..errors import (
 )
 from .sessions import Session, session_of, transaction_settings
 
-# Classes and codes of errors that end the session or refuse to begin one.
+# Error classes and codes for a terminated or rejected session.
 _CONNECTION_LOST = ("08", "57P")
 
 _CONFLICTS = {"40001", "40P01"}
@@ -40,16 +40,16 @@ _NO_PERMISSION = {"42501"}
 
 _READ_ONLY = {"25006"}
 
-# The client library gives no code for a refused connection, only a message. The server's part of the message follows
-# two spaces, in the server's language. It quotes the name of a refused role or database. A server that starts, stops or
-# has too many clients quotes no name, unless the role or database has a limit of its own.
+# libpq gives no code for a rejected connection, only a message. The server's part follows two spaces, is localized, and
+# quotes the name of a rejected role or database. A server that is starting, stopping or has too many clients quotes no
+# name, unless the role or database has its own connection limit.
 _ANSWER = ":  "
 
 _QUOTED = """["'»«„“”‘’「]\\s?{}\\s?["'»«„“”‘’」]"""
 
 _TOO_MANY = "too many connections"
 
-# Refusals without a quoted name: those of PgBouncer, and those of the client library.
+# Rejections without a quoted name, from PgBouncer and libpq.
 _DENIED = re.compile("no such (user|database)|authentication failed|no password supplied|SSL was required")
 
 NAME_TAKEN = "42P05"
@@ -97,7 +97,7 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
 
 
 def _code_of(error: BaseException) -> str:
-    """Return the server's code of an error, empty if it has none."""
+    """Return the error's SQLSTATE, or an empty string."""
     return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or "")
 
 
@@ -110,15 +110,15 @@ def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
             f"{where} refused a row because a sequence is behind its table ({_message(cause)}); nothing was written. "
             "Run `flask jobs init-db` to advance it."
         )
-    # Resources (53), operators (57) and internal errors of the server (58, XX). Any other code is a mistake of the
-    # driver.
+    # Insufficient resources (53), operator intervention (57), internal errors (58, XX), and limit, data, constraint and
+    # transaction state errors. Any other code is a bug in this driver.
     if code[:2] in ("53", "57", "58", "XX", "54", "22", "23", "25"):
         return refused_statement(_message(cause), where)
     return None
 
 
 def _denial(cause: BaseException, url: sa.URL) -> str | None:
-    """Return the server's message if it refuses this role or database, else None."""
+    """Return the server's message if it rejected this role or database, otherwise None."""
     quoted = [re.compile(_QUOTED.format(re.escape(name))) for name in _names(cause, url)]
     for line in str(cause).splitlines():
         _, is_answer, message = line.rpartition(_ANSWER)
@@ -129,7 +129,7 @@ def _denial(cause: BaseException, url: sa.URL) -> str | None:
 
 
 def _names(cause: BaseException, url: sa.URL) -> list[str]:
-    """Return the known names of role and database, also if the client library chose them."""
+    """Return the known role and database names, including defaults chosen by libpq."""
     attempt = getattr(cause, "pgconn", None)
     given = [attempt.user.decode(), attempt.db.decode()] if attempt is not None else [url.username, url.database]
     return [name for name in given if name]
@@ -142,15 +142,15 @@ def _message(cause: BaseException) -> str:
     return str(message).strip().partition("\n")[0]
 
 
-# Several statements go out as one message with the values written into the text, because the protocol with separate
-# values takes one statement only.
+# Several statements are sent as one message with their values inlined, because the extended query protocol allows only
+# one statement.
 
 
 _CONVERTER = "flask_jobs.converter"
 
 
 def _send_text(connection: PoolProxiedConnection, text: str, parameters: Parameters, module: Any) -> StatementResult:
-    """Send the statements and return the last result. Errors are those of `module`, the server's Python driver."""
+    """Send the statements and return the last result. Raises the errors of `module`, the DBAPI."""
     raw, converter = _connection_parts(connection, module)
     if converter is None:
         return _send_by_cursor(raw, text, parameters, module)
@@ -183,9 +183,9 @@ def _send_by_cursor(raw: Any, text: str, parameters: Any, module: Any) -> Statem
 
 
 def _connection_parts(connection: PoolProxiedConnection, module: Any) -> tuple[Any, Any]:
-    """Return the raw connection and psycopg's converter of values, which is None if a cursor has to be used.
+    """Return the raw connection and psycopg's `Transformer`, or None instead if a cursor must be used.
 
-    A cursor prepares itself for each answer, and that takes longer than everything else.
+    A cursor repeats its setup for each result, which takes longer than everything else.
     """
     raw, info = connection.driver_connection, connection.info
     if _CONVERTER not in info:
@@ -194,7 +194,7 @@ def _connection_parts(connection: PoolProxiedConnection, module: Any) -> tuple[A
 
 
 def _has_internals(raw: Any, module: Any) -> bool:
-    """Whether the Python driver has the undocumented parts of psycopg 3 that this module calls."""
+    """Whether the DBAPI has the undocumented psycopg 3 internals that this module calls."""
     try:
         attrgetter("lock", "wait")(raw)
         attrgetter("generators.execute", "errors.error_from_result")(module)
@@ -214,17 +214,17 @@ def _read_result(raw: Any, converter: Any, module: Any) -> StatementResult:
     return StatementResult(answer.command_tuples or 0, rows)
 
 
-# A name contains a hash of the statement's text, so that it never stands for another statement.
+# Names contain a hash of the statement's text, so that a name never refers to a different statement.
 
 
 _PARAMETER = re.compile(r"%\((\w+)\)s")
 
 
 class PreparedStatements:
-    """Prepares each statement once in a session, and then runs it by its name with the same plan.
+    """Prepares each statement once per session, then executes it by name with the same plan.
 
-    Only sessions of the driver's own connections are used. A pooler may give each transaction another session, in which
-    the name is unknown. After the first such error all statements are sent as text.
+    Only the driver's own connections are used. A pooler may give each transaction a different session, in which the
+    name is unknown. After the first such error, all statements are sent as text.
     """
 
     def __init__(self) -> None:
@@ -250,7 +250,7 @@ class PreparedStatements:
             else:
                 values = [alone.parameters[parameter] for parameter in named[0].parameters]
                 ran = _send_prepared(connection, named[0].name, values, module)
-        except Exception as error:  # the class is the Python driver's own; nothing was written
+        except Exception as error:  # a DBAPI error; nothing was written
             code = _code_of(error)
             if code == NAME_TAKEN and (taken := {name for name in new if name in _message(error)}):
                 # It was prepared in a transaction that failed later.
@@ -264,7 +264,7 @@ class PreparedStatements:
         return ran
 
     def send(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:
-        """Run a statement without a needed result. If possible, the next use of the connection reads the answer."""
+        """Run a statement whose result is not needed. If possible, the response is read on the next checkout."""
         session = self.session(connection)
         named = _prepared_statement(alone.statement.text)
         is_known = session is not None and session.is_configured and named.name in session.prepared

@@ -21,7 +21,7 @@ _STRIPES = 64
 
 
 class PostgresqlJobInserter(JobInserter):
-    """Stores a portion of jobs in one round trip. A held unique key needs another one, to find its holder."""
+    """Stores a chunk of jobs in one round trip. If a unique key is held, finding its holder takes another."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -42,7 +42,7 @@ class PostgresqlJobInserter(JobInserter):
         if keys and len(pushes) > 1:  # if a skipped row turns out to be an error, the others must be rolled back
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, len(pushes))
-        # Only the statement for one job needs all columns. Missing ones save time for many jobs.
+        # Only the single-job statement needs all columns. Omitting them saves time with many jobs.
         rows = push_rows(pushes, "", {}, tied=len(pushes) == 1 or tied)
         queues = {push.envelope.queue for push in pushes}
         if len(pushes) == 1:
@@ -61,7 +61,7 @@ class PostgresqlJobInserter(JobInserter):
             return self._explained(transaction, answers, rows)
 
     def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the new ones of up to `PORTION` jobs."""
+        """Store up to `PORTION` jobs, skipping duplicates."""
         are_new = have_unused_ids(transaction, pushes)
         is_new = are_new and len(pushes) == 1
         rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
@@ -79,7 +79,7 @@ class PostgresqlJobInserter(JobInserter):
         return self._explained(transaction, answers, rows) if keys else answers
 
     def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
-        """Wait for other transactions that take some of the same unique keys, all in the same order."""
+        """Wait for other transactions that acquire any of the same unique keys. All lock in the same order."""
         if stripes := _stripes(pushes):
             transaction.rows(self._queue_for_keys, stripes)
 
@@ -90,14 +90,14 @@ class PostgresqlJobInserter(JobInserter):
     def _rows_left_out(
         self, transaction: Transaction, rows: Sequence[Parameters], *, are_new: bool = False
     ) -> Sequence[Row]:
-        """Store these rows, and return the ids of those that were left out."""
+        """Store these rows, and return the ids of those that were skipped."""
         store = (self._store_all_new if are_new else self._store)[any(row.get("unique_key") for row in rows)]
         return transaction.rows(store, _given(rows, within=not isinstance(transaction, OwnTransaction)))
 
     def _explained(
         self, transaction: Transaction, answers: Sequence[Pushed], rows: Sequence[Parameters]
     ) -> list[Pushed]:
-        """Add the holders of unique keys to the answers, and store the skipped jobs whose id and key are free."""
+        """Add the unique key holders to the results, and store skipped jobs whose id and key are free."""
         return [
             answer if answer.stored else self.explain_refusal(transaction, row) or self.store_single(transaction, row)
             for answer, row in zip(answers, rows, strict=True)
@@ -112,7 +112,7 @@ def _for_each_target(text: str, *, local_clock: bool) -> dict[bool, Statement]:
 
 
 def _given(rows: Sequence[Parameters], *, within: bool) -> dict[str, object]:
-    # The server takes longer to read JSON than to store rows, so 0 and NULL are left out.
+    # Parsing the JSON takes the server longer than storing the rows, so 0 and NULL are omitted.
     sent = [
         {name: value for name, value in row.items() if value or (value is not None and name in sql.ZERO_COUNTS)}
         for row in rows
@@ -127,7 +127,7 @@ def _keys(pushes: Sequence[Push]) -> dict[str, object]:
 
 
 def _stripes(pushes: Sequence[Push]) -> dict[str, object]:
-    """Return the lock numbers of the unique keys in order; nothing for a single key, which cannot deadlock."""
+    """Return the unique keys' sorted lock stripes, or nothing for a single key, which cannot deadlock."""
     digests = wanted_digests(pushes)
     if len(digests) < 2:
         return {}

@@ -1,8 +1,8 @@
-"""Configures PostgreSQL sessions, and limits how long the driver waits for an answer.
+"""Configures PostgreSQL sessions, and enforces the client-side response timeout.
 
-A session is configured once if the connection belongs to the driver and leads directly to the server. A pooler may give
-each transaction another session, so settings then last for one transaction only. The session's number tells both cases
-apart: a pooler reports a number of its own.
+A session is configured once if the driver owns the connection and connects directly to the server. A pooler may give
+each transaction a different session, so settings are then applied per transaction. The backend process id distinguishes
+the two cases, because a pooler reports its own.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from .. import connection_cache
 from ..errors import POOL_EXHAUSTED, driver_error
 
 STATEMENT_SECONDS = 10
-"""Seconds that the server may work on one statement, with all waiting for locks."""
+"""Statement timeout in seconds, including lock waits."""
 
 QUERY_SETTINGS: Mapping[str, str] = {
-    # Each statement has an index that serves it. Missing or old statistics must not lead to another plan.
+    # Every statement has a suitable index. Missing or stale statistics must not change the plan.
     "enable_seqscan": "off",
     "enable_bitmapscan": "off",
     # The estimated cost of a pop grows with the backlog, and compiling it takes a hundred times longer than running it.
@@ -40,7 +40,7 @@ QUERY_SETTINGS: Mapping[str, str] = {
 _SETTINGS: Mapping[str, str] = {
     "statement_timeout": "{milliseconds:.0f}",
     **QUERY_SETTINGS,
-    # The values do not change the plan. The server would plan five times more to find that out.
+    # The plan does not depend on the values. By default the server would plan five more times to find that out.
     "plan_cache_mode": "force_generic_plan",
 }
 
@@ -51,7 +51,7 @@ _FOR_A_TRANSACTION = "; ".join(
     ]
 )
 
-# Seconds after which the server ends an idle session, if it has that setting; 0 means never.
+# The server's idle session timeout in seconds, if it has that setting; 0 means none.
 _IDLE_LIMIT = "extract(epoch FROM current_setting('idle_session_timeout', true)::interval)::float8"
 
 _CONFIGURE_SESSION = "SELECT {}, {} WHERE pg_backend_pid() = {{pid}}".format(
@@ -64,10 +64,10 @@ _CONFIGURE_SESSION = "SELECT {}, {} WHERE pg_backend_pid() = {{pid}}".format(
 
 _UNFLUSHED = "SET LOCAL synchronous_commit = off"
 
-# Seconds before that end in which a session is not used, because a statement could be lost.
+# Stop using a session this many seconds before its idle timeout, because a statement could be lost.
 _IDLE_MARGIN = 0.5
 
-# Seconds to wait for the answer to a notification, which waits for other notifications only.
+# Seconds to wait for the response to a NOTIFY, which is only ever blocked by other notifications.
 _ANSWER_SECONDS = 1.0
 
 _SESSION = "flask_jobs.session"
@@ -75,11 +75,10 @@ _SESSION = "flask_jobs.session"
 
 @dataclass(slots=True)
 class Session:
-    """What the driver knows of a session: its prepared statements and its settings.
+    """The driver's view of a session: its prepared statements and its settings.
 
-    `answer_within` is that of `open_engine`: how long the server may work on one statement, if not `STATEMENT_SECONDS`.
-    `is_configured` is None until `configure_session` has tried. `has_answer` is false while an answer is still to be
-    read.
+    `answer_within` (see `open_engine`) overrides `STATEMENT_SECONDS`. `is_configured` is None until `configure_session`
+    has run. `has_answer` is false while a response is still unread.
     """
 
     answer_within: float | None = None
@@ -92,21 +91,21 @@ class Session:
 
     @property
     def milliseconds(self) -> float:
-        """How long the server may work on one statement."""
+        """The statement timeout."""
         return 1_000 * (self.answer_within or STATEMENT_SECONDS)
 
     def use(self) -> bool:
-        """Note the use of the session. Return False if it is too old, or the server may be about to end it."""
+        """Record a use of the session. Return False if it is too old, or close to the server's idle timeout."""
         before, self._used_at = self._used_at, clock.monotonic()
         is_old = self._used_at - self._opened_at > connection_cache.KEPT_SECONDS
         return not is_old and self._used_at - before < self.idle_limit - _IDLE_MARGIN
 
     def read_answer(self, raw: Any) -> bool:
-        """Read the answer to a statement that was sent without waiting. Return False if none comes."""
+        """Read the response to a statement that was sent without waiting. Return False if none arrives."""
         if not self.has_answer:
             try:
                 self.has_answer = _is_read(raw)
-            except Exception:  # the class is the Python driver's own: the server has ended the session
+            except Exception:  # a DBAPI error: the server has closed the session
                 return False
         return self.has_answer
 
@@ -124,7 +123,7 @@ def _is_read(raw: Any) -> bool:
 
 
 def register_session(entry: ConnectionPoolEntry, answer_within: float | None) -> Session:
-    """Note that the driver has opened this connection."""
+    """Mark this connection as opened by the driver."""
     session = entry.info[_SESSION] = Session(answer_within)
     return session
 
@@ -135,7 +134,7 @@ def session_of(connection: PoolProxiedConnection) -> Session | None:
 
 
 def configure_session(connection: PoolProxiedConnection, session: Session | None) -> None:
-    """Configure the session of the connection once, if no pooler is between."""
+    """Configure the connection's session once, unless it goes through a pooler."""
     if session is None or session.is_configured is not None:
         return
     raw: Any = connection.driver_connection
@@ -148,35 +147,35 @@ def configure_session(connection: PoolProxiedConnection, session: Session | None
 
 
 def configuration(backend_pid: object, session: Session) -> str:
-    """Return the statement that configures the session, if the server knows it by this number."""
+    """Return the statement that configures the session, provided that its backend has this process id."""
     return _CONFIGURE_SESSION.format(pid=backend_pid, milliseconds=session.milliseconds)
 
 
 def transaction_settings(session: Session | None, *, lasting: bool) -> str:
-    """Return the statements that begin each transaction. They overrule the defaults of the server."""
+    """Return the statements that start each transaction. They override the server's defaults."""
     settings = []
     if session is None or not session.is_configured:
         settings.append(_FOR_A_TRANSACTION.format(milliseconds=(session or Session()).milliseconds))
     return "".join(f"{setting}; " for setting in (settings if lasting else [*settings, _UNFLUSHED]))
 
 
-# Seconds between two checks of the deadlines.
+# Seconds between deadline checks.
 
 
 _CHECK_EVERY = 0.5
 
-# Seconds by which the driver waits longer than the server may work on a statement, which can then say why it ended.
+# Seconds to wait beyond the statement timeout, so that the server can report the timeout itself.
 _MARGIN = 0.2
 
-# The thread ends after so many checks without a lent connection.
+# The thread exits after this many checks with no connection checked out.
 _IDLE_CHECKS = 2
 
 
 class AnswerTimeout:
-    """Shuts down connections that get no answer for `seconds`. Safe to use from several threads.
+    """Shuts down connections that get no response for `seconds`. Thread-safe.
 
-    PostgreSQL's client library waits for an answer without limit, even if the server's system only keeps the connection
-    alive. After the shutdown, the waiting thread gets an error for a lost connection.
+    libpq waits indefinitely for a response, as long as the server's operating system keeps the connection alive. After
+    the shutdown, the waiting thread gets a lost-connection error.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -191,7 +190,7 @@ class AnswerTimeout:
         loan = self._begin(raw.fileno(), None if session is None else session.answer_within)
         try:
             yield
-        except Exception as error:  # the class is the Python driver's own
+        except Exception as error:  # a DBAPI error
             if loan not in self._lent and not (session is not None and session.is_configured):
                 (driver_error(error) or error).add_note(POOL_EXHAUSTED)
             raise
@@ -209,7 +208,7 @@ class AnswerTimeout:
         return loan
 
     def renew(self, descriptor: int) -> None:
-        """Start the timeout again, because the server has answered."""
+        """Restart the timeout, because the server has responded."""
         with self._lock:
             for loan, (_, lent, seconds) in self._lent.items():
                 if lent == descriptor:

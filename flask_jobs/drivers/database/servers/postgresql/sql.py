@@ -1,21 +1,21 @@
-"""The statements that PostgreSQL runs in one round trip: store jobs; acknowledge jobs and pop the next ones.
+"""PostgreSQL statements that push jobs, or acknowledge jobs and pop the next ones, in one round trip.
 
-After an expired lease, and with releases, failures, chains and batches, `pop.py` and `settle.py` do the same in
-several statements: change both.
+For expired leases, releases, failures, chains and batches, `pop.py` and `settle.py` do the same work in several
+statements. Keep both in sync.
 
-Each changes rows in its common table expressions and takes rows as JSON, so that one text serves any number of rows.
-`{now}` stands for the present time. `tests/snapshots/postgresql.sql` shows each statement whole, with its arguments.
+Each statement changes rows in CTEs and takes its rows as JSON, so that one text serves any number of rows. `{now}`
+stands for the current time. `tests/snapshots/postgresql.sql` shows each statement in full, with its arguments.
 
-Plans must not depend on statistics. So rows are named by an array, which the planner always expects to be short; `IS
+Plans must not depend on statistics. So rows are selected by an array, which the planner always expects to be short; `IS
 TRUE` hides a comparison from other indexes; and `OFFSET 0` keeps a subquery from becoming a join that reads a whole
 table.
 """
 
 from __future__ import annotations
 
-# A used id is found by the lookups, and a job that is stored under the id meanwhile meets the unique index. The table
-# of jobs is looked up as well: a job may end while this statement waits for the index, and the statement does not see
-# that end. In a serializable transaction of the app this lookup would conflict with every other push.
+# The lookups find used ids, and the unique index catches a job stored concurrently under the same id. The jobs table is
+# checked as well: a job may end while this statement waits on the index, and the statement would not see that. In a
+# serializable app transaction this lookup would conflict with every other push, so it is skipped there.
 _IS_UNUSED = """
     WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until > {now} OFFSET 0)
         AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
@@ -48,14 +48,14 @@ stored AS (
 SELECT g.id FROM given g WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id)"""
 
 STORE = _STORE.replace("{where}", _IS_UNUSED)
-"""Stores new jobs, and returns the ids of those that it left out because their id is used or their unique key is held.
+"""Stores new jobs, and returns the ids of those skipped because their id is used or their unique key is held.
 
-`within` says that this happens in a transaction of the app, which may have any isolation level. `(SELECT {now})`
-is computed once instead of for each row.
+`within` is true in an app transaction, which may have any isolation level. `(SELECT {now})` is computed once instead of
+per row.
 """
 
 STORE_ALL_NEW = _STORE.replace("{where}", "")
-"""Does the same as `STORE` for newly generated ids in the app's transaction. It searches no table."""
+"""Like `STORE`, for newly generated ids in the app's transaction. It searches no table."""
 
 CONFLICT_TARGETS = {False: "(id)", True: ""}
 """The `{target}` of the `STORE` statements, by whether any job has a unique key.
@@ -65,7 +65,7 @@ caller must find the reason for every skipped row.
 """
 
 ZERO_COUNTS = frozenset({"id", "name", "body", "retry_amount", "key_amount"})
-"""The columns whose 0 or empty text must be sent to `STORE`. It takes these values for all other missing columns."""
+"""The columns whose 0 or empty string must be sent to `STORE`. For all others, it is the default."""
 
 STORE_ONE = """
 INSERT INTO flask_jobs AS j (
@@ -102,15 +102,15 @@ FREE_KEYS = """
 UPDATE flask_jobs SET unique_key = NULL, key_until = NULL
 WHERE unique_key = ANY (ARRAY (SELECT json_array_elements_text(%(keys)s::json))) AND unique_key IS NOT NULL
     AND key_until <= {now}"""
-"""Frees these unique keys if their time is over, before other jobs take them."""
+"""Releases these unique keys if they have expired, so that other jobs can acquire them."""
 
 QUEUE_FOR_KEYS = """
 SELECT pg_advisory_xact_lock(710251473, s.stripe::int)
 FROM (SELECT value AS stripe FROM json_array_elements_text(%(stripes)s::json) OFFSET 0) AS s"""
-"""Waits for other transactions that are about to take several unique keys.
+"""Waits for other transactions that are about to acquire several unique keys.
 
-Each key belongs to one of a few lock numbers, because the server has room for few locks. All transactions take them in
-order. The first number of the lock is the driver's own.
+Each key maps to one of a few lock stripes, because the server's lock table is small. All transactions lock them in
+order. The lock's first number is this driver's namespace.
 """
 
 WRITE_RECORD = """
@@ -127,7 +127,7 @@ index, and serializable transactions that write other records on that page would
 gone, the statement inserts a placeholder with the old stamp, which the caller must delete.
 """
 
-# Ends the live reservations among `acks`, and notes how. The rows are sorted, because renewals lock them in that order.
+# Deletes the live reservations in `acks` and records their settlements. Sorted, because renewals lock in that order.
 _ACKNOWLEDGE = """
 done AS MATERIALIZED (
     SELECT number::bigint AS row_seq, holder
@@ -154,7 +154,7 @@ SELECT count(*), (SELECT set_config('synchronous_commit', 'off', true)) FROM not
 ACK_EACH = f"""
 WITH {_ACKNOWLEDGE}
 SELECT settlement FROM gone"""
-"""Does the same as `ACK`, but returns the settlement of each live reservation, and leaves the commit as it is."""
+"""Like `ACK`, but returns the settlement of each live reservation, and does not disable the disk flush."""
 
 # Counts the acknowledgements that an earlier statement has applied.
 _COUNT_APPLIED = """
@@ -181,8 +181,8 @@ expired AS MATERIALIZED (
     ) AS is_so
 )"""
 
-# Steps through the index from one queue to the next, for each state. It finds all queues with reserved jobs, but gives
-# up on the other states after 32 queues; `_HAS_JOBS` then looks up each queue.
+# A loose index scan over the queues of each state. It finds all queues with reserved jobs, but gives up on the other
+# states after 32 queues; `_HAS_JOBS` then looks up each queue.
 _OCCUPIED = """
 named AS (
     SELECT * FROM unnest(string_to_array(%(queue_names)s::text, ',')) WITH ORDINALITY AS a(queue, place)
@@ -207,7 +207,7 @@ _HAS_JOBS = """(
     )
 )"""
 
-# Does the same as `_ASK`, without the empty queues. The server computes `asked` only as far as it is read.
+# Like `_ASK`, but skips empty queues. The server evaluates `asked` only as far as it is read.
 _ASK_MANY = f"""{_OCCUPIED},
 asked AS MATERIALIZED (
     SELECT a.queue, strpos(%(due_first)s::text, ',' || a.queue || ',') > 0 AS due_first, a.place
@@ -233,10 +233,9 @@ WHERE a.place = 1 OR a.queue IN (SELECT queue FROM flask_jobs_paused WHERE queue
 ORDER BY a.place"""
 """Returns the arguments of `pop.queue_state` for the first queue, and for each one that has jobs or is paused."""
 
-# Finds the next jobs of the queues. Each queue has ranges of the index in the order in which a pop takes jobs, and a
-# range is only read as far as needed, so that no unneeded row is locked. If the very next job has to go alone (see
-# `Room`), only that one is read. If a lease has expired, nothing is found: that is rare, and needs a transaction of
-# several statements before the pop.
+# Finds the queues' next jobs. Each queue has index ranges in pop order, and a range is only read as far as needed, so
+# that no unneeded row is locked. If the very next job must be popped alone (see `Room`), only that one is read. If a
+# lease has expired, nothing is found: that is rare, and needs a multi-statement transaction before the pop.
 _FIND = """
 ranges AS MATERIALIZED (
     SELECT a.*, r.* FROM asked a CROSS JOIN LATERAL (VALUES
@@ -308,13 +307,13 @@ FROM (VALUES (1)) AS one(line) LEFT JOIN taken t ON true ORDER BY t.nth"""
 
 
 def build_exchange(*, tied: bool = False, many_queues: bool = False, one_job: bool = False) -> str:
-    """Return the statement that does the same as `ACK`, and then pops jobs.
+    """Return the statement that acknowledges jobs like `ACK`, and then pops.
 
-    Each row has the time, whether an expired lease has prevented the pop, how many reservations were live, and a popped
-    job after its position, if there is one.
+    Each row has the time, whether an expired lease prevented the pop, how many reservations were live, and the position
+    and columns of a popped job, if any.
 
     With `tied`, `ACK_EACH` must precede it in the same transaction, and the commit waits for the disk. With `one_job`
-    it pops at most one job, which the server plans and runs in less time.
+    it pops at most one job, which is faster to plan and run.
     """
     parts = (
         _COUNT_APPLIED if tied else _ACKNOWLEDGE,

@@ -1,4 +1,4 @@
-"""Takes free locks and charges rate limits that have room, each in one round trip to PostgreSQL.
+"""Fast paths for PostgreSQL: acquire a free lock, or charge rate limits that have capacity, in one round trip.
 
 Anything else falls back to the transactions of `locks.py` and `rate_limits.py`. Both paths lock and write the same
 rows, so they exclude each other. As in those transactions, the commit does not wait for the disk.
@@ -17,7 +17,7 @@ from ...store import DatabaseStore
 from ..errors import retry_on_conflict
 from .dialect import text_statement
 
-# Inserts the lowest place that has no row. The primary key decides between concurrent inserts.
+# Inserts the lowest slot that has no row. The primary key decides between concurrent inserts.
 _TAKE_UNUSED = """
 WITH used AS MATERIALIZED (SELECT place, holder FROM flask_jobs_locks WHERE key = %(lock_key)s::text)
 INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
@@ -85,7 +85,7 @@ SELECT g.key, g.number, u.* FROM set_config('synchronous_commit', 'off', true) A
 
 
 class PostgresqlLocks(Locks):
-    """Takes an unused place and releases a place in one statement each."""
+    """Acquires an unused slot, or releases a slot, in a single statement."""
 
     def __init__(self, database: DatabaseBase, *, retry_after: float) -> None:
         super().__init__(database, retry_after=retry_after)
@@ -93,13 +93,13 @@ class PostgresqlLocks(Locks):
         self._release = text_statement(_RELEASE, local_clock=database.compile.local_clock)
 
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        """Take one of the key's places, or return the holder whose place ends first."""
+        """Acquire one of the key's slots, or return the holder whose slot expires first."""
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
         return Held() if self._insert(row) else super().acquire(key, holder, places, seconds)
 
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
-        """Release the holder's place. Return False if the holder has none."""
+        """Release the holder's slot. Return False if it holds none."""
         return bool(self._database.run_alone(self._release, {"lock_key": key, "lock_holder": holder_id}, lasting=True))
 
     @retry_on_conflict
@@ -108,7 +108,7 @@ class PostgresqlLocks(Locks):
 
 
 class PostgresqlStore(DatabaseStore):
-    """Grants a start in one round trip if all quotas have room and no later turn is booked."""
+    """Grants a start in one round trip if all quotas have capacity and no later turn is booked."""
 
     locks_class = PostgresqlLocks
 

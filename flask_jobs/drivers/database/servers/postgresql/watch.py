@@ -1,4 +1,4 @@
-"""Waits for jobs on PostgreSQL: listens for notifications, and looks at the queues from time to time."""
+"""Waits for jobs on PostgreSQL by listening for notifications, with periodic polling as a fallback."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ from ..connection_cache import ConnectionOrigin
 
 logger = logging.getLogger(__name__)
 
-# Seconds between two looks without a connection.
+# Seconds between polls without a listening connection.
 _RESTING = 0.05
 
-# Seconds between two looks beside the notifications, which may get lost or be held back by a proxy.
+# Seconds between polls while listening, because notifications may be lost or held back by a proxy.
 _LOOKING = 0.25
 
-# A job that is stored just after a notification sends no other one. This must be more than `notifier.AWAKE`.
+# A job stored right after a notification does not trigger another. This must be more than `notifier.AWAKE`.
 _AGAIN = 0.005
 
-# Seconds until the next try after the server has refused a connection.
+# Seconds before reconnecting after a failed connection attempt.
 _AWAY = 2.0
 
 
 class NotificationWatch:
-    """Listens on its own connection, and opens a new one after a loss."""
+    """Listens on a dedicated connection, and reconnects if it is lost."""
 
     def __init__(self, engine: sa.Engine, channel: str) -> None:
         self._channel = channel
@@ -50,11 +50,11 @@ class NotificationWatch:
         self._try_at = 0.0
 
     def is_current(self) -> bool:
-        """Always true, because a lost connection is opened again."""
+        """Always true, because a lost connection is reopened."""
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return a number that grows with notifications for these queues, after a loss, and with time."""
+        """Return a number that increases on notifications for these queues, on connection loss, and over time."""
         with self._lock:
             self._listen()
             self._read_notifications()
