@@ -48,19 +48,19 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
     """Create a `driver_class` instance for a connection with ``"driver": "database"``."""
     where = f"JOBS_CONNECTIONS[{settings.name!r}]"
     flags = {key: _flag(settings, where, key, default) for key, default in _FLAGS.items()}
-    url, given = settings.options.get("url"), settings.options.get("engine")
-    places = [key for key in ("url", "engine", "bind") if settings.options.get(key) is not None]
-    if len(places) > 1:
-        raise ConfigurationError(f"{where} has {' and '.join(places)}: give one of them.")
-    if given is not None and not isinstance(given, sa.Engine):
-        raise ConfigurationError(f"{where}['engine'] must be a SQLAlchemy Engine, not {type(given).__name__}.")
-    app_engine = surroundings.app_engine() if url is None and given is None else given
+    url, user_engine = settings.options.get("url"), settings.options.get("engine")
+    sources = [key for key in ("url", "engine", "bind") if settings.options.get(key) is not None]
+    if len(sources) > 1:
+        raise ConfigurationError(f"{where} has {' and '.join(sources)}: give one of them.")
+    if user_engine is not None and not isinstance(user_engine, sa.Engine):
+        raise ConfigurationError(f"{where}['engine'] must be a SQLAlchemy Engine, not {type(user_engine).__name__}.")
+    app_engine = surroundings.app_engine() if url is None and user_engine is None else user_engine
     direct_url = _direct_url(settings, app_engine, where)
     if direct_url is not None and app_engine is not None:
         context, answer_within = surroundings.context, surroundings.answer_within
         engine = engine_beside(app_engine, context=context, answer_within=answer_within, direct_url=direct_url)
-    elif given is not None and _can_keep_jobs(given) and surroundings.answer_within is None:
-        engine = given
+    elif user_engine is not None and _is_supported(user_engine) and surroundings.answer_within is None:
+        engine = user_engine
     else:
         engine = _own_engine(url, app_engine, surroundings, where, durable=flags["durable"])
     driver = driver_class(
@@ -83,9 +83,9 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
 
 
 def _direct_url(settings: ConnectionSettings, app_engine: sa.Engine | None, where: str) -> sa.URL | None:
-    if not (given := settings.options.get("direct_url")):
+    if not (value := settings.options.get("direct_url")):
         return None
-    url = _parse_url(given, f"{where}['direct_url']")
+    url = _parse_url(value, f"{where}['direct_url']")
     if app_engine is None or {url.get_backend_name(), app_engine.dialect.name} != {"postgresql"}:
         raise ConfigurationError(
             f"{where}['direct_url'] must be a PostgreSQL URL, for a connection that stores jobs in the app's "
@@ -94,7 +94,7 @@ def _direct_url(settings: ConnectionSettings, app_engine: sa.Engine | None, wher
     return url
 
 
-def _can_keep_jobs(engine: sa.Engine) -> bool:
+def _is_supported(engine: sa.Engine) -> bool:
     """Whether the driver can use this engine for its own transactions, not just to push within the app's."""
     return engine.dialect.name == "sqlite" or engine.dialect.driver in SUPPORTED_DRIVERS
 
@@ -107,7 +107,7 @@ def _own_engine(
         return engine_beside(app_engine, durable=durable, context=surroundings.context, answer_within=answer_within)
     if url is None:
         folder = surroundings.instance_path
-        _make(folder)
+        _create_folder(folder)
         url = sa.URL.create("sqlite", database=str(folder / FILE))
         return open_engine(url, durable=durable, answer_within=answer_within)
     try:
@@ -116,24 +116,24 @@ def _own_engine(
         raise ConfigurationError(f"{where}['url'] {_INVALID_URL}") from None
 
 
-def _parse_url(given: object, where: str) -> sa.URL:
-    if not isinstance(given, str | sa.URL):
-        raise ConfigurationError(f"{where} must be a database URL, not {type(given).__name__}.")
+def _parse_url(value: object, where: str) -> sa.URL:
+    if not isinstance(value, str | sa.URL):
+        raise ConfigurationError(f"{where} must be a database URL, not {type(value).__name__}.")
     try:
-        url = sa.make_url(given)
+        url = sa.make_url(value)
     except ArgumentError:
         raise ConfigurationError(f"{where} {_INVALID_URL}") from None
     except ValueError:  # its message quotes the port, which may be part of a password
         url = None
     # SQLAlchemy ends a password at the first "@". The rest would appear in errors as the host or the database.
     if url is None or (
-        url.password is not None and re.match(r".*?://[^:]*:[^@]*@([^/?]*@|[^=]*@[^?]*[:/])", str(given))
+        url.password is not None and re.match(r".*?://[^:]*:[^@]*@([^/?]*@|[^=]*@[^?]*[:/])", str(value))
     ):
         raise ConfigurationError(f"{where} has an invalid host or port: check both, and {ENCODE_PASSWORD}.")
     return url.set(drivername=re.sub(r"^postgres\b", "postgresql", url.drivername))
 
 
-def _make(folder: Path) -> None:
+def _create_folder(folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:

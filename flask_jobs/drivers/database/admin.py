@@ -30,19 +30,19 @@ _ROW = jobs.c.seq == parameter("row_seq", sa.BigInteger)
 
 
 # Number of ready jobs inspected to find the oldest.
-_LOOKED_AT = 20
+_OLDEST_SAMPLE_SIZE = 20
 
 # Each queue adds a SELECT to the union, and SQLite allows at most 500.
-_MOST_GIVEN = 256
+_QUEUE_CHUNK_SIZE = 256
 
 # Pad in small steps, because a queue repeated as padding costs as much as a real one.
-_STEP = 8
+_PADDING_STEP = 8
 
 # Below this many jobs, it is faster to find a queue's jobs by queue than to scan by id.
-_FEW = 1_000
+_SMALL_QUEUE_SIZE = 1_000
 
 
-class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable, Clearable, Pausable):
+class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable, Clearable, Pausable):
     """Each operation is a single transaction of bounded size."""
 
     ended_jobs: EndedJobs
@@ -52,7 +52,7 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
         """Count the queue's jobs by state."""
         queue_name(queue)
         with self.reading() as transaction:
-            return Sizes(*transaction.rows(self._operator_statements.sizes, {"queue": queue})[0])
+            return Sizes(*transaction.rows(self._queue_statements.sizes, {"queue": queue})[0])
 
     def levels(self, queue: str, *, upto: int) -> Levels:
         """Count the queue's jobs up to `upto` and find the oldest due one, using only the pop index."""
@@ -62,29 +62,29 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
         """Like `levels` for several queues, in as few round trips as possible."""
         names = [*map(queue_name, queues)]
         if len(names) > 1:
-            portions = [names[start : start + _MOST_GIVEN] for start in range(0, len(names), _MOST_GIVEN)]
-            given = [padded("queue", portion, step=_STEP) for portion in portions]
-            steps = [(self._operator_statements.levels_of(len(each)), {**each, "limit": upto}) for each in given]
+            chunks = [names[start : start + _QUEUE_CHUNK_SIZE] for start in range(0, len(names), _QUEUE_CHUNK_SIZE)]
+            param_sets = [padded("queue", chunk, step=_PADDING_STEP) for chunk in chunks]
+            steps = [(self._queue_statements.levels_of(len(each)), {**each, "limit": upto}) for each in param_sets]
         else:
-            steps = [(self._operator_statements.levels, {"queue": name, "limit": upto}) for name in names]
+            steps = [(self._queue_statements.levels, {"queue": name, "limit": upto}) for name in names]
         return {name: _levels(*found) for rows in self.read_each(steps) for name, *found in rows}
 
     def ended_at(self, job_id: str) -> float | None:
         """Return when the job with this id ended, or None."""
         with self.reading() as transaction:
-            (ended_at,) = transaction.rows(self._operator_statements.ended_at, {"job_id": job_id})[0]
+            (ended_at,) = transaction.rows(self._queue_statements.ended_at, {"job_id": job_id})[0]
             return None if ended_at is None else float(ended_at)
 
     def was_cancelled(self, job_id: str) -> bool:
         """Whether the id is remembered as belonging to a cancelled or cleared job."""
-        return bool(self.read_alone(self._operator_statements.was_cancelled, {"job_id": job_id}))
+        return bool(self.read_alone(self._queue_statements.was_cancelled, {"job_id": job_id}))
 
     def queues(self) -> list[str]:
         """Return the sorted names of all queues that have jobs or are paused, skipping invalid names."""
         with self.reading() as transaction:
             if self.dialect.refresh_statistics is not None:
                 transaction.rows(self.dialect.refresh_statistics, {})
-            names = {name for _, name in transaction.rows(self._operator_statements.queues, {})}
+            names = {name for _, name in transaction.rows(self._queue_statements.queues, {})}
             return sorted(filter(is_queue_name, names))
 
     def jobs(
@@ -93,7 +93,9 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
         """Return a page of the queue's jobs by id. `after` is the last id of the previous page."""
         queue_name(queue)
         with self.reading() as transaction:
-            _, now, *found = transaction.rows(self._operator_statements.levels, {"queue": queue, "limit": _FEW})[0]
+            _, now, *found = transaction.rows(
+                self._queue_statements.levels, {"queue": queue, "limit": _SMALL_QUEUE_SIZE}
+            )[0]
             sizes = Sizes(*found[:-3])
             count = {
                 None: sizes.ready + sizes.delayed + sizes.reserved + sizes.waiting,
@@ -103,13 +105,13 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
                 State.WAITING: sizes.waiting,
             }[state]
             page = {"queue": queue, "after": after or "", "limit": limit, "now": now}
-            rows = transaction.rows(self._operator_statements.pages[state, count < _FEW], page)
+            rows = transaction.rows(self._queue_statements.pages[state, count < _SMALL_QUEUE_SIZE], page)
             return [job_row(row).stored_job(now) for row in rows]
 
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
         """Return a page of the jobs of all queues by id."""
         with self.reading() as transaction:
-            rows = transaction.rows(self._operator_statements.all_jobs, {"after": after or "", "limit": limit})
+            rows = transaction.rows(self._queue_statements.all_jobs, {"after": after or "", "limit": limit})
             return [job_row(row).stored_job(now) for now, *row in rows]
 
     def find(self, job_id: str) -> StoredJob | None:
@@ -117,7 +119,7 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
         if not self.has_tables():
             return None
         with self.reading() as transaction:
-            rows = transaction.rows(self._operator_statements.find, {"job_id": job_id})
+            rows = transaction.rows(self._queue_statements.find, {"job_id": job_id})
             if not rows:
                 return None
             job = job_row(rows[0]).stored_job(self.present(transaction))
@@ -131,25 +133,25 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
 
     def remove_waiting(self, transaction: Transaction, job_ids: Sequence[str]) -> list[bool]:
         """Delete waiting jobs within a transaction, and return for each whether it existed."""
-        gone: dict[str, Sequence[Any]] = {}
+        deleted: dict[str, Sequence[Any]] = {}
         # Sorted, because two transactions that remove the same jobs in different orders would deadlock.
         for job_id in sorted(set(job_ids)):
             row = {"job_id": job_id, "settlement": None}
-            found = transaction.rows(self._operator_statements.cancellable, row)
-            if found and transaction.run(self._operator_statements.note_cancelled, row):
+            found = transaction.rows(self._queue_statements.cancellable, row)
+            if found and transaction.run(self._queue_statements.note_cancelled, row):
                 self.bookings.release(transaction, job_id)
-                transaction.run(self._operator_statements.cancel, row)
-                gone[job_id] = found[0]
-        self.workflows.handle_ends(transaction, ends_of_removed([tuple(row) for row in gone.values()]))
-        return [job_id in gone for job_id in job_ids]
+                transaction.run(self._queue_statements.cancel, row)
+                deleted[job_id] = found[0]
+        self.workflows.handle_ends(transaction, ends_of_removed([tuple(row) for row in deleted.values()]))
+        return [job_id in deleted for job_id in job_ids]
 
     @retry_on_conflict
     def promote(self, job_id: str) -> bool:
         """Make a delayed job due now, and return whether it was delayed."""
         with self.writing() as transaction:
-            queues = transaction.rows(self._operator_statements.delayed, {"job_id": job_id})
+            queues = transaction.rows(self._queue_statements.delayed, {"job_id": job_id})
             if queues:
-                transaction.run(self._operator_statements.promote, {"job_id": job_id})
+                transaction.run(self._queue_statements.promote, {"job_id": job_id})
                 self.notifier.wake_after_commit(transaction, [str(queue) for (queue,) in queues])
             return bool(queues)
 
@@ -158,18 +160,18 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
         """Remove up to `limit` waiting jobs, and return how many."""
         queue_name(queue)
         with self.writing() as transaction:
-            portion = {"queue": queue, "limit": min(limit, PORTION)}
+            chunk = {"queue": queue, "limit": min(limit, PORTION)}
             # Delete jobs waiting in partitions first, so that none is promoted in place of a deleted job.
-            found = transaction.rows(self._operator_statements.waiting, portion)
-            found = found or transaction.rows(self._operator_statements.clearable, portion)
-            found = found or transaction.rows(self._operator_statements.abandoned, portion)
+            found = transaction.rows(self._queue_statements.waiting, chunk)
+            found = found or transaction.rows(self._queue_statements.clearable, chunk)
+            found = found or transaction.rows(self._queue_statements.abandoned, chunk)
             if not found:
                 return 0
             rows = [{"row_seq": seq, "settlement": None} for seq, *_ in found]
-            transaction.run_many(self._operator_statements.note_cleared, rows)
+            transaction.run_many(self._queue_statements.note_cleared, rows)
             self.bookings.release(transaction, *[job_id for _, job_id, *_ in found])
             self.ended_jobs.prune(transaction, len(rows))
-            cleared = transaction.run_many(self._operator_statements.remove, rows)
+            cleared = transaction.run_many(self._queue_statements.remove, rows)
             self.workflows.handle_ends(transaction, ends_of_removed([row[1:] for row in found]))
             return cleared
 
@@ -177,38 +179,38 @@ class Operators(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable
     def pause(self, queue: str, *, seconds: float | None = None) -> None:
         """Pause the queue for `seconds`, or until `resume`."""
         queue_name(queue)
-        lasting = None if seconds is None else validation.seconds(seconds, what="seconds")
+        duration = None if seconds is None else validation.seconds(seconds, what="seconds")
         with self.writing() as transaction:
-            transaction.run(self._operator_statements.resume, {"queue": queue})
-            transaction.run(self._operator_statements.pause, {"queue": queue, "seconds": lasting})
+            transaction.run(self._queue_statements.resume, {"queue": queue})
+            transaction.run(self._queue_statements.pause, {"queue": queue, "seconds": duration})
 
     @retry_on_conflict
     def resume(self, queue: str) -> bool:
         """Resume the queue. Return whether it was paused."""
         queue_name(queue)
         with self.writing() as transaction:
-            was_paused = bool(transaction.rows(self._operator_statements.is_paused, {"queue": queue}))
-            transaction.run(self._operator_statements.resume, {"queue": queue})
+            was_paused = bool(transaction.rows(self._queue_statements.is_paused, {"queue": queue}))
+            transaction.run(self._queue_statements.resume, {"queue": queue})
             self.notifier.wake_after_commit(transaction, [queue])
             return was_paused
 
     def paused(self) -> Mapping[str, float | None]:
         """Map each paused queue to the time its pause expires, or None."""
         with self.reading() as transaction:
-            return dict(transaction.rows(self._operator_statements.paused, {}))
+            return dict(transaction.rows(self._queue_statements.paused, {}))
 
     @cached_property
-    def _operator_statements(self) -> _OperatorStatements:
+    def _queue_statements(self) -> _OperatorStatements:
         return _OperatorStatements(self.compile, self.ended_jobs)
 
 
 class _OperatorStatements:
     def __init__(self, compile_: Compiler, ended_jobs: EndedJobs) -> None:
         for_update = compile_.dialect.for_update
-        is_in_force = sa.or_(paused.c.until.is_(None), paused.c.until > compile_.now)
+        is_active = sa.or_(paused.c.until.is_(None), paused.c.until > compile_.now)
         ties = (jobs.c.id, jobs.c.ties, jobs.c.retried_from)
-        is_over = jobs.c.at <= compile_.now
-        is_waiting = (jobs.c.id == _ID, sa.or_(jobs.c.state != constant(RESERVED), is_over))
+        is_due = jobs.c.at <= compile_.now
+        is_waiting = (jobs.c.id == _ID, sa.or_(jobs.c.state != constant(RESERVED), is_due))
         self.cancellable = compile_(for_update(sa.select(*ties).where(*is_waiting)))
         of_queue = sa.select(jobs.c.seq, *ties).where(_OF_QUEUE)
         is_in_queue = jobs.c.state.in_([constant(READY), constant(DELAYED)])
@@ -218,18 +220,18 @@ class _OperatorStatements:
         self.ended_at = compile_(sa.select(sa.func.max(ended.c.at)).where(*of_job))
         is_cancelled = (ended.c.id == _ID, ended.c.settlement.is_(None), ended.c.until > compile_.now)
         self.was_cancelled = compile_(sa.select(constant(1)).where(*is_cancelled))
-        self.levels = compile_(_measured(compile_, _QUEUE))
-        self.levels_of = cache(lambda amount: compile_(_measured_each(compile_, amount)))
+        self.levels = compile_(_select_levels(compile_, _QUEUE))
+        self.levels_of = cache(lambda size: compile_(_select_levels_of(compile_, size)))
         used = [_walk()] if compile_.dialect.knows_subquery_bounds else _distinct_queues()
         self.queues = compile_(
-            sa.union(*used, sa.select(constant(READY), paused.c.queue).where(paused.c.queue > _NO_NAME, is_in_force))
+            sa.union(*used, sa.select(constant(READY), paused.c.queue).where(paused.c.queue > _NO_NAME, is_active))
         )
         by_id = compile_.dialect.by_index(sa.select(compile_.now, *JOB_COLUMNS), jobs, "uq_flask_jobs_id")
         self.all_jobs = compile_(limited(by_id.where(jobs.c.id > _AFTER).order_by(jobs.c.id)))
         self.pages = {
-            (state, are_few): compile_(_page(state, are_few=are_few))
+            (state, is_small): compile_(_page(state, is_small=is_small))
             for state in (None, *State)
-            for are_few in (True, False)
+            for is_small in (True, False)
         }
         self.find = compile_(sa.select(*JOB_COLUMNS).where(jobs.c.id == _ID))
         self.note_cancelled = ended_jobs.insert_end(*is_waiting)
@@ -239,12 +241,12 @@ class _OperatorStatements:
         self.promote = compile_(sa.update(jobs).where(*is_delayed).values(at=compile_.now))
         self.waiting = compile_(for_update(limited(of_queue.where(jobs.c.state == constant(WAITING)))))
         self.clearable = compile_(for_update(limited(of_queue.where(is_in_queue))))
-        has_expired = (_OF_QUEUE, jobs.c.state == constant(RESERVED), is_over)
+        has_expired = (_OF_QUEUE, jobs.c.state == constant(RESERVED), is_due)
         self.abandoned = compile_(for_update(limited(sa.select(jobs.c.seq, *ties).where(*has_expired))))
         self.note_cleared = ended_jobs.insert_end(_ROW)
         self.remove = compile_(sa.delete(jobs).where(_ROW))
-        self.paused = compile_(sa.select(paused.c.queue, paused.c.until).where(is_in_force))
-        self.is_paused = compile_(sa.select(paused.c.queue).where(paused.c.queue == _QUEUE, is_in_force))
+        self.paused = compile_(sa.select(paused.c.queue, paused.c.until).where(is_active))
+        self.is_paused = compile_(sa.select(paused.c.queue).where(paused.c.queue == _QUEUE, is_active))
         self.resume = compile_(sa.delete(paused).where(paused.c.queue == _QUEUE))
         until = compile_.now + parameter("seconds", sa.Double)
         self.pause = compile_(
@@ -272,31 +274,31 @@ def _walk() -> sa.Select[Any]:
     walk = start.cte("walk", recursive=True)
     following = lowest(jobs.c.queue, jobs.c.state == walk.c.state, jobs.c.queue > walk.c.queue)
     # After a state's last queue, continue with the next state's first.
-    is_over = walk.c.queue.is_(None)
+    is_due = walk.c.queue.is_(None)
     step = sa.select(
-        sa.case((is_over, walk.c.state + constant(1)), else_=walk.c.state),
+        sa.case((is_due, walk.c.state + constant(1)), else_=walk.c.state),
         # NULLIF gives PostgreSQL the type text. With a CAST, SQLite would find a name stored as a BLOB again forever.
-        sa.case((is_over, _NO_NAME), else_=sa.func.nullif(following, _NO_NAME)),
+        sa.case((is_due, _NO_NAME), else_=sa.func.nullif(following, _NO_NAME)),
     ).where(sa.or_(walk.c.state < constant(WAITING), walk.c.queue.is_not(None)))
     walk = walk.union_all(step)
     return sa.select(walk.c.state, walk.c.queue).where(walk.c.queue > _NO_NAME)
 
 
-def _measured_each(compile_: Compiler, amount: int) -> sa.Select[Any] | sa.CompoundSelect[Any]:
+def _select_levels_of(compile_: Compiler, size: int) -> sa.Select[Any] | sa.CompoundSelect[Any]:
     """Select what `_levels` needs for each of several queues."""
-    names = placeholders("queue", amount, sa.String)
+    names = placeholders("queue", size, sa.String)
     if not compile_.dialect.knows_subquery_bounds:
-        return sa.union_all(*(_measured(compile_, name) for name in names))
-    return _measured(compile_, sa.union(*(sa.select(name.label("queue")) for name in names)).cte("given").c.queue)
+        return sa.union_all(*(_select_levels(compile_, name) for name in names))
+    return _select_levels(compile_, sa.union(*(sa.select(name.label("queue")) for name in names)).cte("given").c.queue)
 
 
-def _measured(compile_: Compiler, queue: sa.ColumnElement[str]) -> sa.Select[Any]:
+def _select_levels(compile_: Compiler, queue: sa.ColumnElement[str]) -> sa.Select[Any]:
     """Select what `_levels` needs. `queue` is a parameter or a table column."""
     return sa.select(queue, compile_.now, *_sizes(compile_, queue, is_bounded=True), *_due_since(compile_, queue))
 
 
 def _levels(now: float, *found: Any) -> Levels:
-    sizes, since = found[:-3], [instant for instant in found[-3:] if instant is not None]
+    sizes, since = found[:-3], [timestamp for timestamp in found[-3:] if timestamp is not None]
     return Levels(Sizes(*sizes), max(0.0, now - min(since, default=now)))
 
 
@@ -307,30 +309,32 @@ def _sizes(
 
     def count(*of: sa.ColumnElement[bool]) -> sa.ScalarSelect[Any]:
         if is_bounded:
-            first = limited(_of(queue, jobs.c.seq).where(*of)).subquery()
+            first = limited(_select_in_queue(queue, jobs.c.seq).where(*of)).subquery()
             return sa.select(sa.func.count()).select_from(first).scalar_subquery()
         return sa.select(sa.func.count()).select_from(jobs).where(_OF_QUEUE, *of).scalar_subquery()
 
     is_delayed, is_reserved = (jobs.c.state == constant(state) for state in (DELAYED, RESERVED))
-    is_over = jobs.c.at <= compile_.now
+    is_due = jobs.c.at <= compile_.now
     return [
-        count(jobs.c.state == constant(READY)) + count(is_delayed, is_over) + count(is_reserved, is_over),
+        count(jobs.c.state == constant(READY)) + count(is_delayed, is_due) + count(is_reserved, is_due),
         count(is_delayed, jobs.c.at > compile_.now),
         count(is_reserved, jobs.c.at > compile_.now),
         count(jobs.c.state == constant(WAITING)),
     ]
 
 
-def _of(queue: sa.ColumnElement[str], column: sa.ColumnElement[Any]) -> sa.Select[Any]:
+def _select_in_queue(queue: sa.ColumnElement[str], column: sa.ColumnElement[Any]) -> sa.Select[Any]:
     """Select a column of a queue's jobs. `queue` may be a column of the outer query."""
     return sa.select(column).where(jobs.c.queue == queue).correlate_except(jobs)
 
 
 def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.ColumnElement[Any]]:
     """Return the oldest push time at the queue's head, and the earliest expired delay and lease. Each may be NULL."""
-    next_ready = _of(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
+    next_ready = _select_in_queue(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
     # Jobs at the head of the queue may be younger than those behind them.
-    first = next_ready.order_by(jobs.c.at, jobs.c.seq).limit(constant(_LOOKED_AT)).offset(constant(0)).subquery()
+    first = (
+        next_ready.order_by(jobs.c.at, jobs.c.seq).limit(constant(_OLDEST_SAMPLE_SIZE)).offset(constant(0)).subquery()
+    )
     has_ended = (jobs.c.queue == queue, jobs.c.at <= compile_.now)
     return [
         sa.select(sa.func.min(first.c.pushed_at)).scalar_subquery(),
@@ -338,18 +342,18 @@ def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.
     ]
 
 
-def _page(state: State | None, *, are_few: bool) -> sa.Select[Any]:
+def _page(state: State | None, *, is_small: bool) -> sa.Select[Any]:
     """Select a queue's jobs in id order. Small queues are found by queue and sorted; large ones scan the id index."""
-    now, is_over = parameter("now", sa.Double), jobs.c.at <= parameter("now", sa.Double)
+    now, is_due = parameter("now", sa.Double), jobs.c.at <= parameter("now", sa.Double)
     states, conditions = {
         None: ((READY, DELAYED, RESERVED, WAITING), ()),
         # `at` is at most 0 for ready jobs; otherwise it is when the delay or lease expires.
-        State.READY: ((READY, DELAYED, RESERVED), (is_over,)),
+        State.READY: ((READY, DELAYED, RESERVED), (is_due,)),
         State.DELAYED: ((DELAYED,), (jobs.c.at > now,)),
         State.RESERVED: ((RESERVED,), (jobs.c.at > now,)),
         State.WAITING: ((WAITING,), ()),
     }[state]
     # Adding 0 prevents the use of the index on `state`.
-    found = jobs.c.state if are_few else jobs.c.state + constant(0)
+    found = jobs.c.state if is_small else jobs.c.state + constant(0)
     page = sa.select(*JOB_COLUMNS).where(_OF_QUEUE, found.in_(map(constant, states)), jobs.c.id > _AFTER, *conditions)
     return limited(page.order_by(jobs.c.id))

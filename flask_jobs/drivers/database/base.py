@@ -115,7 +115,7 @@ class DatabaseBase(Driver):
                 self.dialect.configure_database(connection, wal=self._wal)
             if self.direct_url is not None:
                 self.direct_url.check()
-            self._make_tables()
+            self._ensure_tables()
             self._check_server()
             self.dialect.advance_sequences(self.engine)
         self._ready = True
@@ -131,8 +131,8 @@ class DatabaseBase(Driver):
                     self._check_version(schema.read_version(connection))
                     self.dialect.check_writable(connection, schema.jobs)
                     return []
-                if not self._tables_are_there(connection):
-                    self._require_right_to_make_tables()
+                if not self._tables_exist(connection):
+                    self._require_auto_create()
                     return []
                 self.dialect.check_server(connection)
                 # On SQLite, anything missing is created on first use.
@@ -169,7 +169,7 @@ class DatabaseBase(Driver):
             return
         with self.translating():
             self._ensure_ready()
-            self._make_tables()
+            self._ensure_tables()
         self._required.add(table.name)
 
     def require_table_within(self, connection: sa.Connection, table: sa.Table) -> None:
@@ -231,10 +231,10 @@ class DatabaseBase(Driver):
 
     def _send_notification(self, connection: PoolProxiedConnection, queues: Collection[str]) -> None:
         statement, parameters = self.notifier.notification(queues)
-        alone = SingleStatement(statement, statement.bind(parameters, clocks.now()), (), lasting=True)
+        single = SingleStatement(statement, statement.bind(parameters, clocks.now()), (), lasting=True)
         module = self.engine.dialect.loaded_dbapi
         with suppress(module.Error):  # a failed notification does not undo the preceding commit
-            self.dialect.run_without_waiting(connection, alone, module)
+            self.dialect.run_without_waiting(connection, single, module)
 
     def run_alone(
         self,
@@ -289,8 +289,8 @@ class DatabaseBase(Driver):
         before: Sequence[Statement],
     ) -> StatementResult:
         bound = statement.bind(parameters, clocks.now())
-        alone = SingleStatement(statement, bound, before, lasting=lasting)
-        return self.dialect.run_alone(connection, alone, self.engine.dialect.loaded_dbapi)
+        single = SingleStatement(statement, bound, before, lasting=lasting)
+        return self.dialect.run_alone(connection, single, self.engine.dialect.loaded_dbapi)
 
     @contextmanager
     def reading(self) -> Iterator[OwnTransaction]:
@@ -303,21 +303,21 @@ class DatabaseBase(Driver):
     def lending(self) -> Iterator[PoolProxiedConnection]:
         """Check out a connection once the tables are known to exist. A broken one is not returned to the pool."""
         self._ensure_ready()
-        connection = self._connection_cache.lend()
+        connection = self._connection_cache.check_out()
         try:
-            with self.dialect.lending(connection):
+            with self.dialect.on_checkout(connection):
                 yield connection
         except BaseException as error:
             if self._is_unusable(error, connection):
-                self._discard(connection, alone=not isinstance(error, Exception))
+                self._discard(connection, only_this=not isinstance(error, Exception))
             raise
         finally:
-            self._connection_cache.take_back(connection)
+            self._connection_cache.check_in(connection)
 
     @contextmanager
     def _connecting(self) -> Iterator[sa.Connection]:
         """Connect for reading, with the same timeouts as `lending`, but without requiring the tables."""
-        with self.engine.connect() as connection, self.dialect.lending(connection.connection):
+        with self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             yield connection
 
     @contextmanager
@@ -327,16 +327,16 @@ class DatabaseBase(Driver):
             self.dialect.check_engine(self.engine)
             if self.direct_url is not None:
                 self.direct_url.verify(connection)
-            place = self._find_schema(connection)
+            schema_name = self._find_schema(connection)
             # If the app rolls back, tables created here are dropped, so `_ready` stays false.
-            if place is None and not self._ready:
-                self._make_tables_within(connection)
-            with AppTransaction(connection, self.dialect, place) as transaction:
+            if schema_name is None and not self._ready:
+                self._ensure_tables_within(connection)
+            with AppTransaction(connection, self.dialect, schema_name) as transaction:
                 yield transaction
                 if transaction.partitions and self.dialect.has_one_writer:
                     self.partitions.advance(transaction)
 
-    def can_work_beside(self, transaction: Transaction) -> bool:
+    def can_use_own_connection(self, transaction: Transaction) -> bool:
         """Whether this is the app's transaction, and the driver can use its own connection alongside it.
 
         That keeps lookups out of the app's transaction, where they would conflict with unrelated pushes if it is
@@ -362,24 +362,24 @@ class DatabaseBase(Driver):
             self._shares_pooler = self.direct_url is None and self.dialect.is_pooled(connection.connection)
         return self._shares_pooler
 
-    def _find_schema(self, of_app: sa.Connection) -> str | None:
+    def _find_schema(self, app_side: sa.Connection) -> str | None:
         """Return the schema in which workers find the tables; None if every connection finds the same tables."""
         if self._schema is not None or not self.dialect.has_schemas:
             return self._schema
         # A `direct_url` may use a different user, and therefore a different search path.
         if self.direct_url is None and (
-            known := self.dialect.schema_within(of_app.connection, is_pooled=self.shares_pooler(of_app))
+            known := self.dialect.schema_within(app_side.connection, is_pooled=self.shares_pooler(app_side))
         ):
             self._check_version(known[1])
             self._schema = known[0]
             return self._schema
         # The app's transaction may have a different search path, and may hold the only connection in its pool.
         engine = self.engine if self._owns_engine else engine_beside(self.engine)
-        with engine.connect() as connection, self.dialect.lending(connection.connection):
+        with engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             connection.detach()  # a process that only pushes within app transactions never needs it again
             found = self.dialect.schema_of(connection, schema.schema.name)
             # Tables that do not exist yet may still be created in another schema.
-            if self._tables_are_there(connection):
+            if self._tables_exist(connection):
                 self._schema = found
         return found
 
@@ -390,7 +390,7 @@ class DatabaseBase(Driver):
         with self.translating():
             self.dialect.check_engine(self.engine)
             with self._connecting() as connection:
-                return self._tables_are_there(connection)
+                return self._tables_exist(connection)
 
     def present(self, transaction: OwnTransaction) -> float:
         """Return the server's current time, or this process's with `clock="local"`."""
@@ -403,16 +403,16 @@ class DatabaseBase(Driver):
             return
         self.dialect.check_engine(self.engine)
         with self._connecting() as connection:
-            found = self._tables_are_there(connection)
+            found = self._tables_exist(connection)
         if not found:
-            self._require_right_to_make_tables()
-            self._make_tables()
+            self._require_auto_create()
+            self._ensure_tables()
         self._check_server()
         self._ready = True
 
-    def _make_tables(self) -> None:
+    def _ensure_tables(self) -> None:
         with self.engine.connect() as connection:
-            if self._tables_are_there(connection) and not self._missing_sql(connection):
+            if self._tables_exist(connection) and not self._missing_sql(connection):
                 return
         with self.dialect.creating_tables(self.engine) as connection:
             self._create_tables(connection)
@@ -443,29 +443,29 @@ class DatabaseBase(Driver):
         is_closed = connection.is_valid and dialect.is_disconnect(error, connection.dbapi_connection, None)
         return is_closed or isinstance(self.dialect.translate(error, self.engine, Stored.NO), ConnectionLost | ReadOnly)
 
-    def _discard(self, connection: PoolProxiedConnection, *, alone: bool) -> None:
+    def _discard(self, connection: PoolProxiedConnection, *, only_this: bool) -> None:
         if connection.is_valid:
             connection.invalidate()
-        if self._owns_engine and not alone:
+        if self._owns_engine and not only_this:
             # The other idle connections are probably broken too.
             self._connection_cache.return_idle()
             self.engine.dispose()
 
-    def _make_tables_within(self, connection: sa.Connection) -> None:
-        if self._tables_are_there(connection):
+    def _ensure_tables_within(self, connection: sa.Connection) -> None:
+        if self._tables_exist(connection):
             return
-        self._require_right_to_make_tables()
+        self._require_auto_create()
         self.dialect.ensure_app_transaction(connection)
         self._create_tables(connection)
 
     def _create_tables(self, connection: sa.Connection) -> None:
-        where, found = mask_password(self.engine.url), self._tables_are_there(connection)
+        where, found = mask_password(self.engine.url), self._tables_exist(connection)
         missing = self._missing_sql(connection)
         try:
             schema.create_tables(connection, missing)
         except sa.exc.DBAPIError as error:
-            refusal = self.dialect.translate(error, self.engine, Stored.NO)
-            if not isinstance(refusal, NotAllowed):
+            translated = self.dialect.translate(error, self.engine, Stored.NO)
+            if not isinstance(translated, NotAllowed):
                 raise
             if found:
                 statements = "; ".join(" ".join(statement.split()) for statement in missing)
@@ -479,14 +479,14 @@ class DatabaseBase(Driver):
                 "`flask jobs init-db`, or your migration, as a user who may create tables."
             ) from error
 
-    def _require_right_to_make_tables(self) -> None:
+    def _require_auto_create(self) -> None:
         if not self.dialect.creates_tables:
             raise SchemaMissing(
                 f"The tables of flask_jobs are missing in {mask_password(self.engine.url)}. Create them with `flask "
                 "jobs init-db`."
             )
 
-    def _tables_are_there(self, connection: sa.Connection) -> bool:
+    def _tables_exist(self, connection: sa.Connection) -> bool:
         version = schema.found_version(connection)
         self._check_version(version)
         return version is not None

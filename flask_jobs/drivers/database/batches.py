@@ -22,7 +22,7 @@ _BATCH = batches.c.id == parameter("batch", sa.String)
 
 _COUNTS = ("total", "pending", "done", "failed", "skipped", "callbacks")
 
-_INSTANTS = ("cancelled_at", "finished_at")
+_TIMESTAMPS = ("cancelled_at", "finished_at")
 
 
 class Batches:
@@ -49,28 +49,28 @@ class Batches:
         if not self._keys.insert(transaction, self._statements.insert, row):
             return None
         self._planned.keep(transaction, batch.id, [(role, 0, push) for role, push in batch.callbacks.items()])
-        answers = self._inserter.store(transaction, batch.members)
+        results = self._inserter.store(transaction, batch.members)
         # The row already counts all members. Reading it would make serializable transactions abort each other.
-        if not answers or not all(answer.stored for answer in answers):
-            self._count_members(transaction, batch.id, answers, assumed=len(batch.members))
-        return answers
+        if not results or not all(result.stored for result in results):
+            self._count_members(transaction, batch.id, results, assumed=len(batch.members))
+        return results
 
     def add(self, transaction: Transaction, batch_id: str, members: Sequence[Push]) -> list[Pushed] | None:
         """Push more members. Return None if the batch has finished; the caller must then roll back."""
         # Store members before locking the batch, so that members finishing meanwhile do not wait for the inserts.
-        answers = self._inserter.store(transaction, members)
-        return answers if self._count_members(transaction, batch_id, answers) else None
+        results = self._inserter.store(transaction, members)
+        return results if self._count_members(transaction, batch_id, results) else None
 
-    def handle_ends(self, transaction: Transaction, batch_id: str, all_ended: Sequence[JobEnd]) -> list[Followed]:
+    def handle_ends(self, transaction: Transaction, batch_id: str, job_ends: Sequence[JobEnd]) -> list[Followed]:
         """Count ended members and callbacks, and push callbacks that are due. Return what was pushed or dropped."""
         found = self._lock(transaction, batch_id)
         if found is None:
             return []
         batch, now = found
-        if any(ended.is_flushed and not ended.ties.is_callback for ended in all_ended):
+        if any(ended.is_flushed and not ended.ties.is_callback for ended in job_ends):
             self._planned.discard(transaction, batch_id, Role.THEN)
         after = batch
-        for ended in all_ended:
+        for ended in job_ends:
             if not ended.ties.is_callback:
                 after = counted(after, ended.end, again=ended.again, now=now)
             elif ended.end is not End.FAILED:
@@ -104,7 +104,7 @@ class Batches:
         return len(ids)
 
     def _count_members(
-        self, transaction: Transaction, batch_id: str, answers: Sequence[Pushed], *, assumed: int = 0
+        self, transaction: Transaction, batch_id: str, results: Sequence[Pushed], *, assumed: int = 0
     ) -> bool:
         """Count the stored members and those skipped as duplicates. Return False if the batch has finished.
 
@@ -114,8 +114,8 @@ class Batches:
         if found is None or found[0].finished_at is not None:
             return False
         batch, now = found
-        stored = sum(answer.stored for answer in answers) - assumed
-        held = [answer.id for answer in answers if answer.holder is not None]
+        stored = sum(result.stored for result in results) - assumed
+        held = [result.id for result in results if result.holder is not None]
         self._inserter.mark_ids_used(transaction, held)
         after = replace(
             batch,
@@ -139,7 +139,7 @@ class Batches:
         pushed = sum(one.holder is None for one in followed)
         after = replace(after, callbacks=after.callbacks + pushed)
         if after != batch:
-            row = {f"{name}_now": getattr(after, name) for name in (*_COUNTS, *_INSTANTS)}
+            row = {f"{name}_now": getattr(after, name) for name in (*_COUNTS, *_TIMESTAMPS)}
             transaction.run(self._statements.update, {"batch": batch.id, **row})
         return followed
 
@@ -198,13 +198,13 @@ def _insert(compile_: Compiler) -> sa.Insert:
 
 def _update() -> sa.Update:
     counts = {name: parameter(f"{name}_now", sa.Integer) for name in _COUNTS}
-    instants = {name: parameter(f"{name}_now", sa.Double) for name in _INSTANTS}
-    return sa.update(batches).where(_BATCH).values(**counts, **instants)
+    timestamps = {name: parameter(f"{name}_now", sa.Double) for name in _TIMESTAMPS}
+    return sa.update(batches).where(_BATCH).values(**counts, **timestamps)
 
 
 def _finished(compile_: Compiler) -> sa.Select[Any]:
     is_old = batches.c.finished_at <= compile_.now - parameter("age", sa.Double)
     # A failed member no longer counts as failed after a successful retry or after it was forgotten.
-    is_left_alone = (batches.c.callbacks == constant(0), batches.c.failed == constant(0))
-    finished = sa.select(batches.c.id).where(is_old, *is_left_alone)
+    is_unreferenced = (batches.c.callbacks == constant(0), batches.c.failed == constant(0))
+    finished = sa.select(batches.c.id).where(is_old, *is_unreferenced)
     return finished.order_by(batches.c.finished_at)

@@ -51,16 +51,16 @@ class Chains:
 
     def push(self, transaction: Transaction, chain: ChainPush) -> Pushed:
         """Store the chain and push its first link. If that link is not stored, nothing is."""
-        (answer,) = self._inserter.store(transaction, chain.links[:1])
-        if not answer.stored:
-            return answer
-        row = {"id": chain.id, "total": len(chain.links), "job_id": answer.id}
+        (result,) = self._inserter.store(transaction, chain.links[:1])
+        if not result.stored:
+            return result
+        row = {"id": chain.id, "total": len(chain.links), "job_id": result.id}
         transaction.run(self._insert, row)
         pushes = [(Role.LINK, place, push) for place, push in enumerate(chain.links[1:], start=2)]
         if chain.catch is not None:
             pushes.append((Role.CATCH, 0, chain.catch))
         self._planned.keep(transaction, chain.id, pushes)
-        return answer
+        return result
 
     def find(self, transaction: Transaction, chain_id: str) -> StoredChain | None:
         """Return the chain, or None if it has ended."""
@@ -150,7 +150,7 @@ class PlannedJobs:
         rows = []
         for role, place, push in pushes:
             text = dump_push(push)
-            self._inserter.refuse_too_large(push.envelope, text)
+            self._inserter.check_size(push.envelope, text)
             rows.append({"owner": owner, "role": role.value, "place": place, "push": text})
         if rows:
             transaction.run_many(self._keep, rows)
@@ -167,9 +167,9 @@ class PlannedJobs:
             message = "Dropped the %s job of %s: its row in flask_jobs_planned cannot be read."
             log.write(logger, logging.ERROR, message, role.value, owner)
             return None
-        (answer,) = self._inserter.store_portion(transaction, [push])
+        (result,) = self._inserter.store_chunk(transaction, [push])
         join_partitions(transaction, [push])
-        return Followed(push.envelope, answer.holder)
+        return Followed(push.envelope, result.holder)
 
     def discard(self, transaction: Transaction, owner: str, role: Role) -> None:
         """Delete the planned push of one callback, so that it never runs."""

@@ -18,7 +18,7 @@ from .statements import Compiler, constant, padded, parameter, placeholders
 _STATES: tuple[JobState, ...] = ("waiting", "running", "failed")
 
 # Each id is bound twice, and SQLite before 3.32 allows 999 parameters.
-_IDS_AT_ONCE = 256
+_ID_CHUNK_SIZE = 256
 
 _IS_WAITING = jobs.c.state == constant(WAITING)
 
@@ -29,9 +29,9 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
     def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
         """Return the state of each stored or failed job."""
         ids, states = list(job_ids), dict[str, JobState]()
-        for start in range(0, len(ids), _IDS_AT_ONCE):
-            given = padded("job_id", ids[start : start + _IDS_AT_ONCE])
-            rows = self.read_alone(self._diagnostic_statements.states(len(given)), given)
+        for start in range(0, len(ids), _ID_CHUNK_SIZE):
+            params = padded("job_id", ids[start : start + _ID_CHUNK_SIZE])
+            rows = self.read_alone(self._diagnostic_statements.states(len(params)), params)
             states |= {job_id: _STATES[state] for job_id, state in rows}
         return states
 
@@ -45,8 +45,8 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
         """Count the jobs behind the first job of a partition."""
         if (partition := envelope.partition) is None:
             return 0
-        given = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}
-        return int(self.read_alone(self._diagnostic_statements.behind, given)[0][0])
+        params = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}
+        return int(self.read_alone(self._diagnostic_statements.behind, params)[0][0])
 
     @cached_property
     def _diagnostic_statements(self) -> _DiagnosticStatements:
@@ -55,7 +55,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
 
 class _DiagnosticStatements:
     def __init__(self, compile_: Compiler) -> None:
-        self.states = cache(lambda amount: compile_(_states(compile_, amount)))
+        self.states = cache(lambda size: compile_(_states(compile_, size)))
         self.stopped = compile_(_stopped())
         number = parameter("partition", sa.Double)
         is_first = sa.exists().where(
@@ -65,9 +65,9 @@ class _DiagnosticStatements:
         self.behind = compile_(sa.select(sa.func.count()).select_from(jobs).where(*in_partition, is_first))
 
 
-def _states(compile_: Compiler, amount: int) -> sa.CompoundSelect[Any]:
+def _states(compile_: Compiler, size: int) -> sa.CompoundSelect[Any]:
     """Select each job's id and the index of its state in `_STATES`."""
-    ids = placeholders("job_id", amount, sa.String)
+    ids = placeholders("job_id", size, sa.String)
     is_running = sa.and_(jobs.c.state == constant(RESERVED), jobs.c.at > compile_.now)
     return sa.union_all(
         sa.select(failed.c.id, constant(2)).where(failed.c.id.in_(ids)),

@@ -33,10 +33,10 @@ class DirectUrl:
     @property
     def has_own_address(self) -> bool:
         """Whether the URL differs from the app's, so that it does not share the app's pool of server connections."""
-        own, of_app = (
+        own, app_side = (
             (url.username, url.host, url.port, url.database) for url in (self._engine.url, self._app_engine.url)
         )
-        return own != of_app
+        return own != app_side
 
     def verify(self, connection: sa.Connection | None = None) -> None:
         """Raise `ConfigurationError` if the URL points to another database. Deferred if the check might deadlock."""
@@ -53,20 +53,22 @@ class DirectUrl:
         """Like `verify`, but also compare schemas and permissions. The caller must not hold an app connection."""
         if self._app_engine.dialect.is_async:
             return
-        with self._app_engine.connect() as of_app:
-            self.verify(of_app)
+        with self._app_engine.connect() as app_side:
+            self.verify(app_side)
             with self._engine.connect() as own:
                 table = own.exec_driver_sql(_FIND_TABLE).scalar()
-            if of_app.exec_driver_sql(_FIND_TABLE).scalar() not in (None, table):
-                self._refuse("does not find the app's job tables", "Give it the app's user and search_path.")
-            if table and not of_app.exec_driver_sql(f"SELECT has_table_privilege({table}::oid, 'INSERT')").scalar():
-                self._refuse("has job tables that the app's user cannot write to", "Use one user, or grant access.")
+            if app_side.exec_driver_sql(_FIND_TABLE).scalar() not in (None, table):
+                self._raise_error("does not find the app's job tables", "Give it the app's user and search_path.")
+            if table and not app_side.exec_driver_sql(f"SELECT has_table_privilege({table}::oid, 'INSERT')").scalar():
+                self._raise_error(
+                    "has job tables that the app's user cannot write to", "Use one user, or grant access."
+                )
 
     def _compare_databases(self, connection: sa.Connection) -> None:
         self._is_verified = self._dialect.is_same_database(self._engine, connection.connection)
         if not self._is_verified:
-            self._refuse("leads to another database, so workers would miss jobs", "Point it at the same database.")
+            self._raise_error("leads to another database, so workers would miss jobs", "Point it at the same database.")
 
-    def _refuse(self, problem: str, advice: str) -> NoReturn:
-        own, of_app = mask_password(self._engine.url), mask_password(self._app_engine.url)
-        raise ConfigurationError(f"The direct_url {own} {problem}. The app uses {of_app}. {advice}")
+    def _raise_error(self, problem: str, advice: str) -> NoReturn:
+        own, app_side = mask_password(self._engine.url), mask_password(self._app_engine.url)
+        raise ConfigurationError(f"The direct_url {own} {problem}. The app uses {app_side}. {advice}")

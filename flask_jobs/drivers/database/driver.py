@@ -25,7 +25,7 @@ from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
 from ...driver.validation import checked_queues
 from ...errors import JobsError, StoreRefused
-from .admin import Operators
+from .admin import AdminQueries
 from .failed import FailedJobs
 from .notes import Notes
 from .partitions import Partitions
@@ -53,7 +53,7 @@ from .workflows import WorkflowOperations, Workflows, partitions_of
 CHECK_PARTITIONS_EVERY = 5.0
 """Seconds between scans for stalled partitions."""
 
-CHECK_REST_AFTER = 0.5
+PARTITION_CHUNK_INTERVAL = 0.5
 """Seconds before a scan continues with the next chunk of partitions."""
 
 CHECK_WRITABLE_EVERY = 10.0
@@ -65,7 +65,7 @@ PAUSE_FACTOR = 50
 
 class TableDriver(
     WorkflowOperations,
-    Operators,
+    AdminQueries,
     FailedJobs,
     Notes,
     Renewable,
@@ -114,7 +114,7 @@ class TableDriver(
         self.workflows = Workflows(self.compile, self._inserter, self.partitions)
         self._reserver = parts.reserver(self.compile, retry_after=self.retry_after)
         self.settlement_writer = parts.settlement_writer(self.compile, self.ended_jobs, self.notifier, self.workflows)
-        self._leasing = Leases(self.compile, self.notifier, retry_after=self.retry_after)
+        self._leases = Leases(self.compile, self.notifier, retry_after=self.retry_after)
         self._snapshots = None if parts.snapshots is None else parts.snapshots(self)
         self._single_round_trip = None
         if parts.single_round_trip is not None:
@@ -139,7 +139,7 @@ class TableDriver(
             return []
         if have_ties(pushes):
             self.require_partitions(pushes)
-        if (stored := self._inserter.store_at_once(pushes)) is not None:
+        if (stored := self._inserter.store_in_one_statement(pushes)) is not None:
             return stored
         with self.writing() as transaction:
             return self._inserter.store(transaction, pushes)
@@ -186,12 +186,12 @@ class TableDriver(
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
         """Return the jobs that this pop still holds to the head of their queues, without counting the attempt."""
         with self.writing() as transaction:
-            return self._leasing.recover(transaction, token, keep)
+            return self._leases.recover(transaction, token, keep)
 
     def held(self, token: str) -> list[Reservation]:
         """Return the jobs that this pop still holds, in the order they were popped or last renewed."""
         with self.reading() as transaction:
-            return self._leasing.held(transaction, token, self.present(transaction))
+            return self._leases.held(transaction, token, self.present(transaction))
 
     @retry_on_conflict
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
@@ -199,7 +199,7 @@ class TableDriver(
         if not reservations:
             return []
         with self.writing() as transaction:
-            return self._leasing.renew(transaction, reservations)
+            return self._leases.renew(transaction, reservations)
 
     @retry_on_conflict
     def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
@@ -222,8 +222,8 @@ class TableDriver(
     def shares(self, engine: sa.Engine) -> bool:
         """Whether this is the app's engine, and the driver can send statements through its connections."""
         # An engine with different execution options is a separate object that shares the pool.
-        is_the_apps = self._app_engine is not None and engine.pool is self._app_engine.pool
-        return is_the_apps and engine.dialect.paramstyle in PARAMETER_STYLES
+        is_app_engine = self._app_engine is not None and engine.pool is self._app_engine.pool
+        return is_app_engine and engine.dialect.paramstyle in PARAMETER_STYLES
 
     def create_sql(self) -> str:
         """Return the statements that create the tables on this database."""
@@ -259,11 +259,11 @@ class TableDriver(
         if began < self._check_partitions_at:
             return
         with self.reading() as transaction:
-            stopped, is_more = self.partitions.find_stopped(transaction)
+            stopped, has_more = self.partitions.find_stopped(transaction)
         now = clocks.monotonic()
         # A scan can be slow on a large or busy database, so back off in proportion.
         self._check_partitions_at = now + max(
-            CHECK_REST_AFTER if is_more else CHECK_PARTITIONS_EVERY, PAUSE_FACTOR * (now - began)
+            PARTITION_CHUNK_INTERVAL if has_more else CHECK_PARTITIONS_EVERY, PAUSE_FACTOR * (now - began)
         )
         if stopped:
             self._advance(stopped)
@@ -277,10 +277,10 @@ class TableDriver(
             transaction.partitions.update(changed)
 
     def _summarize(self, queues: Sequence[str]) -> QueueSummary:
-        self._leave_read_only_server()
+        self._check_still_primary()
         return self._reserver.summarize(self.read_each, queues)
 
-    def _leave_read_only_server(self) -> None:
+    def _check_still_primary(self) -> None:
         """Try an empty write periodically: an idle worker only reads, which a demoted primary still allows."""
         if self.has_one_writer or clocks.monotonic() < self._check_writable_at:
             return
@@ -290,7 +290,7 @@ class TableDriver(
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen = self._current_watch(), None
-        while not stopping() and (left := deadline - clocks.monotonic()) > 0:
+        while not stopping() and (remaining := deadline - clocks.monotonic()) > 0:
             # Read the counter before the queues, so that a commit in between changes the next count.
             count = watch.count(queues)
             if count is not None and count != seen:
@@ -300,8 +300,8 @@ class TableDriver(
                     # The next pop need not read the queues first.
                     self._was_empty = False
                     return
-                deadline = min(deadline, _look_again_at(summary))
-            watch.pause(left)
+                deadline = min(deadline, _next_poll_at(summary))
+            watch.pause(remaining)
 
     def _current_watch(self) -> Watch:
         with self._watch_lock:
@@ -345,9 +345,9 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         """
         with self.within(connection) as transaction:
             lockable = job_ids if self._snapshots is None else self._snapshots.lockable(transaction, job_ids)
-            gone = dict(zip(lockable, self.remove_waiting(transaction, lockable), strict=True))
+            deleted = dict(zip(lockable, self.remove_waiting(transaction, lockable), strict=True))
             # If an id is repeated, only its first occurrence counts as deleted.
-            return [gone.pop(job_id, False) for job_id in job_ids]
+            return [deleted.pop(job_id, False) for job_id in job_ids]
 
     def committed(self, packages: Sequence[Package]) -> None:
         """Wake the workers waiting for these jobs, after the app's transaction has committed them."""
@@ -407,7 +407,7 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
 _CLOCK_RESOLUTION = 0.001
 
 
-def _look_again_at(summary: QueueSummary) -> float:
+def _next_poll_at(summary: QueueSummary) -> float:
     """Return the monotonic time at which to poll the queues again."""
     if summary.next_due is None:
         return float("inf")

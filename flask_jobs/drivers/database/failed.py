@@ -48,7 +48,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         """Return a page of failed jobs, newest first. `before` is the last `position` of the previous page."""
         filters = {
             **self._filters(queue, name, cause),
-            "before": before if before is not None else _BEYOND_ALL,
+            "before": before if before is not None else _MAX_POSITION,
             "limit": limit,
         }
         with self.reading() as transaction:
@@ -90,7 +90,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         self.require_table(failed)
         with self.reading() as transaction:
             # Small chunks, because each row includes a traceback.
-            found = transaction.rows(self._failed_statements.without_cause, {"limit": min(limit, _GROUPED_AT_ONCE)})
+            found = transaction.rows(self._failed_statements.without_cause, {"limit": min(limit, _GROUP_CHUNK_SIZE)})
         numbers: dict[str, list[int]] = {}
         for seq, name, *error in found:
             numbers.setdefault(cause_of(name, ErrorRecord(*error)), []).append(seq)
@@ -227,7 +227,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         rows = [job.as_parameters(new_id(), now) for job in found]
         if spread is not None:
             delay, every = spread
-            rows = [{**row, "due": now + delay + every * place} for place, row in enumerate(rows)]
+            rows = [{**row, "due": now + delay + every * index} for index, row in enumerate(rows)]
         holders = self._insert_again(transaction, found, rows, is_delayed=spread is not None)
         retried_ = [(job, row) for job, row, holder in zip(found, rows, holders, strict=True) if holder is None]
         if retried_:
@@ -271,14 +271,14 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         return _FailedStatements(self.compile)
 
 
-_BEYOND_ALL = 2**63 - 1
+_MAX_POSITION = 2**63 - 1
 
-_GROUPED_AT_ONCE = 200
+_GROUP_CHUNK_SIZE = 200
 
 # Matches `dump_ties` of a job that stops its partition. A join would need a table that older databases lack.
 _STOPS_PARTITION = '%"partition":[%,true]}'
 
-_YES_NO = (False, True)
+_BOOLEANS = (False, True)
 
 _FilterKey = tuple[bool, bool, bool]
 
@@ -341,14 +341,14 @@ class _FailedStatements:
         self.remove = compile_(sa.delete(failed).where(_ROW))
         self.set_body = compile_(sa.update(failed).where(of_id).values(body=parameter("new_body", sa.Text)))
         self.note_hook = compile_(sa.update(failed).where(of_id).values(hook=parameter("hook_now", sa.String)))
-        key = {"unique_key": failed.c.unique_key, "key_until": compile_.instant("key")}
+        key = {"unique_key": failed.c.unique_key, "key_until": compile_.timestamp("key")}
         # Keyed by whether the jobs are delayed.
         self.put_back = {
-            is_delayed: compile_(sa.insert(jobs).from_select(*_put_back(is_delayed))) for is_delayed in _YES_NO
+            is_delayed: compile_(sa.insert(jobs).from_select(*_put_back(is_delayed))) for is_delayed in _BOOLEANS
         }
         self.put_back_keyed = {
             is_delayed: compile_(compile_.dialect.insert_unless_taken(jobs, *_put_back(is_delayed, **key)))
-            for is_delayed in _YES_NO
+            for is_delayed in _BOOLEANS
         }
         self.old = {key: compile_(for_update(_oldest(compile_, *key))) for key in _FILTER_KEYS}
         error = (failed.c.error_type, failed.c.error_message, failed.c.error_traceback)
@@ -361,7 +361,7 @@ class _FailedStatements:
         self.causes = compile_(limited(grouped.order_by(last.desc())))
         about = sa.select(failed.c.seq, failed.c.failed_at, failed.c.id, failed.c.name, *error)
         self.errors = cache(
-            lambda amount: compile_(about.where(failed.c.seq.in_(placeholders("seq", amount, sa.BigInteger))))
+            lambda size: compile_(about.where(failed.c.seq.in_(placeholders("seq", size, sa.BigInteger))))
         )
 
 
@@ -373,8 +373,8 @@ def _for_each_filter(compile_: Compiler, select: sa.Select[Any]) -> dict[_Filter
             select.where(
                 *(
                     column == parameter(column.name, sa.String)
-                    for column, is_wanted in zip(columns, key, strict=True)
-                    if is_wanted
+                    for column, is_filtered in zip(columns, key, strict=True)
+                    if is_filtered
                 )
             )
         )

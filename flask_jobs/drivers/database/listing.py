@@ -17,7 +17,7 @@ from .schema import DELAYED, READY, RESERVED, WAITING, jobs
 from .statements import Compiler, limited, parameter
 
 # Larger than any timestamp or partition number.
-_FAR = 1e18
+_INFINITY = 1e18
 
 
 class _Range(NamedTuple):
@@ -25,8 +25,8 @@ class _Range(NamedTuple):
 
     shown: State
     stored: int
-    low: float = -_FAR
-    high: float = _FAR
+    low: float = -_INFINITY
+    high: float = _INFINITY
 
 
 _RANGES = (
@@ -39,7 +39,7 @@ _RANGES = (
 )
 
 
-class _Place(NamedTuple):
+class _Cursor(NamedTuple):
     """A pagination cursor: the number of a job's range, and its index values."""
 
     range: int
@@ -51,15 +51,15 @@ class _Place(NamedTuple):
         return f"{self.range}:{self.at!r}:{self.seq}:{self.queue}"
 
     @classmethod
-    def parse(cls, text: str) -> _Place:
+    def parse(cls, text: str) -> _Cursor:
         try:
             number, at, seq, queue = text.split(":", 3)
-            place = cls(int(number), float(at), int(seq), queue and queue_name(queue))
+            cursor = cls(int(number), float(at), int(seq), queue and queue_name(queue))
         except ValueError:
-            place = cls(-1, 0.0, 0, "")
-        if place.range not in range(len(_RANGES)) or abs(place.at) > _FAR or abs(place.seq) >= 2**63:
+            cursor = cls(-1, 0.0, 0, "")
+        if cursor.range not in range(len(_RANGES)) or abs(cursor.at) > _INFINITY or abs(cursor.seq) >= 2**63:
             raise InvalidArgument("Invalid pagination cursor. Start from the first page.")
-        return place
+        return cursor
 
 
 class Listing(DatabaseBase, ListsInOrder):
@@ -76,24 +76,24 @@ class Listing(DatabaseBase, ListsInOrder):
     ) -> list[tuple[str, StoredJob]]:
         """Return a page of (cursor, job) pairs for one queue or all queues."""
         self.check_order(queue, backwards=backwards)
-        last = _Place.parse(after) if after else None
+        last = _Cursor.parse(after) if after else None
         numbers = [number for number, each in enumerate(_RANGES) if state in (None, each.shown)]
         found: list[tuple[str, StoredJob]] = []
         for number in reversed(numbers) if backwards else numbers:
             if last is not None and (number > last.range if backwards else number < last.range):
                 continue
-            place = last if last is not None and last.range == number else _first(number, backwards=backwards)
-            found += self._read(place, queue, limit - len(found), backwards=backwards)
+            cursor = last if last is not None and last.range == number else _start_cursor(number, backwards=backwards)
+            found += self._read(cursor, queue, limit - len(found), backwards=backwards)
             if len(found) >= limit:
                 break
         return found
 
-    def _read(self, place: _Place, queue: str | None, limit: int, *, backwards: bool) -> list[tuple[str, StoredJob]]:
+    def _read(self, cursor: _Cursor, queue: str | None, limit: int, *, backwards: bool) -> list[tuple[str, StoredJob]]:
         """Read the jobs that follow the cursor within its range."""
-        kind = _RANGES[place.range]
+        kind = _RANGES[cursor.range]
         values = {
-            **place._asdict(),
-            "queue": place.queue if queue is None else queue,
+            **cursor._asdict(),
+            "queue": cursor.queue if queue is None else queue,
             "stored_state": kind.stored,
             "low": kind.low,
             "high": kind.high,
@@ -103,34 +103,34 @@ class Listing(DatabaseBase, ListsInOrder):
         with self.reading() as transaction:
             statement = statements.of_all if queue is None else statements.previous if backwards else statements.next
             rows = [(float(now), job_row(row)) for now, *row in transaction.rows(statement, values)]
-            return [(str(_place_of(place.range, row)), row.stored_job(now)) for now, row in rows]
+            return [(str(_cursor_of(cursor.range, row)), row.stored_job(now)) for now, row in rows]
 
     @cached_property
     def _listing_statements(self) -> _ListingStatements:
         return _ListingStatements(self.compile)
 
 
-def _first(number: int, *, backwards: bool) -> _Place:
+def _start_cursor(number: int, *, backwards: bool) -> _Cursor:
     """Return the cursor at the start of a range, or at its end if `backwards`."""
-    return _Place(number, _FAR, 2**63 - 1, "") if backwards else _Place(number, -_FAR, 0, "")
+    return _Cursor(number, _INFINITY, 2**63 - 1, "") if backwards else _Cursor(number, -_INFINITY, 0, "")
 
 
-def _place_of(number: int, row: JobRow) -> _Place:
-    return _Place(number, float(row.at), row.seq, row.queue)
+def _cursor_of(number: int, row: JobRow) -> _Cursor:
+    return _Cursor(number, float(row.at), row.seq, row.queue)
 
 
 class _ListingStatements:
     def __init__(self, compile_: Compiler) -> None:
         follows, now = compile_.dialect.follows, compile_.now
         queue, order = parameter("queue", sa.String), (jobs.c.at, jobs.c.seq)
-        place = (parameter("at", sa.Double), parameter("seq", sa.BigInteger))
+        cursor = (parameter("at", sa.Double), parameter("seq", sa.BigInteger))
         low, high = parameter("low", sa.Double), parameter("high", sa.Double)
         in_state = sa.select(now, *JOB_COLUMNS).where(jobs.c.state == parameter("stored_state", sa.SmallInteger))
         of_state = compile_.dialect.by_index(in_state, jobs, "ix_flask_jobs_next")
         of_queue = of_state.where(jobs.c.queue == queue, jobs.c.at > now + low, jobs.c.at <= now + high)
-        self.next = compile_(limited(of_queue.where(follows(order, place)).order_by(*order)))
-        before = of_queue.where(follows(order, place, backwards=True))
+        self.next = compile_(limited(of_queue.where(follows(order, cursor)).order_by(*order)))
+        before = of_queue.where(follows(order, cursor, backwards=True))
         self.previous = compile_(limited(before.order_by(*(column.desc() for column in order))))
         by_queue, at = (jobs.c.queue, *order), compile_.dialect.filtered(jobs.c.at)
         found = of_state.where(at > now + low, at <= now + high)
-        self.of_all = compile_(limited(found.where(follows(by_queue, (queue, *place))).order_by(*by_queue)))
+        self.of_all = compile_(limited(found.where(follows(by_queue, (queue, *cursor))).order_by(*by_queue)))

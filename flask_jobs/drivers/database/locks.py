@@ -22,7 +22,7 @@ _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
 # Sweep abandoned slots once per this many acquires, and at most this many at a time.
-_SWEEP_EVERY, _SWEEP_LIMIT = 50, 20
+_SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
 
 # Maximum attempts when other processes keep taking the free slot first.
 _MAX_ATTEMPTS = 100
@@ -50,7 +50,7 @@ class Locks:
         self._is_live = compile_(sa.select(locks.c.place).where(*_ROW, _is_live(compile_)))
         self._remove = compile_(sa.delete(locks).where(*_ROW))
         self._look_later = compile_(sa.update(locks).where(*_ROW).values(until=_in_seconds(compile_)))
-        self._calls = _SWEEP_EVERY
+        self._calls = _SWEEP_THRESHOLD
 
     @retry_on_conflict
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
@@ -58,9 +58,9 @@ class Locks:
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
         with self._database.writing(lasting=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
-                answer = self._try(transaction, holder.id, row)
-                if answer is not None:
-                    return answer
+                result = self._try_acquire(transaction, holder.id, row)
+                if result is not None:
+                    return result
         raise StoreRefused(
             f"The lock {key!r} was not acquired, because other processes took every free slot first. Nothing was "
             "written."
@@ -91,9 +91,9 @@ class Locks:
 
     @retry_on_conflict
     def sweep(self) -> None:
-        """Delete some abandoned slots, once every `_SWEEP_EVERY` calls."""
+        """Delete some abandoned slots, once every `_SWEEP_THRESHOLD` calls."""
         self._calls += 1
-        if self._calls < _SWEEP_EVERY:
+        if self._calls < _SWEEP_THRESHOLD:
             return
         self._calls = 0
         with self._database.writing(lasting=False) as transaction:
@@ -111,7 +111,7 @@ class Locks:
         seq, _, token = holder.delivery.receipt.partition(":")
         return {**row, "lock_seq": int(seq), "lock_token": token, "seconds": self._retry_after}
 
-    def _try(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
+    def _try_acquire(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
         """Try once, with the existing rows locked. Return None if another process may have added a row meanwhile."""
         known = {place for (place,) in transaction.rows(self._rows, row)}
         # A separate statement, so that it sees what was committed while the first waited for the row locks.
@@ -119,13 +119,13 @@ class Locks:
         if any(found == holder for _, found, _, _ in live):
             return Held()
         held = {place for place, _, _, _ in live}
-        free_place = next((place for place in range(int(str(row["places"]))) if place not in held), None)
-        if free_place is None:
+        free_slot = next((place for place in range(int(str(row["places"]))) if place not in held), None)
+        if free_slot is None:
             return _taken(live)
-        if free_place in known:
-            transaction.run(self._take_over, {**row, "lock_place": free_place, "now": clock.now()})
+        if free_slot in known:
+            transaction.run(self._take_over, {**row, "lock_place": free_slot, "now": clock.now()})
             return Held()
-        transaction.run(self._add, {**row, "lock_place": free_place, "now": clock.now()})
+        transaction.run(self._add, {**row, "lock_place": free_slot, "now": clock.now()})
         return None
 
 

@@ -21,16 +21,16 @@ from .base import DatabaseBase
 from .push import JobInserter, check_names
 from .schema import notes as table
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, constant, in_portions, limited, padded, parameter, placeholders
+from .statements import Compiler, OwnTransaction, chunked, constant, limited, padded, parameter, placeholders
 
 _KIND = parameter("note_kind", sa.String)
 _KEY = parameter("note_key", sa.String)
 
 # Delete old notes once per this many new ones.
-_SWEEP_EVERY = 100
+_SWEEP_THRESHOLD = 100
 
 # Bounds on all timestamps.
-_FIRST, _LAST = -1e18, 1e18
+_MIN_TIME, _MAX_TIME = -1e18, 1e18
 
 
 class Notes(DatabaseBase, KeepsSchedules):
@@ -38,14 +38,14 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     _inserter: JobInserter
 
-    _unswept = _SWEEP_EVERY  # so that short-lived processes delete old notes, too
+    _unswept = _SWEEP_THRESHOLD  # so that short-lived processes delete old notes, too
 
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
         """Write the notes in one transaction, and return the server's time."""
         self.require_table(table)
         now = self._write_notes(notes)
         self._unswept += len(notes)
-        if self._unswept >= _SWEEP_EVERY:
+        if self._unswept >= _SWEEP_THRESHOLD:
             limit, self._unswept = 2 * self._unswept, 0
             self._delete_old({note.kind for note in notes}, keep, limit)
         return now
@@ -54,10 +54,10 @@ class Notes(DatabaseBase, KeepsSchedules):
         self, kind: str, *, since: float | None = None, before: tuple[float, str] | None = None, limit: int = 50
     ) -> list[StoredNote]:
         """Return a page of the notes of this kind, newest first."""
-        last_at, last_key = before or (_LAST, "")
+        last_at, last_key = before or (_MAX_TIME, "")
         page = {
             "note_kind": kind,
-            "since": _FIRST if since is None else since,
+            "since": _MIN_TIME if since is None else since,
             "last_at": last_at,
             "last_key": last_key,
             "limit": min(limit, PORTION),
@@ -72,8 +72,8 @@ class Notes(DatabaseBase, KeepsSchedules):
             return {}
         self.require_table(table)
         pages: dict[str, object] = {}
-        for place, (kind, limit) in enumerate(limits.items()):
-            pages |= {f"note_kind{place}": kind, f"most{place}": min(limit, PORTION)}
+        for index, (kind, limit) in enumerate(limits.items()):
+            pages |= {f"note_kind{index}": kind, f"most{index}": min(limit, PORTION)}
         found: dict[str, list[StoredNote]] = {kind: [] for kind in limits}
         with self.reading() as transaction:
             for row in transaction.rows(self._note_statements.newest(len(limits)), pages):
@@ -96,7 +96,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         with self.writing(lasting=False) as transaction:
             return sum(
                 transaction.run(self._note_statements.delete(len(values)), {"note_kind": kind, **values})
-                for values in (padded("note_key", portion) for portion in in_portions(sorted(keys)))
+                for values in (padded("note_key", chunk) for chunk in chunked(sorted(keys)))
             )
 
     @retry_on_conflict
@@ -128,15 +128,15 @@ class Notes(DatabaseBase, KeepsSchedules):
         """Apply the schedule steps whose notes are unchanged."""
         check_names([step.push for step in steps if step.push is not None])
         self.require_table(table)
-        answers: dict[int, Pushed | bool] = {}
+        results: dict[int, Pushed | bool] = {}
         with self.writing() as transaction:
             now = self.present(transaction)
-            for places in _rounds(steps):
-                written = {place: self._write_step(transaction, steps[place], now) for place in places}
-                taken = [place for place, row_count in written.items() if row_count() > 0]
-                answers |= dict.fromkeys(taken, True)
-                answers |= self._push_jobs(transaction, {place: steps[place] for place in sorted(taken)})
-        return [answers.get(place, False) for place in range(len(steps))]
+            for indexes in _rounds(steps):
+                written = {index: self._write_step(transaction, steps[index], now) for index in indexes}
+                taken = [index for index, row_count in written.items() if row_count() > 0]
+                results |= dict.fromkeys(taken, True)
+                results |= self._push_jobs(transaction, {index: steps[index] for index in sorted(taken)})
+        return [results.get(index, False) for index in range(len(steps))]
 
     def _write_step(self, transaction: OwnTransaction, step: ScheduleStep, now: float) -> Callable[[], int]:
         """Write the note if it has the expected text. Return a function that gives the affected row count."""
@@ -149,16 +149,16 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     def _push_jobs(self, transaction: OwnTransaction, steps: dict[int, ScheduleStep]) -> dict[int, Pushed]:
         """Push the steps' jobs, and correct the notes of steps whose unique key is held."""
-        pushes = {place: step.push for place, step in steps.items() if step.push is not None}
+        pushes = {index: step.push for index, step in steps.items() if step.push is not None}
         if not pushes:
             return {}
-        answers = dict(zip(pushes, self._inserter.store(transaction, list(pushes.values())), strict=True))
-        for place, answer in answers.items():
-            if answer.holder is not None:
-                note = steps[place].note
-                row = {"note_kind": note.kind, "note_key": note.key, "note_text": steps[place].if_held}
+        results = dict(zip(pushes, self._inserter.store(transaction, list(pushes.values())), strict=True))
+        for index, result in results.items():
+            if result.holder is not None:
+                note = steps[index].note
+                row = {"note_kind": note.kind, "note_key": note.key, "note_text": steps[index].if_held}
                 transaction.run(self._schedule_statements.correct, row)
-        return answers
+        return results
 
     @cached_property
     def _schedule_statements(self) -> _ScheduleStatements:
@@ -202,13 +202,13 @@ class _NoteStatements:
         self.write = compile_(compile_.dialect.insert_or_replace(table, row))
         self.page = compile_(limited(page.order_by(*newest_first)))
         self.newest = cache(
-            lambda amount: compile_(
+            lambda size: compile_(
                 sa.union_all(
                     *(
-                        _newest(stored.where(table.c.kind == kind, is_live).order_by(*newest_first), most)
-                        for kind, most in zip(
-                            placeholders("note_kind", amount, sa.String),
-                            placeholders("most", amount, sa.Integer),
+                        _newest(stored.where(table.c.kind == kind, is_live).order_by(*newest_first), max_rows)
+                        for kind, max_rows in zip(
+                            placeholders("note_kind", size, sa.String),
+                            placeholders("most", size, sa.Integer),
                             strict=True,
                         )
                     )
@@ -217,8 +217,8 @@ class _NoteStatements:
         )
         self.find = compile_(stored.where(of_kind, of_key, is_live))
         self.delete = cache(
-            lambda amount: compile_(
-                sa.delete(table).where(of_kind, table.c.key.in_(placeholders("note_key", amount, sa.String)))
+            lambda size: compile_(
+                sa.delete(table).where(of_kind, table.c.key.in_(placeholders("note_key", size, sa.String)))
             )
         )
         self.ended = compile_(limited(names.where(table.c.until <= compile_.now).order_by(table.c.until)))
@@ -227,10 +227,10 @@ class _NoteStatements:
         self.delete_old = compile_(sa.delete(table).where(of_kind, of_key, table.c.at == at))
 
 
-def _newest(sorted_notes: sa.Select[Any], most: sa.BindParameter[int]) -> sa.Select[Any]:
+def _newest(sorted_notes: sa.Select[Any], max_rows: sa.BindParameter[int]) -> sa.Select[Any]:
     """Select the first notes, with their kind as the first column, for use in a UNION."""
     # A subquery, because SQLite does not allow ORDER BY or LIMIT on a member of a UNION.
-    first = sorted_notes.add_columns(table.c.kind).limit(most).offset(constant(0)).subquery()
+    first = sorted_notes.add_columns(table.c.kind).limit(max_rows).offset(constant(0)).subquery()
     return sa.select(first.c.kind, *[column for column in first.c if column.name != "kind"])
 
 
@@ -239,10 +239,10 @@ class _ScheduleStatements:
         kind, key = parameter("note_kind", sa.String), parameter("note_key", sa.String)
         of_name = (table.c.kind == kind, table.c.key == key)
         text = parameter("note_text", sa.Text)
-        instants = {"at": parameter("note_at", sa.Double), "until": parameter("note_until", sa.Double)}
+        timestamps = {"at": parameter("note_at", sa.Double), "until": parameter("note_until", sa.Double)}
         is_expected = (table.c.text == parameter("note_before", sa.Text), table.c.until > compile_.now)
-        row = {"kind": kind, "key": key, "text": text, **instants}
-        self.change = compile_(sa.update(table).where(*of_name, *is_expected).values(text=text, **instants))
+        row = {"kind": kind, "key": key, "text": text, **timestamps}
+        self.change = compile_(sa.update(table).where(*of_name, *is_expected).values(text=text, **timestamps))
         self.correct = compile_(sa.update(table).where(*of_name).values(text=text))
         self.remove_ended = compile_(sa.delete(table).where(*of_name, table.c.until <= compile_.now))
         self.add = compile_(
@@ -257,10 +257,10 @@ def _rounds(steps: Sequence[ScheduleStep]) -> list[list[int]]:
     """
     seen: Counter[tuple[str, str]] = Counter()
     rounds: list[list[int]] = []
-    for place, step in enumerate(steps):
+    for index, step in enumerate(steps):
         name = step.note.kind, step.note.key
         if seen[name] == len(rounds):
             rounds.append([])
-        rounds[seen[name]].append(place)
+        rounds[seen[name]].append(index)
         seen[name] += 1
-    return [sorted(places, key=lambda place: steps[place].note.key) for places in rounds]
+    return [sorted(indexes, key=lambda index: steps[index].note.key) for indexes in rounds]

@@ -27,8 +27,8 @@ from .statements import (
     Compiler,
     OwnTransaction,
     Transaction,
+    chunked,
     constant,
-    in_portions,
     limited,
     lowest,
     padded,
@@ -51,7 +51,7 @@ class Partitions:
         self._notifier = notifier
         row = {"number": parameter("partition", sa.Double), "queue": parameter("queue", sa.String)}
         self._lock = compile_(compile_.dialect.insert_or_replace(partitions, row))
-        self._vacant = cache(lambda amount: compile_(_vacant(amount)))
+        self._vacant = cache(lambda size: compile_(_vacant(size)))
         not_before = parameter("not_before", sa.Double)
         self._run = compile_(
             sa.update(jobs)
@@ -83,7 +83,7 @@ class Partitions:
         self._stopped = compile_(_stopped(compile_))
         self._next_rows = compile_(_next_rows())
         # The last partition numbers that `find_stopped` has scanned; 0 at the start of a scan.
-        self._seen = self._row_seen = 0.0
+        self._scan_cursor = self._row_cursor = 0.0
         self._is_used = False
 
     def advance(self, transaction: Transaction) -> None:
@@ -118,41 +118,41 @@ class Partitions:
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
         """Scan the next chunk of partitions. Return those whose first job is gone, and whether more remain."""
-        after, self._seen, queue = self._seen, 0.0, ""
+        after, self._scan_cursor, queue = self._scan_cursor, 0.0, ""
         stopped: dict[int, str] = {}
         while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
-            rows = transaction.rows(self._stopped, {"queue": queue, "number_after": after, "limit": _SEEN_AT_ONCE})
+            rows = transaction.rows(self._stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE})
             stopped |= {int(number): queue for number, has_first in rows if not has_first}
-            if len(rows) == _SEEN_AT_ONCE:
-                self._seen = min(self._seen or rows[-1][0], rows[-1][0])
+            if len(rows) == _SCAN_CHUNK_SIZE:
+                self._scan_cursor = min(self._scan_cursor or rows[-1][0], rows[-1][0])
         # Partitions with no waiting jobs. The table may not exist until partitions are first used.
         if stopped or self._is_used:
-            rows = transaction.rows(self._next_rows, {"number_after": self._row_seen, "limit": _SEEN_AT_ONCE})
+            rows = transaction.rows(self._next_rows, {"number_after": self._row_cursor, "limit": _SCAN_CHUNK_SIZE})
             stopped |= {int(number): of_queue for number, of_queue, has_first in rows if not has_first}
-            self._row_seen = rows[-1][0] if len(rows) == _SEEN_AT_ONCE else 0.0
-        return stopped, bool(self._seen or self._row_seen)
+            self._row_cursor = rows[-1][0] if len(rows) == _SCAN_CHUNK_SIZE else 0.0
+        return stopped, bool(self._scan_cursor or self._row_cursor)
 
     def _advance(self, transaction: Transaction, changed: dict[int, str]) -> None:
         rows: Sequence[dict[str, object]] = [
             {"partition": float(number), "queue": queue} for number, queue in changed.items()
         ]
         _run_for_each(transaction, self._lock, rows)
-        left = list(map(float, changed))
-        while left:
-            found = [row for portion in in_portions(left) for row in self._find_vacant(transaction, portion)]
+        remaining = list(map(float, changed))
+        while remaining:
+            found = [row for chunk in chunked(remaining) for row in self._find_vacant(transaction, chunk)]
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
                 _run_for_each(transaction, self._remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]
             # If another transaction has deleted the next job meanwhile, its partition is vacant again.
-            are_all_there = self._let_run(transaction, following)
-            left = [] if are_all_there else [float(number) for number in changed]
+            all_exist = self._enqueue(transaction, following)
+            remaining = [] if all_exist else [float(number) for number in changed]
             self._notifier.wake_after_commit(transaction, {changed[int(row["partition"])] for row in following})
 
     def _find_vacant(self, transaction: Transaction, numbers: Sequence[float]) -> Sequence[tuple[Any, ...]]:
-        given = padded("number", numbers)
-        return transaction.rows(self._vacant(len(given)), given)
+        params = padded("number", numbers)
+        return transaction.rows(self._vacant(len(params)), params)
 
-    def _let_run(self, transaction: Transaction, rows: Sequence[dict[str, Any]]) -> bool:
+    def _enqueue(self, transaction: Transaction, rows: Sequence[dict[str, Any]]) -> bool:
         """Move the waiting jobs into their queues. Return whether all of them still existed."""
         if not rows:
             return True
@@ -163,7 +163,7 @@ class Partitions:
 
 
 # Partitions read per `find_stopped` query.
-_SEEN_AT_ONCE = 500
+_SCAN_CHUNK_SIZE = 500
 
 
 def _run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[Parameters]) -> None:
@@ -193,9 +193,9 @@ def _is_first_in(table: sa.Table) -> sa.ColumnElement[bool]:
     return sa.exists(found.correlate(partitions))
 
 
-def _vacant(amount: int) -> sa.Select[Any]:
+def _vacant(size: int) -> sa.Select[Any]:
     """Select those of the given partitions whose first job is gone, each with its next job."""
-    numbers = placeholders("number", amount, sa.Double)
+    numbers = placeholders("number", size, sa.Double)
 
     def of_next(column: sa.Column[Any]) -> sa.ScalarSelect[Any]:
         next_job = sa.select(column).where(*_OF_PARTITION).order_by(jobs.c.seq)
@@ -208,9 +208,9 @@ def _vacant(amount: int) -> sa.Select[Any]:
 def _line() -> sa.Select[Any]:
     before = jobs.alias("before")
     of_same = (before.c.state == constant(WAITING), before.c.queue == jobs.c.queue, before.c.at == jobs.c.at)
-    amount = sa.select(sa.func.count()).select_from(before).where(*of_same, before.c.seq < jobs.c.seq)
+    size = sa.select(sa.func.count()).select_from(before).where(*of_same, before.c.seq < jobs.c.seq)
     has_failed = sa.case((_is_first_in(failed), constant(1)), else_=constant(0))
-    return sa.select(partitions.c.first, amount.correlate(jobs).scalar_subquery(), has_failed).where(
+    return sa.select(partitions.c.first, size.correlate(jobs).scalar_subquery(), has_failed).where(
         jobs.c.id == parameter("job_id", sa.String), jobs.c.state == constant(WAITING), partitions.c.number == jobs.c.at
     )
 
@@ -227,8 +227,8 @@ def _stopped(compile_: Compiler) -> sa.Select[Any]:
     """Select a queue's next partitions that have waiting jobs, and whether each has a first job."""
     found = _walk() if compile_.dialect.knows_subquery_bounds else _distinct_numbers()
     has_first = sa.select(partitions.c.number).where(partitions.c.number == found.c.number, _has_first())
-    is_led = sa.exists(has_first.limit(constant(1)).offset(constant(0)).correlate(found))
-    return sa.select(found.c.number, is_led).where(found.c.number.is_not(None)).order_by(found.c.number)
+    has_first_job = sa.exists(has_first.limit(constant(1)).offset(constant(0)).correlate(found))
+    return sa.select(found.c.number, has_first_job).where(found.c.number.is_not(None)).order_by(found.c.number)
 
 
 _AFTER = parameter("number_after", sa.Double)
@@ -251,5 +251,5 @@ def _walk() -> sa.FromClause:
 
     first = sa.select(next_number(_AFTER).label("number"), constant(1).label("place"))
     walk = first.cte("walk", recursive=True)
-    is_more = (walk.c.number.is_not(None), walk.c.place < parameter("limit", sa.Integer))
-    return walk.union_all(sa.select(next_number(walk.c.number), walk.c.place + constant(1)).where(*is_more))
+    has_more = (walk.c.number.is_not(None), walk.c.place < parameter("limit", sa.Integer))
+    return walk.union_all(sa.select(next_number(walk.c.number), walk.c.place + constant(1)).where(*has_more))

@@ -106,8 +106,8 @@ class JobReserver:
 
     def _read_states(self, read_each: ReadEach, queues: Sequence[str]) -> list[QueueState]:
         queues = self._skip_empty(read_each, queues)
-        answers = read_each([(self._read_state, {"queue": queue}) for queue in queues])
-        return [queue_state(queue, *rows[0]) for queue, rows in zip(queues, answers, strict=True)]
+        results = read_each([(self._read_state, {"queue": queue}) for queue in queues])
+        return [queue_state(queue, *rows[0]) for queue, rows in zip(queues, results, strict=True)]
 
     def _skip_empty(self, read_each: ReadEach, queues: Sequence[str]) -> Sequence[str]:
         """Drop queues without jobs or a pause, except the first, whose state supplies the time.
@@ -128,8 +128,8 @@ class JobReserver:
     def _mark_reserved(self, transaction: OwnTransaction, taken: Sequence[JobRow], token: str, lease: float) -> None:
         alone = len(taken) == 1
         rows = [
-            {"row_seq": row.seq, "lease": lease + place * LEASE_STEP, "holder": token, "is_alone": alone}
-            for place, row in enumerate(taken)
+            {"row_seq": row.seq, "lease": lease + index * LEASE_STEP, "holder": token, "is_alone": alone}
+            for index, row in enumerate(taken)
         ]
         transaction.run_many(self._reserve, rows)
 
@@ -214,8 +214,8 @@ def _reclaimed(row: JobRow, now: float) -> dict[str, object]:
 
 
 def _select_jobs(compile_: Compiler, columns: Sequence[sa.ColumnElement[Any]], state: int) -> sa.Select[Any]:
-    is_not_over = sa.or_(paused.c.until.is_(None), paused.c.until > compile_.now)
-    is_paused = sa.exists().where(paused.c.queue == QUEUE, is_not_over)
+    is_active = sa.or_(paused.c.until.is_(None), paused.c.until > compile_.now)
+    is_paused = sa.exists().where(paused.c.queue == QUEUE, is_active)
     select = sa.select(*columns).where(jobs.c.state == constant(state), jobs.c.queue == QUEUE, ~is_paused)
     return limited(select.order_by(jobs.c.at, jobs.c.seq))
 

@@ -24,13 +24,13 @@ from .statements import (
     OwnTransaction,
     Row,
     Transaction,
+    chunked,
     constant,
-    in_portions,
-    instant_parameters,
     lowest,
     padded,
     parameter,
     placeholders,
+    timestamp_parameters,
 )
 
 
@@ -53,13 +53,11 @@ class JobInserter:
             )
         )
         self._head = compile_(select_head())
-        self._find_used_ids = cache(lambda amount: compile_(_find_used_ids(compile_, amount)))
-        self._expired_keys = cache(
-            lambda amount: compile_(compile_.dialect.skip_locked(_expired_keys(compile_, amount)))
-        )
+        self._find_used_ids = cache(lambda size: compile_(_find_used_ids(compile_, size)))
+        self._expired_keys = cache(lambda size: compile_(compile_.dialect.skip_locked(_expired_keys(compile_, size))))
         self._remove_again = compile_(sa.delete(jobs).where(jobs.c.id == parameter("id", sa.String)))
 
-    def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
+    def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
         if len(pushes) > 1 or pushes[0].front or pushes[0].envelope.ties is not None:
             return None
@@ -75,13 +73,13 @@ class JobInserter:
             self.queue_for_keys(transaction, pushes)
         pushed: list[Pushed] = []
         for start in range(0, len(pushes), PORTION):
-            pushed += self.store_portion(transaction, pushes[start : start + PORTION])
+            pushed += self.store_chunk(transaction, pushes[start : start + PORTION])
         join_partitions(transaction, pushes)
         if self._has_one_writer or isinstance(transaction, OwnTransaction):
             return pushed
-        return self._without_used_since(transaction, pushes, pushed)
+        return self._remove_concurrently_used(transaction, pushes, pushed)
 
-    def _without_used_since(
+    def _remove_concurrently_used(
         self, transaction: Transaction, pushes: Sequence[Push], pushed: Sequence[Pushed]
     ) -> list[Pushed]:
         """Delete jobs that the app's transaction stored under an id that another job has used in the meantime.
@@ -91,7 +89,7 @@ class JobInserter:
         the id is stored, and using it would need the lock that the app's transaction holds.
         """
         chosen = {push.envelope.id for push in pushes if not push.has_new_id}
-        ids = [answer.id for answer in pushed if answer.stored and answer.id in chosen]
+        ids = [result.id for result in pushed if result.stored and result.id in chosen]
         if not ids:
             return list(pushed)
         with self._database.reading_latest(transaction) as latest:
@@ -103,8 +101,8 @@ class JobInserter:
     def find_used_ids(self, transaction: Transaction, ids: Sequence[str]) -> set[str]:
         """Return the ids that the transaction sees as failed or remembered."""
         found: set[str] = set()
-        for portion in in_portions(ids):
-            rows = padded("id", portion)
+        for chunk in chunked(ids):
+            rows = padded("id", chunk)
             found |= {row[0] for row in transaction.rows(self._find_used_ids(len(rows)), rows)}
         return found
 
@@ -129,7 +127,7 @@ class JobInserter:
         if self._has_one_writer or isinstance(transaction, OwnTransaction):
             self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
 
-    def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
+    def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store up to `PORTION` jobs, skipping duplicates."""
         # Distinguishes the rows of this push from rows stored earlier.
         push_token = secrets.token_hex(8)
@@ -142,18 +140,18 @@ class JobInserter:
         stored = transaction.run_many(insert, rows) if len(rows) > 1 else transaction.run(insert, rows[0])
         if stored == len(rows):
             return [Pushed(push.envelope.id) for push in pushes]
-        return self._answers(transaction, pushes, push_token)
+        return self._results(transaction, pushes, push_token)
 
     def store_single(self, transaction: Transaction, row: Parameters) -> Pushed:
         """Store one job with ties. If its unique key is held, the result names the holder."""
         for _ in range(MAX_KEY_ATTEMPTS):
             if self.insert_with_ties(transaction, row):
                 return Pushed(str(row["id"]))
-            if (answer := self.explain_refusal(transaction, row)) is not None:
-                return answer
+            if (result := self.explain_conflict(transaction, row)) is not None:
+                return result
         raise conflict_error(f"The push of {row['id']}")
 
-    def explain_refusal(self, transaction: Transaction, row: Parameters) -> Pushed | None:
+    def explain_conflict(self, transaction: Transaction, row: Parameters) -> Pushed | None:
         """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
         id_, digest = str(row["id"]), row["unique_key"]
         if transaction.rows(self._find_known_id, {"id": id_}):
@@ -172,7 +170,7 @@ class JobInserter:
         if ids:
             transaction.run_many(self._ended_jobs.insert_used_id, [{"id": id_} for id_ in ids])
 
-    def refuse_too_large(self, envelope: Envelope, text: str) -> None:
+    def check_size(self, envelope: Envelope, text: str) -> None:
         """Raise `StoreRefused` if a statement containing this text is too large for the server."""
 
     def heads(self, transaction: Transaction, pushes: Sequence[Push]) -> dict[str, float]:
@@ -181,18 +179,18 @@ class JobInserter:
         Jobs pushed to the front together share one position, which preserves their order.
         """
         queues = {push.envelope.queue for push in pushes if push.front}
-        read = self._database.read_alone if self._database.can_work_beside(transaction) else transaction.rows
+        read = self._database.read_alone if self._database.can_use_own_connection(transaction) else transaction.rows
         return {queue: read(self._head, {"queue": queue})[0][0] for queue in queues}
 
-    def _answers(self, transaction: Transaction, pushes: Sequence[Push], push_token: str) -> list[Pushed]:
-        answers: dict[str, bool] = {}
+    def _results(self, transaction: Transaction, pushes: Sequence[Push], push_token: str) -> list[Pushed]:
+        results: dict[str, bool] = {}
         pushed: list[Pushed] = []
         for push in pushes:
             id_ = push.envelope.id
-            repeated = id_ in answers
+            repeated = id_ in results
             if not repeated:
-                answers[id_] = bool(transaction.rows(self._stored_by, {"id": id_, "push": push_token}))
-            pushed.append(Pushed(id_, stored=answers[id_] and not repeated))
+                results[id_] = bool(transaction.rows(self._stored_by, {"id": id_, "push": push_token}))
+            pushed.append(Pushed(id_, stored=results[id_] and not repeated))
         return pushed
 
 
@@ -218,14 +216,14 @@ def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[st
         "body": envelope.body,
         "retried_from": envelope.retried_from,
         "push": push_token,
-        **instant_parameters("retry", push.retry_until),
+        **timestamp_parameters("retry", push.retry_until),
     }
     if envelope.ties is not None and (partition := envelope.ties.partition) is not None:
         return {**row, "state": WAITING, "due_amount": float(partition.number), "due_relative": 0}
     if not _is_due_now(push):
-        return {**row, "state": DELAYED, **instant_parameters("due", push.due)}
-    place = heads[envelope.queue] if push.front else 0.0
-    return {**row, "state": READY, "due_amount": place, "due_relative": 0}
+        return {**row, "state": DELAYED, **timestamp_parameters("due", push.due)}
+    position = heads[envelope.queue] if push.front else 0.0
+    return {**row, "state": READY, "due_amount": position, "due_relative": 0}
 
 
 def push_rows(
@@ -267,10 +265,10 @@ def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
         "name": parameter("name", sa.String),
         "queue": parameter("queue", sa.String),
         "state": parameter("state", sa.SmallInteger),
-        "at": compile_.instant("due"),
+        "at": compile_.timestamp("due"),
         "token": parameter("push", sa.String),
         "pushed_at": compile_.now,
-        "retry_until": compile_.instant("retry"),
+        "retry_until": compile_.timestamp("retry"),
         "retried_from": parameter("retried_from", sa.String),
         "body": parameter("body", sa.Text),
     }
@@ -282,7 +280,7 @@ def tied_row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
         **row_values(compile_),
         "ties": parameter("ties", sa.Text),
         "unique_key": parameter("unique_key", sa.String),
-        "key_until": compile_.instant("key"),
+        "key_until": compile_.timestamp("key"),
     }
 
 
@@ -311,15 +309,15 @@ def _find_known_id(compile_: Compiler) -> sa.CompoundSelect[Any]:
     )
 
 
-def _find_used_ids(compile_: Compiler, amount: int) -> sa.CompoundSelect[Any]:
-    ids = placeholders("id", amount, sa.String)
+def _find_used_ids(compile_: Compiler, size: int) -> sa.CompoundSelect[Any]:
+    ids = placeholders("id", size, sa.String)
     remembered = sa.select(ended.c.id).where(ended.c.id.in_(ids), ended.c.until > compile_.now)
     return sa.union_all(remembered, sa.select(failed.c.id).where(failed.c.id.in_(ids)))
 
 
-def _expired_keys(compile_: Compiler, amount: int) -> sa.Select[Any]:
+def _expired_keys(compile_: Compiler, size: int) -> sa.Select[Any]:
     """Select the jobs whose hold on one of these keys has expired."""
-    of_digests = jobs.c.unique_key.in_(placeholders("digest", amount, sa.String))
+    of_digests = jobs.c.unique_key.in_(placeholders("digest", size, sa.String))
     return sa.select(jobs.c.id).where(of_digests, jobs.c.key_until <= compile_.now)
 
 
@@ -334,14 +332,14 @@ class UniqueKeys:
 
     def __init__(self, compile_: Compiler) -> None:
         self._dialect = compile_.dialect
-        is_over = jobs.c.key_until <= compile_.now
+        has_expired = jobs.c.key_until <= compile_.now
         held = holds_key(compile_)
         self._holder = compile_(sa.select(jobs.c.id).where(_OF_DIGEST, held))
         row = sa.select(jobs.c.id, sa.case((held, constant(1)), else_=constant(0))).where(_OF_DIGEST)
         self._find_row = compile_(row)
         of_job = jobs.c.id == parameter("job_id", sa.String)
         self._free_expired = compile_(
-            sa.update(jobs).where(of_job, is_over).values(unique_key=sa.null(), key_until=sa.null())
+            sa.update(jobs).where(of_job, has_expired).values(unique_key=sa.null(), key_until=sa.null())
         )
 
     def holder(self, read: Callable[[Statement, Parameters], Sequence[Row]], digest: str) -> str | None:
@@ -397,7 +395,7 @@ def key_of(push: Push) -> Key | None:
     return None if push.envelope.ties is None else push.envelope.ties.key
 
 
-def wanted_digests(pushes: Sequence[Push]) -> set[str]:
+def key_digests(pushes: Sequence[Push]) -> set[str]:
     """Return the digests of all unique keys that these jobs need."""
     return {key.digest for push in pushes if (key := key_of(push)) is not None}
 
@@ -419,4 +417,4 @@ def _tie_parameters(ties: Ties | None) -> dict[str, object]:
 def key_until_parameters(ties: Ties | None) -> dict[str, object]:
     """Return the unique key's expiry as the parameters of a timestamp named `key`."""
     seconds = None if ties is None or ties.key is None else ties.key.seconds
-    return instant_parameters("key", None if seconds is None else After(seconds))
+    return timestamp_parameters("key", None if seconds is None else After(seconds))

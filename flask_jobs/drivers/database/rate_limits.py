@@ -17,8 +17,8 @@ from .statements import (
     Compiler,
     OwnTransaction,
     Transaction,
+    chunked,
     constant,
-    in_portions,
     limited,
     padded,
     parameter,
@@ -200,8 +200,8 @@ class RateLimits:
 
     def _booked_by(self, transaction: Transaction, *owners: str) -> list[_Booking]:
         booked: list[_Booking] = []
-        for portion in in_portions(owners):
-            rows = padded("owner", portion)
+        for chunk in chunked(owners):
+            rows = padded("owner", chunk)
             booked += [_Booking(*row) for row in transaction.rows(self._find_bookings(len(rows)), rows)]
         return booked
 
@@ -236,12 +236,12 @@ class _LimitRow:
 
 
 def _add_limit(compile_: Compiler) -> sa.Insert:
-    nowhere = sa.literal_column("0", sa.BigInteger)
+    zero = sa.literal_column("0", sa.BigInteger)
     values = {
         "key": _QUOTA,
         "amount": parameter("amount", sa.Integer),
-        "frontier": nowhere,
-        "last": nowhere,
+        "frontier": zero,
+        "last": zero,
         "until": compile_.now,
     }
     row = sa.select(*values.values()).where(sa.true())
@@ -300,8 +300,8 @@ def _turns(compile_: Compiler) -> sa.Select[Any]:
 
 
 def _old_bookings(compile_: Compiler) -> sa.Select[Any]:
-    is_over = bookings.c.until < compile_.now
-    return sa.select(bookings.c.owner, bookings.c.name, bookings.c.key).where(is_over).order_by(bookings.c.until)
+    has_expired = bookings.c.until < compile_.now
+    return sa.select(bookings.c.owner, bookings.c.name, bookings.c.key).where(has_expired).order_by(bookings.c.until)
 
 
 def _old_limits(compile_: Compiler) -> sa.Select[Any]:

@@ -19,8 +19,8 @@ from .statements import (
     Compiler,
     OwnTransaction,
     Transaction,
+    chunked,
     constant,
-    in_portions,
     limited,
     padded,
     parameter,
@@ -39,21 +39,21 @@ class RowLocks:
     """Locks job rows until the transaction ends."""
 
     def __init__(self, compile_: Compiler) -> None:
-        self._lock_live = cache(lambda amount: compile_(_lock_in_order(compile_, *all_live(amount))))
-        self._lock_all = cache(lambda amount: compile_(_lock_in_order(compile_, _named(amount))))
+        self._lock_live = cache(lambda size: compile_(_lock_in_order(compile_, *all_live(size))))
+        self._lock_all = cache(lambda size: compile_(_lock_in_order(compile_, _seq_in(size))))
 
     def lock_live(self, transaction: OwnTransaction, holder: str, numbers: Sequence[int]) -> set[int]:
         """Lock the rows that the pop still holds, and return their `seq` values."""
         live: set[int] = set()
-        for portion in in_portions(sorted(numbers)):
-            rows = {"holder": holder, **padded("seq", portion)}
+        for chunk in chunked(sorted(numbers)):
+            rows = {"holder": holder, **padded("seq", chunk)}
             live |= {seq for seq, _ in transaction.rows(self._lock_live(len(rows) - 1), rows)}
         return live
 
     def lock_in_order(self, transaction: OwnTransaction, numbers: Sequence[int]) -> None:
         """Lock these rows in `seq` order, before changing them with several statements."""
-        for portion in in_portions(sorted(numbers)):
-            rows = padded("seq", portion)
+        for chunk in chunked(sorted(numbers)):
+            rows = padded("seq", chunk)
             transaction.run_later(self._lock_all(len(rows)), rows)
 
 
@@ -68,15 +68,15 @@ def receipt_parameters(reservation: Reservation) -> dict[str, Any]:
     return {"row_seq": int(seq), "holder": holder}
 
 
-def all_live(amount: int) -> list[sa.ColumnElement[bool]]:
+def all_live(size: int) -> list[sa.ColumnElement[bool]]:
     """Return the condition `IS_LIVE` for several reservations of one pop."""
     # Adding 0 makes the server use the primary key rather than the index on `state`.
     is_reserved = jobs.c.state + constant(0) == constant(RESERVED)
-    return [_named(amount), jobs.c.token == parameter("holder", sa.String), is_reserved]
+    return [_seq_in(size), jobs.c.token == parameter("holder", sa.String), is_reserved]
 
 
-def _named(amount: int) -> sa.ColumnElement[bool]:
-    return jobs.c.seq.in_(placeholders("seq", amount, sa.BigInteger))
+def _seq_in(size: int) -> sa.ColumnElement[bool]:
+    return jobs.c.seq.in_(placeholders("seq", size, sa.BigInteger))
 
 
 def _lock_in_order(compile_: Compiler, *conditions: sa.ColumnElement[bool]) -> sa.Select[Any]:
@@ -84,7 +84,7 @@ def _lock_in_order(compile_: Compiler, *conditions: sa.ColumnElement[bool]) -> s
     return compile_.dialect.for_update(compile_.dialect.by_primary_key(rows, jobs))
 
 
-_PRUNE_EVERY = 100
+_PRUNE_THRESHOLD = 100
 
 _SETTLEMENT = parameter("settlement", sa.String)
 
@@ -102,7 +102,7 @@ class EndedJobs:
         self._keep = max(remember_ids, retry_after)
         self._compile = compile_
         self._expired = compile_(_expired(compile_))
-        self._forget = cache(lambda amount: compile_(_forget(compile_, amount)))
+        self._forget = cache(lambda size: compile_(_forget(compile_, size)))
         self._forget_at_once = compile_(_forget_at_once(compile_))
         self._find = compile_(
             sa.select(ended.c.settlement).where(
@@ -111,65 +111,65 @@ class EndedJobs:
         )
         self.insert_used_id = compile_(_insert_used_id(compile_, remember_ids))
         # Start at the threshold, so that short-lived processes prune too.
-        self._noted = _PRUNE_EVERY
+        self._added = _PRUNE_THRESHOLD
 
     def insert_end(self, *of: sa.ColumnElement[bool]) -> Statement:
         """Compile a statement that records a job's end. The `settlement` parameter is how it ended."""
-        return self._insert_notes(self._select_notes(_SETTLEMENT, self._id_used_until).where(*of))
+        return self._insert_ends(self._select_ends(_SETTLEMENT, self._id_used_until).where(*of))
 
-    def insert_ends(self, amount: int, settlement: sa.ColumnElement[str]) -> Statement:
+    def insert_ends(self, size: int, settlement: sa.ColumnElement[str]) -> Statement:
         """Compile a statement that records the end of several live reservations from one pop."""
-        notes = self._select_notes(settlement, self._id_used_until).where(*all_live(amount))
-        return self._insert_notes(self._compile.dialect.by_primary_key(notes, jobs))
+        ends = self._select_ends(settlement, self._id_used_until).where(*all_live(size))
+        return self._insert_ends(self._compile.dialect.by_primary_key(ends, jobs))
 
     def insert_release(self, *of: sa.ColumnElement[bool]) -> Statement:
         """Compile a statement that records a release. The job's id stays in use."""
-        return self._insert_notes(self._select_notes(_SETTLEMENT, sa.literal_column("0.0", sa.Double)).where(*of))
+        return self._insert_ends(self._select_ends(_SETTLEMENT, sa.literal_column("0.0", sa.Double)).where(*of))
 
     def has_settlement(self, transaction: Transaction, job_id: str, settlement: str) -> bool:
         """Whether this settlement was applied before."""
         return bool(transaction.rows(self._find, {"id": job_id, "settlement": settlement}))
 
-    def prune_in_own_transaction(self, database: DatabaseBase, noted: int) -> None:
+    def prune_in_own_transaction(self, database: DatabaseBase, added: int) -> None:
         """Like `prune`, but in a separate transaction."""
-        if (portion := self._portion(noted, always=False)) is None:
+        if (chunk := self._prune_limit(added, always=False)) is None:
             return
         if self._compile.dialect.knows_subquery_bounds:
-            database.change_alone(self._forget_at_once, {"keep": self._keep, "limit": portion}, lasting=False)
+            database.change_alone(self._forget_at_once, {"keep": self._keep, "limit": chunk}, lasting=False)
             return
         with database.writing(lasting=False) as transaction:
-            self._forget_oldest(transaction, portion)
+            self._forget_oldest(transaction, chunk)
 
-    def prune(self, transaction: Transaction, noted: int, *, always: bool = False) -> None:
+    def prune(self, transaction: Transaction, added: int, *, always: bool = False) -> None:
         """About once per hundred new rows, delete up to twice as many expired rows as were added."""
-        portion = self._portion(noted, always=always)
-        if portion is None:
+        chunk = self._prune_limit(added, always=always)
+        if chunk is None:
             return
         # The delete is bounded by the nth oldest row, so that it never reads more rows than it may delete.
         if self._compile.dialect.knows_subquery_bounds:
-            transaction.run(self._forget_at_once, {"keep": self._keep, "limit": portion})
+            transaction.run(self._forget_at_once, {"keep": self._keep, "limit": chunk})
             return
-        self._forget_oldest(transaction, portion)
+        self._forget_oldest(transaction, chunk)
 
-    def _forget_oldest(self, transaction: Transaction, portion: int) -> None:
+    def _forget_oldest(self, transaction: Transaction, chunk: int) -> None:
         # Delete by key: on InnoDB, a range would wait for a cancellation that the app has not committed yet.
-        expired = [seq for (seq,) in transaction.rows(self._expired, {"keep": self._keep, "limit": portion})]
-        for numbers in in_portions(sorted(expired)):
+        expired = [seq for (seq,) in transaction.rows(self._expired, {"keep": self._keep, "limit": chunk})]
+        for numbers in chunked(sorted(expired)):
             rows = padded("seq", numbers)
             transaction.run(self._forget(len(rows)), {"keep": self._keep, **rows})
 
-    def _portion(self, noted: int, *, always: bool) -> int | None:
-        self._noted += noted
-        if self._noted < _PRUNE_EVERY and not always:
+    def _prune_limit(self, added: int, *, always: bool) -> int | None:
+        self._added += added
+        if self._added < _PRUNE_THRESHOLD and not always:
             return None
-        portion, self._noted = 2 * self._noted, 0
-        return portion
+        chunk, self._added = 2 * self._added, 0
+        return chunk
 
-    def _select_notes(self, settlement: sa.ColumnElement[str], until: sa.ColumnElement[float]) -> sa.Select[Any]:
+    def _select_ends(self, settlement: sa.ColumnElement[str], until: sa.ColumnElement[float]) -> sa.Select[Any]:
         return self._compile.dialect.for_update(sa.select(jobs.c.id, settlement, self._compile.now, until))
 
-    def _insert_notes(self, notes: sa.Select[Any]) -> Statement:
-        return self._compile(sa.insert(ended).from_select(["id", "settlement", "at", "until"], notes))
+    def _insert_ends(self, ends: sa.Select[Any]) -> Statement:
+        return self._compile(sa.insert(ended).from_select(["id", "settlement", "at", "until"], ends))
 
 
 def _insert_used_id(compile_: Compiler, seconds: float) -> sa.Insert:
@@ -193,9 +193,9 @@ def _expired(compile_: Compiler) -> sa.Select[Any]:
     return sa.select(oldest.c.seq).where(_is_expired(compile_, oldest))
 
 
-def _forget(compile_: Compiler, amount: int) -> sa.Delete:
-    is_named = ended.c.seq.in_(placeholders("seq", amount, sa.BigInteger))
-    return compile_.dialect.delete_by_primary_key(ended).where(is_named, _is_expired(compile_, ended))
+def _forget(compile_: Compiler, size: int) -> sa.Delete:
+    is_listed = ended.c.seq.in_(placeholders("seq", size, sa.BigInteger))
+    return compile_.dialect.delete_by_primary_key(ended).where(is_listed, _is_expired(compile_, ended))
 
 
 def _forget_at_once(compile_: Compiler) -> sa.Delete:

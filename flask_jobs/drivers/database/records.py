@@ -26,8 +26,8 @@ from .statements import (
     Compiler,
     OwnTransaction,
     Transaction,
+    chunked,
     constant,
-    in_portions,
     limited,
     padded,
     parameter,
@@ -130,8 +130,8 @@ class Records(DatabaseBase, WritesRecordsWithin):
         """Move the records of retried jobs from their old ids to their new ones."""
         statements = self._record_statements
         existing: set[str] = set()
-        for portion in in_portions([*new_ids, *new_ids.values()]):
-            ids = padded("record_id", portion)
+        for chunk in chunked([*new_ids, *new_ids.values()]):
+            ids = padded("record_id", chunk)
             existing.update(job_id for (job_id,) in transaction.rows(statements.existing(len(ids)), ids))
         for old_id, new_id in sorted(new_ids.items()):
             if old_id in existing and new_id not in existing:
@@ -183,8 +183,8 @@ class _RecordStatements:
         self.by_first_id = compile_(select.where(table.c.first_id == job_id))
         self.page = compile_(limited(page.order_by(table.c.first_id)))
         self.existing = cache(
-            lambda amount: compile_(
-                sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", amount, sa.String)))
+            lambda size: compile_(
+                sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", size, sa.String)))
             )
         )
         self.move = compile_(update.values(job_id=parameter("new_id", sa.String), stamp=stamp))

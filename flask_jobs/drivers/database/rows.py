@@ -89,7 +89,7 @@ class JobRow(NamedTuple):
         """Return the row as a `StoredJob`."""
         return StoredJob(
             envelope=self.envelope,
-            state=self._seen_state(now),
+            state=self._visible_state(now),
             counters=self.counters,
             pushed_at=self.pushed_at,
             due=self.at if self.state == DELAYED else None,
@@ -99,7 +99,7 @@ class JobRow(NamedTuple):
             progress=_load_progress(self.progress),
         )
 
-    def _seen_state(self, now: float) -> State:
+    def _visible_state(self, now: float) -> State:
         # `at` is when the delay or lease expires. It is at most 0 for ready jobs, and larger than any timestamp for
         # jobs waiting in a partition.
         if self.at <= now:
@@ -119,9 +119,9 @@ def job_row(row: Sequence[Any]) -> JobRow:
     # One check for all columns, because this runs for each popped job.
     if _NUMERIC.issuperset(map(type, _numbers(job))) and type(job.name) is str:
         return job
-    wrong = [name for name in _NUMBERS if type(getattr(job, name)) not in _NUMERIC]
-    right: dict[str, Any] = {name: None if name == "retry_until" else 0 for name in wrong}
-    return job._replace(**right, name=job.name if type(job.name) is str else repr(job.name))
+    corrupt = [name for name in _NUMBERS if type(getattr(job, name)) not in _NUMERIC]
+    defaults: dict[str, Any] = {name: None if name == "retry_until" else 0 for name in corrupt}
+    return job._replace(**defaults, name=job.name if type(job.name) is str else repr(job.name))
 
 
 _NUMBERS = ("at", *COUNTERS, "pushed_at", "retry_until")
@@ -341,8 +341,8 @@ def _when_list(when: When) -> list[object]:
     match when:
         case After(seconds):
             return ["after", seconds]
-        case At(instant):
-            return ["at", instant]
+        case At(timestamp):
+            return ["at", timestamp]
 
 
 def _read_when(row: list[Any]) -> When:

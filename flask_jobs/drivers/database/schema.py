@@ -46,7 +46,7 @@ metadata = sa.MetaData()
 _KEY = sa.String(READABLE)
 
 
-def _whole_job() -> Sequence[sa.Column[Any]]:
+def _job_columns() -> Sequence[sa.Column[Any]]:
     """Return the columns that a job keeps when it moves from `flask_jobs` to `flask_jobs_failed` or back."""
     return [
         sa.Column("id", sa.String(36), nullable=False),
@@ -81,7 +81,7 @@ jobs = sa.Table(
     sa.Column("progress", LONG_TEXT),
     # When the unique key expires, even if this job still exists.
     sa.Column("key_until", sa.Double),
-    *_whole_job(),
+    *_job_columns(),
     sa.UniqueConstraint("id", name="uq_flask_jobs_id"),
     sa.Index("ix_flask_jobs_next", "state", "queue", "at", "seq"),
     # A key lives as long as its row. SQLite and PostgreSQL leave rows without a key out of the index.
@@ -103,7 +103,7 @@ failed = sa.Table(
     sa.Column("error_causes", LONG_TEXT, nullable=False),
     # Groups failed jobs that the same fix would resolve. NULL until `group_failed` runs.
     sa.Column("cause", sa.String(16)),
-    *_whole_job(),
+    *_job_columns(),
     sa.Index("ix_flask_jobs_failed_id", "id"),
     sa.Index("ix_flask_jobs_failed_at", "failed_at"),
     sa.Index("ix_flask_jobs_failed_queue", "queue", "seq", "name"),
@@ -285,7 +285,7 @@ schema = sa.Table(
     **TABLE_OPTIONS,
 )
 
-_note_version = sa.insert(schema).values(version=sa.literal_column(str(VERSION)))
+_insert_version = sa.insert(schema).values(version=sa.literal_column(str(VERSION)))
 
 
 # A later release may add tables, nullable columns and indexes, defined above and nowhere else. VERSION stays the same:
@@ -299,7 +299,7 @@ def create_tables(connection: sa.Connection, missing: Iterable[str]) -> None:
     for statement in missing:
         connection.exec_driver_sql(statement)
     if connection.execute(sa.select(schema.c.version)).first() is None:
-        connection.execute(_note_version)
+        connection.execute(_insert_version)
 
 
 def missing_sql(connection: sa.Connection, elsewhere: Mapping[str, str | None] = MappingProxyType({})) -> list[str]:
@@ -341,7 +341,7 @@ def read_version(connection: sa.Connection) -> int | None:
 def create_sql(dialect: sa.Dialect) -> str:
     """Return the statements that create the tables, to be read or run by a database administrator."""
     statements = [statement for table in metadata.sorted_tables for statement in _table_sql(table, dialect)]
-    return "".join(f"{statement};\n\n" for statement in [*statements, _text(_note_version, dialect)])
+    return "".join(f"{statement};\n\n" for statement in [*statements, _text(_insert_version, dialect)])
 
 
 def _table_sql(table: sa.Table, dialect: sa.Dialect) -> list[str]:

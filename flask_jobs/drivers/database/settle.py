@@ -22,7 +22,7 @@ from .receipts import IS_LIVE, EndedJobs, RowLocks, all_live, receipt_parameters
 from .rows import JOB_COLUMNS, counter_parameters, dump_progress, error_parameters, history_after, job_row
 from .schema import COUNTERS, DELAYED, READY, RESERVED, failed, jobs
 from .servers.charsets import Charsets
-from .statements import Compiler, OwnTransaction, constant, in_portions, instant_parameters, padded, parameter
+from .statements import Compiler, OwnTransaction, chunked, constant, padded, parameter, timestamp_parameters
 from .workflows import Workflows
 
 
@@ -39,9 +39,9 @@ class SettlementWriter:
         self._row_locks = RowLocks(compile_)
         self._charsets = Charsets(compile_)
         self._note_end = ended_jobs.insert_end(*IS_LIVE)
-        self._note_ends = cache(lambda amount: ended_jobs.insert_ends(amount, _ack_settlement(compile_)))
+        self._note_ends = cache(lambda size: ended_jobs.insert_ends(size, _ack_settlement(compile_)))
         self._remove_all = cache(
-            lambda amount: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(amount)))
+            lambda size: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(size)))
         )
         self._note_release = ended_jobs.insert_release(*IS_LIVE)
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
@@ -74,7 +74,7 @@ class SettlementWriter:
         ended: list[Ack | Fail] = []
         if tied := [ack for ack in acks if _is_tied(ack)]:
             ended += self.end_with_ties(transaction, tied)
-            stale += self.never_applied(transaction, _without(tied, ended))
+            stale += self.unapplied(transaction, _without(tied, ended))
         for settlement in settlements:
             match settlement:
                 case Release() if not self._release(transaction, settlement):
@@ -96,7 +96,7 @@ class SettlementWriter:
 
         def settled() -> Settled:
             are_all_live = sum(row_count() for row_count in acked) == len(plain)
-            stale_acks = [] if are_all_live else self.never_applied(transaction, plain)
+            stale_acks = [] if are_all_live else self.unapplied(transaction, plain)
             return Settled((*stale_acks, *stale), tuple(followed))
 
         return settled
@@ -114,8 +114,8 @@ class SettlementWriter:
         """Acknowledge these rows' live reservations. Return functions that give the affected row counts."""
         counts: list[Callable[[], int]] = []
         for holder, numbers in rows.items():
-            for portion in in_portions(sorted(numbers)):
-                parameters = {"holder": holder, **padded("seq", portion)}
+            for chunk in chunked(sorted(numbers)):
+                parameters = {"holder": holder, **padded("seq", chunk)}
                 counts.append(transaction.run_later(self._note_ends(len(parameters) - 1), parameters))
                 transaction.run_later(self._remove_all(len(parameters) - 1), parameters)
         return counts
@@ -129,14 +129,14 @@ class SettlementWriter:
         self._ack(transaction, rows_by_token(ended))
         return ended
 
-    def never_applied(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Settlement]:
+    def unapplied(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Settlement]:
         """Return the acks that were never applied."""
         return [ack for ack in acks if not self._was_applied(transaction, ack)]
 
     def _release(self, transaction: OwnTransaction, release: Release) -> bool:
         row = {
             **settlement_parameters("release", release.reservation),
-            **instant_parameters("due", release.due),
+            **timestamp_parameters("due", release.due),
             **{f"{name}_then": value for name, value in counter_parameters(release.counters).items()},
             "past": history_after(release.reservation, release.entry),
         }
@@ -203,7 +203,7 @@ def _put_back(compile_: Compiler) -> sa.Update:
         .where(*IS_LIVE)
         .values(
             state=constant(DELAYED),
-            at=compile_.instant("due"),
+            at=compile_.timestamp("due"),
             token=sa.null(),
             progress=sa.null(),
             history=parameter("past", sa.Text),
@@ -245,9 +245,9 @@ class Leases:
             self._row_locks.lock_in_order(transaction, [row_number(reservation) for reservation in reservations])
         renewed = [
             transaction.run_later(
-                self._renew, {**receipt_parameters(reservation), "seconds": self._retry_after + place * LEASE_STEP}
+                self._renew, {**receipt_parameters(reservation), "seconds": self._retry_after + index * LEASE_STEP}
             )
-            for place, reservation in enumerate(reservations)
+            for index, reservation in enumerate(reservations)
         ]
         return [one for one, row_count in zip(reservations, renewed, strict=True) if not row_count()]
 

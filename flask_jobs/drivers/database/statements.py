@@ -26,7 +26,7 @@ Row = tuple[Any, ...]
 
 T = TypeVar("T")
 
-_VALUES_AT_ONCE = 512
+_VALUE_CHUNK_SIZE = 512
 
 
 def parameter(name: str, type_: sa.types.TypeEngine[Any] | type[sa.types.TypeEngine[Any]]) -> sa.BindParameter[Any]:
@@ -42,11 +42,11 @@ def constant(value: int) -> sa.ColumnElement[int]:
     return sa.literal_column(str(value), sa.Integer)
 
 
-def in_portions(values: Sequence[T]) -> Iterator[Sequence[T]]:
+def chunked(values: Sequence[T]) -> Iterator[Sequence[T]]:
     """Split the values into chunks that fit into one statement."""
     # SQLite before 3.32 allows 999 parameters, and the statement has a few others.
-    for start in range(0, len(values), _VALUES_AT_ONCE):
-        yield values[start : start + _VALUES_AT_ONCE]
+    for start in range(0, len(values), _VALUE_CHUNK_SIZE):
+        yield values[start : start + _VALUE_CHUNK_SIZE]
 
 
 def padded(name: str, values: Sequence[object], *, step: int | None = None) -> dict[str, object]:
@@ -54,13 +54,13 @@ def padded(name: str, values: Sequence[object], *, step: int | None = None) -> d
 
     The last value is repeated up to a power of two, or a multiple of `step`, so that a few statements cover all sizes.
     """
-    amount = 1 << (len(values) - 1).bit_length() if step is None else -(-len(values) // step) * step
-    return {f"{name}{place}": values[min(place, len(values) - 1)] for place in range(amount)}
+    size = 1 << (len(values) - 1).bit_length() if step is None else -(-len(values) // step) * step
+    return {f"{name}{index}": values[min(index, len(values) - 1)] for index in range(size)}
 
 
-def placeholders(name: str, amount: int, type_: type[sa.types.TypeEngine[Any]]) -> list[sa.BindParameter[Any]]:
+def placeholders(name: str, size: int, type_: type[sa.types.TypeEngine[Any]]) -> list[sa.BindParameter[Any]]:
     """Return the bind parameters for the values from `padded`."""
-    return [parameter(f"{name}{place}", type_) for place in range(amount)]
+    return [parameter(f"{name}{index}", type_) for index in range(size)]
 
 
 def limited(select: sa.Select[Any]) -> sa.Select[Any]:
@@ -92,8 +92,8 @@ class Compiler:
         """Return the statement, which is compiled to text when it is first used."""
         return _CompiledStatement(statement, self._engine.dialect)
 
-    def instant(self, name: str) -> sa.ColumnElement[float]:
-        """Return a timestamp expression that takes the parameters from `instant_parameters`."""
+    def timestamp(self, name: str) -> sa.ColumnElement[float]:
+        """Return a timestamp expression that takes the parameters from `timestamp_parameters`."""
         # Some servers recompute the time at each reference. The CASE avoids that for absolute timestamps.
         is_relative = parameter(f"{name}_relative", sa.Integer) == constant(1)
         since = sa.case((is_relative, self.now), else_=sa.literal_column("0.0", sa.Double))
@@ -124,7 +124,7 @@ class _CompiledStatement(Statement):
         return compiled
 
 
-def instant_parameters(name: str, when: When | None) -> dict[str, object]:
+def timestamp_parameters(name: str, when: When | None) -> dict[str, object]:
     """Return `when` as parameters. The server adds a duration to its own time; None becomes NULL."""
     match when:
         case None:
@@ -143,15 +143,15 @@ def multi_row_insert(insert: Statement, rows: Sequence[Parameters]) -> tuple[Sta
     head, values, row = insert.text.partition(" VALUES ")
     texts: list[str] = []
     parameters: dict[str, object] = {}
-    for place, given in enumerate(rows):
+    for index, params in enumerate(rows):
         # Parameters that belong to no row, such as the time of a local clock, keep their names.
-        texts.append(_NAMED_PARAMETER.sub(_renaming(place, given), row))
-        parameters |= {f"{name}_{place}": value for name, value in given.items()}
+        texts.append(_NAMED_PARAMETER.sub(_renaming(index, params), row))
+        parameters |= {f"{name}_{index}": value for name, value in params.items()}
     return Statement(head + values + ", ".join(texts), None), parameters
 
 
-def _renaming(place: int, given: Parameters) -> Callable[[re.Match[str]], str]:
-    return lambda found: f"%({found[1]}_{place})s" if found[1] in given else found[0]
+def _renaming(index: int, params: Parameters) -> Callable[[re.Match[str]], str]:
+    return lambda found: f"%({found[1]}_{index})s" if found[1] in params else found[0]
 
 
 class Transaction(Protocol):
@@ -188,7 +188,7 @@ class OwnTransaction:
         self._now = clock.now()
 
     def run(self, statement: Statement, parameters: Parameters) -> int:
-        self._note_answer()
+        self._restart_timeout()
         self._cursor.execute(statement.text, statement.bind(parameters, self._now))
         return self._cursor.rowcount
 
@@ -204,13 +204,13 @@ class OwnTransaction:
         row_count = 0
         # Some clients send the rows one by one, and a thousand round trips may exceed the response timeout.
         for start in range(0, len(rows), _ROWS_AT_ONCE):
-            self._note_answer()
+            self._restart_timeout()
             self._cursor.executemany(statement.text, statement.bind_all(rows[start : start + _ROWS_AT_ONCE], self._now))
             row_count += self._cursor.rowcount
         return row_count
 
     def rows(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
-        self._note_answer()
+        self._restart_timeout()
         self._cursor.execute(statement.text, statement.bind(parameters, self._now))
         return self._cursor.fetchall()
 
@@ -220,7 +220,7 @@ class OwnTransaction:
 
     def stream(self, statement: Statement, parameters: Parameters) -> Iterator[Row]:
         """Run the statement, and fetch its rows lazily."""
-        self._note_answer()
+        self._restart_timeout()
         cursor = self._connection.cursor()
         self._streams.append(cursor)
         cursor.execute(statement.text, statement.bind(parameters, self._now))
@@ -235,8 +235,8 @@ class OwnTransaction:
         """Commit the transaction."""
         self._dialect.commit(self._connection)
 
-    def _note_answer(self) -> None:
-        self._dialect.note_answer(self._connection)
+    def _restart_timeout(self) -> None:
+        self._dialect.restart_timeout(self._connection)
 
 
 PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
@@ -292,8 +292,8 @@ _SEARCH = re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs")
 def _adapt(text: str, names: tuple[str, ...] | None, schema: str | None, *, by_position: bool) -> Statement:
     """Qualify each table with the schema, and convert the parameters to the style of the app's DBAPI."""
     if schema is not None:
-        place = schema.replace("%", "%%") if names is None else schema
-        text = _TABLE.sub(lambda found: f"{place}.{found[0]}", text)
+        prefix = schema.replace("%", "%%") if names is None else schema
+        text = _TABLE.sub(lambda found: f"{prefix}.{found[0]}", text)
     if by_position and names is None:
         names = tuple(_NAMED_PARAMETER.findall(text))
         text = _NAMED_PARAMETER.sub("%s", text)
@@ -354,10 +354,10 @@ class PipelinedTransaction(OwnTransaction):
     def _send_now(self, steps: Sequence[BoundStatement]) -> list[StatementResult]:
         """Send the deferred statements followed by `steps`, and return the results of `steps`."""
         deferred, self._deferred = self._deferred, []
-        answers = self._send([*(one.step for one in deferred), *steps])
+        results = self._send([*(one.step for one in deferred), *steps])
         for one in deferred:
-            one.row_count = next(answers).row_count
-        return list(answers)
+            one.row_count = next(results).row_count
+        return list(results)
 
 
 @dataclass(slots=True)

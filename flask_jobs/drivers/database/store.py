@@ -30,10 +30,10 @@ from .base import DatabaseBase
 from .locks import Locks
 from .schema import tallies
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, in_portions, limited, padded, parameter, placeholders
+from .statements import Compiler, OwnTransaction, chunked, limited, padded, parameter, placeholders
 
 # Delete expired rows once per this many bookings or counter updates.
-_SWEEP_EVERY = 50
+_SWEEP_THRESHOLD = 50
 
 
 class DatabaseStore(InspectableStore):
@@ -46,7 +46,7 @@ class DatabaseStore(InspectableStore):
         self._counts = Counts(database)
         self._database = database
         self._bookings = database.bookings
-        self._calls = _SWEEP_EVERY
+        self._calls = _SWEEP_THRESHOLD
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
         """Acquire one of the key's slots, or return the holder whose slot expires first."""
@@ -64,13 +64,13 @@ class DatabaseStore(InspectableStore):
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
         """Charge the quotas if they all allow a start now. Otherwise return the next turn."""
         self._calls += 1
-        if self._calls >= _SWEEP_EVERY:
+        if self._calls >= _SWEEP_THRESHOLD:
             self._calls = 0
             self._sweep_bookings()
-        answer = self._book([_with_stored_key(quota) for quota in quotas], owner, stored_key(name), ahead)
-        if isinstance(answer, Turn):
-            return answer
-        return Granted(tuple([Place(quota, place.number) for quota, place in zip(quotas, answer.places, strict=True)]))
+        result = self._book([_with_stored_key(quota) for quota in quotas], owner, stored_key(name), ahead)
+        if isinstance(result, Turn):
+            return result
+        return Granted(tuple([Place(quota, place.number) for quota, place in zip(quotas, result.places, strict=True)]))
 
     @retry_on_conflict
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
@@ -145,14 +145,14 @@ class Counts:
             sa.select(column).where(_OF_COUNT).scalar_subquery() for column in (tallies.c.count, tallies.c.until)
         )
         self._read = compile_(sa.select(compile_.now, count, until))
-        self._read_many = cache(lambda amount: compile_(_live_counts(compile_, amount)))
+        self._read_many = cache(lambda size: compile_(_live_counts(compile_, size)))
         self._lock = compile_(dialect.for_update(sa.select(tallies.c.count, tallies.c.until).where(_OF_COUNT)))
         self._select_now = compile_(sa.select(compile_.now))
         self._add = compile_(_add_count(compile_))
         self._write = compile_(_write_count())
         self._remove = compile_(sa.delete(tallies).where(_OF_COUNT))
         self._old = compile_(dialect.skip_locked(limited(_ended_counts(compile_))))
-        self._calls = _SWEEP_EVERY
+        self._calls = _SWEEP_THRESHOLD
 
     @retry_on_conflict
     def read(self, key: str) -> Tally:
@@ -165,9 +165,9 @@ class Counts:
         """Return the values of the unexpired counters with these keys."""
         found: dict[str, int] = {}
         with self._database.reading() as transaction:
-            for portion in in_portions(keys):
-                given = padded("tally_key", portion)
-                found.update(transaction.rows(self._read_many(len(given)), given))
+            for chunk in chunked(keys):
+                params = padded("tally_key", chunk)
+                found.update(transaction.rows(self._read_many(len(params)), params))
         return found
 
     @retry_on_conflict
@@ -198,7 +198,7 @@ class Counts:
 
     def _sweep(self) -> None:
         self._calls += 1
-        if self._calls < _SWEEP_EVERY:
+        if self._calls < _SWEEP_THRESHOLD:
             return
         self._calls = 0
         with self._database.writing(lasting=False) as transaction:
@@ -215,8 +215,8 @@ def _add_count(compile_: Compiler) -> sa.Insert:
     return compile_.dialect.insert_new(tallies, list(values), row, unique=tallies.c.key)
 
 
-def _live_counts(compile_: Compiler, amount: int) -> sa.Select[Any]:
-    keys = placeholders("tally_key", amount, sa.String)
+def _live_counts(compile_: Compiler, size: int) -> sa.Select[Any]:
+    keys = placeholders("tally_key", size, sa.String)
     return sa.select(tallies.c.key, tallies.c.count).where(tallies.c.key.in_(keys), tallies.c.until > compile_.now)
 
 

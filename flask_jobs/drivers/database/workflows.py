@@ -54,8 +54,8 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         check_names(pushes_in(batch))
         self.require_partitions([batch])
         with self.writing() as transaction:
-            answers = self.workflows.batches.push(transaction, batch)
-        return not_stored(batch.members) if answers is None else answers
+            results = self.workflows.batches.push(transaction, batch)
+        return not_stored(batch.members) if results is None else results
 
     @retry_on_conflict
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
@@ -64,11 +64,11 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         self.require_partitions(members)
         try:
             with self.writing() as transaction:
-                answers = self.workflows.batches.add(transaction, batch_id, members)
-                if answers is None:
-                    raise _BatchIsOver
-                return answers
-        except _BatchIsOver:
+                results = self.workflows.batches.add(transaction, batch_id, members)
+                if results is None:
+                    raise _BatchFinished
+                return results
+        except _BatchFinished:
             return None
 
     def batch(self, batch_id: str) -> StoredBatch | None:
@@ -102,7 +102,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
             self.require_table(partitions)
 
 
-class _BatchIsOver(Exception):
+class _BatchFinished(Exception):
     """Rolls back the transaction in which members of a finished batch were stored."""
 
 
@@ -119,19 +119,19 @@ class Workflows:
     def push(self, transaction: Transaction, packages: Sequence[Package]) -> list[Pushed]:
         """Store the packages in order, and return the results for `Transactional.push_within`."""
         self._inserter.queue_for_keys(transaction, _pushed_now(packages))
-        answers: list[Pushed] = []
+        results: list[Pushed] = []
         for group in _grouped(packages):
             match group:
                 case ChainPush():
-                    answers.append(self.chains.push(transaction, group))
+                    results.append(self.chains.push(transaction, group))
                 case BatchPush(members=members):
                     pushed = self.batches.push(transaction, group)
-                    answers += not_stored(members) if pushed is None else pushed
+                    results += not_stored(members) if pushed is None else pushed
                 case _:
-                    answers += self._inserter.store(transaction, group)
-        return answers
+                    results += self._inserter.store(transaction, group)
+        return results
 
-    def handle_ends(self, transaction: Transaction, all_ended: Sequence[JobEnd]) -> list[Followed]:
+    def handle_ends(self, transaction: Transaction, job_ends: Sequence[JobEnd]) -> list[Followed]:
         """Continue the chains and batches of ended jobs, and return what was pushed or dropped.
 
         All transactions lock rows in the same order to avoid deadlocks: jobs, chains by id, batches by id, partitions
@@ -139,7 +139,7 @@ class Workflows:
         """
         links: list[tuple[str, JobEnd]] = []
         members: dict[str, list[JobEnd]] = defaultdict(list)
-        for ended in all_ended:
+        for ended in job_ends:
             if ended.ties.chain is not None and not ended.ties.is_callback:
                 links.append((ended.ties.chain, ended))
             if ended.ties.batch is not None:

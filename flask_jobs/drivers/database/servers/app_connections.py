@@ -63,7 +63,7 @@ class AppConnections:
 
         def creator(connection_record: ConnectionPoolEntry) -> DBAPIConnection:
             with self._context():
-                return self._open(connection_record, lambda given: change(self._redirect(given)), limit)
+                return self._open(connection_record, lambda arguments: change(self._redirect(arguments)), limit)
 
         return creator
 

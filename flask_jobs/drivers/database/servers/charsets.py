@@ -13,14 +13,14 @@ _CODECS = {"latin1": "cp1252", **dict.fromkeys(("KOI8R", "koi8r"), "koi8-r"), "K
 _CODE_PAGE = re.compile(r"WIN(\d+)")
 
 # Characters that Python's codecs have, but MySQL's and MariaDB's character sets of the same name lack.
-_LACKING = {"greek": "ͺ‘’€₯", "hebrew": "¯", "cp866": "¤№", "cp1256": "ٹڈڑکںھہے"}
+_MISSING_ON_MYSQL = {"greek": "ͺ‘’€₯", "hebrew": "¯", "cp866": "¤№", "cp1256": "ٹڈڑکںھہے"}
 
-_WHOLE = {"utf8mb4", "UTF8"}
+_FULL_UNICODE = {"utf8mb4", "UTF8"}
 
 # MySQL character sets limited to the Basic Multilingual Plane, which excludes emoji.
-_SHORT = {"utf8", "utf8mb3", "ucs2"}
-_BEYOND = re.compile("[\U00010000-\U0010ffff]")
-_FIRST_KANA, _ONE = "\u3041", "\u4e00"
+_BMP_ONLY = {"utf8", "utf8mb3", "ucs2"}
+_NON_BMP = re.compile("[\U00010000-\U0010ffff]")
+_FIRST_KANA, _CJK_SAMPLE = "\u3041", "\u4e00"
 _NOT_ASCII = re.compile("[^\x00-\x7f]")
 
 
@@ -58,13 +58,13 @@ def escaped(text: str, charsets: list[str]) -> str:
 
 
 def _escaped(text: str, charset: str) -> str:
-    if charset in _WHOLE:
+    if charset in _FULL_UNICODE:
         return text
-    if charset in _SHORT:
-        return _BEYOND.sub(_escape, text)
-    codec, lacking = _CODECS.get(charset) or _CODE_PAGE.sub(r"cp\1", charset), _LACKING.get(charset, "")
+    if charset in _BMP_ONLY:
+        return _NON_BMP.sub(_escape, text)
+    codec, lacking = _CODECS.get(charset) or _CODE_PAGE.sub(r"cp\1", charset), _MISSING_ON_MYSQL.get(charset, "")
     return _NOT_ASCII.sub(
-        lambda found: found[0] if found[0] not in lacking and _has(codec, found[0]) else _escape(found), text
+        lambda found: found[0] if found[0] not in lacking and _is_encodable(codec, found[0]) else _escape(found), text
     )
 
 
@@ -73,7 +73,7 @@ def _escape(found: re.Match[str]) -> str:
 
 
 @cache
-def _has(codec: str, character: str) -> bool:
+def _is_encodable(codec: str, character: str) -> bool:
     """Whether a character is certainly in a server's character set, as far as Python knows the set."""
     try:
         encoded = character.encode(codec)
@@ -87,4 +87,4 @@ def _has(codec: str, character: str) -> bool:
 
 @cache
 def _is_east_asian(codec: str) -> bool:
-    return bool(_ONE.encode(codec, "ignore"))
+    return bool(_CJK_SAMPLE.encode(codec, "ignore"))

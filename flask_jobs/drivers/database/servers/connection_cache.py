@@ -11,7 +11,7 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolProxiedConnection, Qu
 
 from .... import clock
 
-KEPT_OPEN, AT_MOST = 5, 15
+POOL_SIZE, AT_MOST = 5, 15
 """Connections per process and server: the number kept open, and the maximum."""
 
 KEPT_SECONDS = 300.0
@@ -36,14 +36,14 @@ class ConnectionOrigin:
         return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > KEPT_SECONDS
 
 
-def check_on_checkout(engine: sa.Engine, look: Callable[[Any, ConnectionPoolEntry], IsUsable]) -> None:
-    """Make the engine replace unusable connections. `look` builds the check for each new connection."""
+def check_on_checkout(engine: sa.Engine, create_check: Callable[[Any, ConnectionPoolEntry], IsUsable]) -> None:
+    """Make the engine replace unusable connections. `create_check` builds the check for each new connection."""
 
     def opened(connection: DBAPIConnection, entry: ConnectionPoolEntry) -> None:
-        entry.info[_IS_USABLE] = look(connection, entry)
+        entry.info[_IS_USABLE] = create_check(connection, entry)
 
     sa.event.listen(engine, "connect", opened)
-    sa.event.listen(engine, "checkout", _refuse_unusable)
+    sa.event.listen(engine, "checkout", _reject_unusable)
 
 
 class ConnectionCache:
@@ -51,12 +51,12 @@ class ConnectionCache:
 
     def __init__(self, engine: sa.Engine) -> None:
         self._engine = engine
-        self._kept: list[tuple[PoolProxiedConnection, IsUsable, Pool]] = []
+        self._cached: list[tuple[PoolProxiedConnection, IsUsable, Pool]] = []
 
-    def lend(self) -> PoolProxiedConnection:
+    def check_out(self) -> PoolProxiedConnection:
         """Return a connection that appears to be usable."""
-        if self._kept and (kept := self._take_kept()) is not None:
-            connection, is_usable, pool = kept
+        if self._cached and (cached := self._take_cached()) is not None:
+            connection, is_usable, pool = cached
             # A disposed engine has a new pool.
             if pool is self._engine.pool and is_usable():
                 return connection
@@ -64,33 +64,33 @@ class ConnectionCache:
             connection.close()
         return self._engine.raw_connection()
 
-    def take_back(self, connection: PoolProxiedConnection) -> None:
+    def check_in(self, connection: PoolProxiedConnection) -> None:
         """Cache the connection for the next call, or return it to the pool."""
-        if not self._kept and connection.is_valid and not self._is_awaited():
+        if not self._cached and connection.is_valid and not self._has_waiters():
             is_usable = connection.info.get(_IS_USABLE)
             if is_usable is not None:
-                self._kept.append((connection, is_usable, self._engine.pool))
+                self._cached.append((connection, is_usable, self._engine.pool))
                 return
         connection.close()
 
     def return_idle(self) -> None:
         """Return the cached connection to the pool."""
-        while (kept := self._take_kept()) is not None:
-            kept[0].close()
+        while (cached := self._take_cached()) is not None:
+            cached[0].close()
 
-    def _is_awaited(self) -> bool:
+    def _has_waiters(self) -> bool:
         """Whether another thread may be waiting for a pooled connection."""
         pool = self._engine.pool
         # Pools for SQLite files have no limit.
         return isinstance(pool, QueuePool) and pool.size() > 0 and pool.checkedout() >= AT_MOST
 
-    def _take_kept(self) -> tuple[PoolProxiedConnection, IsUsable, Pool] | None:
+    def _take_cached(self) -> tuple[PoolProxiedConnection, IsUsable, Pool] | None:
         try:
-            return self._kept.pop()
+            return self._cached.pop()
         except IndexError:
             return None
 
 
-def _refuse_unusable(_connection: DBAPIConnection, entry: ConnectionPoolEntry, _proxy: PoolProxiedConnection) -> None:
+def _reject_unusable(_connection: DBAPIConnection, entry: ConnectionPoolEntry, _proxy: PoolProxiedConnection) -> None:
     if not entry.info[_IS_USABLE]():
         raise sa.exc.DisconnectionError

@@ -19,7 +19,7 @@ from ....errors import JobsError, Stored
 if TYPE_CHECKING:
     from sqlalchemy.dialects import postgresql, sqlite
 
-NO_CHANGE = nullcontext()
+NO_OP = nullcontext()
 
 Select = sa.Select[Any]
 
@@ -78,9 +78,9 @@ class Dialect(ABC):
     def check_engine(self, engine: sa.Engine) -> None:
         """Raise `ConfigurationError` if the engine alone shows that this database cannot store jobs."""
 
-    def as_double(self, instant: sa.BindParameter[float]) -> sa.ColumnElement[float]:
+    def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
         """Return the parameter as a double precision number."""
-        return instant
+        return timestamp
 
     def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
         """Return the tables whose sequence is behind their rows. SQLite and InnoDB keep their counters ahead."""
@@ -116,12 +116,12 @@ class Dialect(ABC):
         """Roll back the transaction."""
 
     @abstractmethod
-    def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
+    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
         """Run the statement and commit, or roll back on error. `module` is the DBAPI module."""
 
-    def run_without_waiting(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:
+    def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
         """Run the statement and commit, without waiting for the response if possible."""
-        self.run_alone(connection, alone, module)
+        self.run_alone(connection, single, module)
 
     def pipeline(
         self, connection: PoolProxiedConnection
@@ -176,16 +176,16 @@ class Dialect(ABC):
 
     def reading(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
         """Within the block, apply the settings that queries on a checked-out connection depend on."""
-        return NO_CHANGE
+        return NO_OP
 
     def end_reading(self, connection: PoolProxiedConnection) -> None:
         """End the transaction that a read has implicitly begun."""
 
-    def lending(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
+    def on_checkout(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
         """Prepare a connection from the pool for the driver, and restore it afterwards."""
-        return NO_CHANGE
+        return NO_OP
 
-    def note_answer(self, connection: PoolProxiedConnection) -> None:
+    def restart_timeout(self, connection: PoolProxiedConnection) -> None:
         """Restart the response timeout, because the server has responded."""
 
     @contextmanager
@@ -223,7 +223,7 @@ class Dialect(ABC):
 
     def overriding_settings(self, connection: sa.Connection) -> AbstractContextManager[None]:
         """Within the block, give the app's transaction the settings that the driver's queries depend on."""
-        return NO_CHANGE
+        return NO_OP
 
     def skip_locked(self, select: Select) -> Select:
         """Lock the selected rows until the transaction ends, and skip rows that another transaction has locked."""
@@ -360,15 +360,15 @@ def _in_order(names: tuple[str, ...]) -> Callable[[Parameters], Any]:
     return lambda parameters: tuple([parameters[name] for name in names])
 
 
-_SHORTEST, _LONGEST = 0.01, 0.05
+_MIN_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.01, 0.05
 
 
 class IntervalWatch:
     """Makes `wait` poll the queues at increasing intervals."""
 
     def __init__(self) -> None:
-        self._asked = 0
-        self._pause = _SHORTEST
+        self._polls = 0
+        self._pause = _MIN_POLL_INTERVAL
 
     def is_current(self) -> bool:
         """Always true, because this watch holds no connection."""
@@ -376,13 +376,13 @@ class IntervalWatch:
 
     def count(self, queues: Sequence[str]) -> int | None:
         """Return a new number each time."""
-        self._asked += 1
-        return self._asked
+        self._polls += 1
+        return self._polls
 
     def pause(self, limit: float) -> None:
         """Wait a little longer each time."""
         time.sleep(min(self._pause, limit))
-        self._pause = min(self._pause * 1.5, _LONGEST)
+        self._pause = min(self._pause * 1.5, _MAX_POLL_INTERVAL)
 
     def close(self) -> None:
         """Do nothing, because this watch holds no connection."""

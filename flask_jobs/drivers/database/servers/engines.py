@@ -18,12 +18,12 @@ from ....config.urls import mask_password
 from ....errors import ConfigurationError
 from . import connection_cache
 from .app_connections import AppConnections, Arguments, Context, Limit, connect_options
-from .connection_cache import AT_MOST, KEPT_OPEN, IsUsable, check_on_checkout
+from .connection_cache import AT_MOST, POOL_SIZE, IsUsable, check_on_checkout
 from .dialect import Dialect
 from .mysql.dialect import CONFIGURED, Mysql
 from .postgresql.dialect import Postgresql
 from .postgresql.sessions import AnswerTimeout, Session, register_session
-from .sqlite import LimitedFile, OpenFile, Sqlite, use_explicit_transactions
+from .sqlite import FileWithDeadline, OpenFile, Sqlite, use_explicit_transactions
 
 BUSY_TIMEOUT = 5.0
 """Seconds that SQLite waits for another process's transaction."""
@@ -89,7 +89,7 @@ def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answ
     if answer_within is None:
         check_on_checkout(engine, lambda connection, _entry: OpenFile.of(connection).is_current)
     else:
-        check_on_checkout(engine, lambda connection, _entry: LimitedFile(connection, answer_within).is_current)
+        check_on_checkout(engine, lambda connection, _entry: FileWithDeadline(connection, answer_within).is_current)
     return engine
 
 
@@ -124,15 +124,15 @@ ANSWER_TIMEOUT = 10
 _MARGIN = 0.3
 
 # Ping a connection after this many idle seconds, because it may have been dropped silently.
-_IDLE = 1.0
+_PING_AFTER = 1.0
 
 # SQLAlchemy always sets the first flag. The second allows several statements per message, to save round trips.
 _FOUND_ROWS, _MULTI_STATEMENTS = 1 << 1, 1 << 16
 
 # LIFO, so that surplus connections stay idle until the server closes them.
 _POOL: Mapping[str, Any] = {
-    "pool_size": KEPT_OPEN,
-    "max_overflow": AT_MOST - KEPT_OPEN,
+    "pool_size": POOL_SIZE,
+    "max_overflow": AT_MOST - POOL_SIZE,
     "pool_use_lifo": True,
     "pool_timeout": ANSWER_TIMEOUT,
     "pool_reset_on_return": None,
@@ -150,17 +150,17 @@ SUPPORTED_DRIVERS = frozenset({*_POSTGRESQL, *_MYSQL})
 def _with_driver(url: sa.URL, known: Mapping[str, str]) -> sa.URL:
     """Return the URL with a supported, installed DBAPI driver: the one it names, or else the preferred one."""
     named = url.drivername.partition("+")[2]
-    wanted = {named: known[named]} if named in known else known
-    for driver in wanted:
+    candidates = {named: known[named]} if named in known else known
+    for driver in candidates:
         try:
             candidate = url.set(drivername=f"{url.get_backend_name()}+{driver}")
             candidate.get_dialect().import_dbapi()
         except ImportError:
             continue
         return candidate
-    install = next(iter(wanted.values()))
+    install = next(iter(candidates.values()))
     raise ConfigurationError(
-        f"{mask_password(url)} needs a package that is not installed ({' or '.join(wanted)}): {install}"
+        f"{mask_password(url)} needs a package that is not installed ({' or '.join(candidates)}): {install}"
     )
 
 
@@ -180,17 +180,17 @@ def _open_postgresql(
     if url.get_driver_name() == "psycopg":
         # psycopg reuses prepared statement names in each session, and a pooler may switch sessions.
         arguments["prepare_threshold"] = None
-    given = _not_in_url(url, arguments)
+    overrides = _not_in_url(url, arguments)
     if answer_within is not None:
-        given["connect_timeout"] = math.ceil(answer_within)
+        overrides["connect_timeout"] = math.ceil(answer_within)
     # A pooler accepts a connection immediately, but its first statement waits for a free server connection. psycopg2's
     # hstore lookup would run without this timeout.
-    limit = partial(AnswerTimeout(ANSWER_TIMEOUT).limiting, session=Session(answer_within))
-    connecting = connect_options(url, app, lambda from_app: {**from_app, **given}, limit)
+    limit = partial(AnswerTimeout(ANSWER_TIMEOUT).enforce, session=Session(answer_within))
+    connecting = connect_options(url, app, lambda from_app: {**from_app, **overrides}, limit)
     engine = sa.create_engine(url, isolation_level="AUTOCOMMIT", use_native_hstore=False, **connecting, **_POOL)
     _limit_initialization(engine.dialect, limit)
-    if "prepare_threshold" in given:
-        sa.event.listen(engine, "connect", _prepare_nothing)
+    if "prepare_threshold" in overrides:
+        sa.event.listen(engine, "connect", _disable_auto_prepare)
     check_on_checkout(engine, partial(_postgresql_session, answer_within))
     return engine
 
@@ -199,25 +199,25 @@ def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
     """Apply the timeout to SQLAlchemy's queries on an engine's first connection, which no event wraps."""
     initialize = dialect.initialize
 
-    def initialize_in_time(connection: sa.Connection) -> None:
+    def initialize_with_timeout(connection: sa.Connection) -> None:
         with limit(connection.connection.dbapi_connection):
             initialize(connection)
 
-    vars(dialect)["initialize"] = initialize_in_time
+    vars(dialect)["initialize"] = initialize_with_timeout
 
 
 def _not_in_url(url: sa.URL, arguments: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in arguments.items() if key not in url.query}
 
 
-def _prepare_nothing(connection: Any, _entry: ConnectionPoolEntry) -> None:
+def _disable_auto_prepare(connection: Any, _entry: ConnectionPoolEntry) -> None:
     # The app's `creator` does not receive the `prepare_threshold` argument.
     connection.prepare_threshold = None
 
 
 def _postgresql_session(answer_within: float | None, connection: Any, entry: ConnectionPoolEntry) -> IsUsable:
     session = register_session(entry, answer_within)
-    return lambda: session.use() and session.read_answer(connection) and _is_silent(connection)
+    return lambda: session.use() and session.drain(connection) and _has_no_input(connection)
 
 
 def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within: float | None = None) -> sa.Engine:
@@ -229,21 +229,21 @@ def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within
         "write_timeout": ANSWER_TIMEOUT,
         "charset": "utf8mb4",
     }
-    given = _not_in_url(url, arguments)
+    overrides = _not_in_url(url, arguments)
     if answer_within is not None:
-        given |= dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), answer_within)
+        overrides |= dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), answer_within)
     in_url = int(str(url.query.get("client_flag", 0)))
 
     def change(from_app: Arguments) -> Arguments:
         flags = from_app.get("client_flag", 0) | in_url | _FOUND_ROWS | _MULTI_STATEMENTS
-        return {**from_app, **given, "client_flag": flags}
+        return {**from_app, **overrides, "client_flag": flags}
 
     engine = sa.create_engine(url, **connect_options(url, app, change), **_POOL)
     sa.event.listen(engine, "connect", _prepare_session)
     if answer_within is not None:
-        sa.event.listen(engine, "connect", partial(_limit_session, answer_within))
-    is_tested = answer_within is None
-    check_on_checkout(engine, lambda connection, _entry: _MysqlSession(connection, is_tested=is_tested).is_usable)
+        sa.event.listen(engine, "connect", partial(_set_statement_timeout, answer_within))
+    should_ping = answer_within is None
+    check_on_checkout(engine, lambda connection, _entry: _MysqlSession(connection, should_ping=should_ping).is_usable)
     return engine
 
 
@@ -275,7 +275,7 @@ def _prepare_session(connection: Any, entry: ConnectionPoolEntry) -> None:
         entry.info[CONFIGURED] = True
 
 
-def _limit_session(seconds: float, connection: Any, _entry: ConnectionPoolEntry) -> None:
+def _set_statement_timeout(seconds: float, connection: Any, _entry: ConnectionPoolEntry) -> None:
     """Set a server-side statement timeout, which includes lock waits."""
     # Set here as well, because the app's `creator` receives no arguments.
     connection._read_timeout = connection._write_timeout = seconds + _MARGIN
@@ -287,29 +287,29 @@ def _limit_session(seconds: float, connection: Any, _entry: ConnectionPoolEntry)
 
 
 class _MysqlSession:
-    """Pings idle connections if `is_tested`, otherwise replaces them: a ping may block as long as a statement."""
+    """Pings idle connections if `should_ping`, otherwise replaces them: a ping may block as long as a statement."""
 
-    def __init__(self, connection: Any, *, is_tested: bool) -> None:
-        self._is_tested = is_tested
+    def __init__(self, connection: Any, *, should_ping: bool) -> None:
+        self._should_ping = should_ping
         self._connection = connection
-        self._opened_at = self._asked_at = clock.monotonic()
+        self._opened_at = self._checked_at = clock.monotonic()
 
     def is_usable(self) -> bool:
         now = clock.monotonic()
-        if now - self._opened_at > connection_cache.KEPT_SECONDS or not _is_silent(self._connection._sock):
+        if now - self._opened_at > connection_cache.KEPT_SECONDS or not _has_no_input(self._connection._sock):
             return False
-        if now - self._asked_at >= _IDLE:
-            if not self._is_tested:
+        if now - self._checked_at >= _PING_AFTER:
+            if not self._should_ping:
                 return False
             try:
                 self._connection.ping(reconnect=False)
             except Exception:  # after any error the connection is unusable
                 return False
-        self._asked_at = now
+        self._checked_at = now
         return True
 
 
-def _is_silent(socket: Any) -> bool:
+def _has_no_input(socket: Any) -> bool:
     """Whether the idle connection has nothing to read. A server only sends unprompted data when it closes the
     session.
     """

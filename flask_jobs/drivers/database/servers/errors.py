@@ -135,12 +135,12 @@ P = ParamSpec("P")
 
 R = TypeVar("R")
 
-_ATTEMPTS = 12
+_MAX_ATTEMPTS = 12
 
-_FIRST_BACKOFF, _LONGEST_BACKOFF = 0.002, 0.25
+_FIRST_BACKOFF, _MAX_BACKOFF = 0.002, 0.25
 
 # Stop retrying after this many seconds, because each attempt may wait as long again for a lock.
-_SECONDS = 5.0
+_RETRY_TIMEOUT = 5.0
 
 
 def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
@@ -151,9 +151,9 @@ def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
     """
 
     @functools.wraps(step)
-    def again(*args: P.args, **kwargs: P.kwargs) -> R:
-        pause, was_refused, end = _FIRST_BACKOFF, False, clock.monotonic() + _SECONDS
-        for _ in range(_ATTEMPTS - 1):
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
+        pause, was_refused, end = _FIRST_BACKOFF, False, clock.monotonic() + _RETRY_TIMEOUT
+        for _ in range(_MAX_ATTEMPTS - 1):
             try:
                 return step(*args, **kwargs)
             except ReadOnly:
@@ -165,7 +165,7 @@ def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
                     raise
                 # Jitter, so that the same transactions do not collide again.
                 time.sleep(pause * random.uniform(0.5, 1.5))
-                pause = min(pause * 2, _LONGEST_BACKOFF)
+                pause = min(pause * 2, _MAX_BACKOFF)
         return step(*args, **kwargs)
 
-    return again
+    return wrapper

@@ -24,7 +24,7 @@ from .... import clock
 from ...._internal import log
 from ...._internal.portability import can_poll, wait_readable
 from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
-from .dialect import NO_CHANGE, OnConflictDialect, Select, SingleStatement, StatementResult, Watch
+from .dialect import NO_OP, OnConflictDialect, Select, SingleStatement, StatementResult, Watch
 
 logger = logging.getLogger(__name__)
 
@@ -84,13 +84,13 @@ class Sqlite(OnConflictDialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.rollback()
 
-    def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
+    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
         # A single write statement waits for the write lock like BEGIN IMMEDIATE. On an app connection, the sqlite3
         # module implicitly begins a transaction first.
         raw = connection.driver_connection
         assert isinstance(raw, sqlite3.Connection)
         try:
-            cursor = raw.execute(alone.statement.text, alone.parameters)
+            cursor = raw.execute(single.statement.text, single.parameters)
             if raw.in_transaction:
                 raw.commit()
         except sqlite3.Error:
@@ -98,13 +98,13 @@ class Sqlite(OnConflictDialect):
             raise
         return StatementResult(cursor.rowcount)
 
-    def lending(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
+    def on_checkout(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
         raw = connection.driver_connection
-        return NO_CHANGE if _has_explicit_transactions(raw) else explicit_transactions(raw)
+        return NO_OP if _has_explicit_transactions(raw) else explicit_transactions(raw)
 
     @contextmanager
     def creating_tables(self, engine: sa.Engine) -> Iterator[sa.Connection]:
-        with engine.connect() as connection, self.lending(connection.connection):
+        with engine.connect() as connection, self.on_checkout(connection.connection):
             self.begin(connection.connection)
             yield connection
             connection.commit()
@@ -131,12 +131,12 @@ class Sqlite(OnConflictDialect):
         deadline = clock.monotonic() + _WAL_TIMEOUT
         while clock.monotonic() < deadline:
             try:
-                with self.lending(connection.connection):
+                with self.on_checkout(connection.connection):
                     connection.exec_driver_sql("PRAGMA journal_mode = WAL")
             except sa.exc.OperationalError as error:
                 if not _is_locked(error.orig):
                     raise
-                time.sleep(_POLLING)
+                time.sleep(_POLL_INTERVAL)
             else:
                 return
         message = "Could not enable WAL mode because %s is locked. Jobs run slower until you run `flask jobs init-db`."
@@ -276,18 +276,18 @@ class OpenFile:
 _STEPS = 10_000
 
 
-class LimitedFile:
+class FileWithDeadline:
     """The file behind a connection that may be used for `seconds` per checkout."""
 
     def __init__(self, connection: Any, seconds: float) -> None:
         self._file = OpenFile.of(connection)
         self._seconds = seconds
-        self._ends = 0.0
-        connection.set_progress_handler(lambda: clock.monotonic() > self._ends, _STEPS)
+        self._deadline = 0.0
+        connection.set_progress_handler(lambda: clock.monotonic() > self._deadline, _STEPS)
 
     def is_current(self) -> bool:
         """Whether the path still refers to the same file. Called on checkout, so it also starts the timeout."""
-        self._ends = clock.monotonic() + self._seconds
+        self._deadline = clock.monotonic() + self._seconds
         return self._file.is_current()
 
 
@@ -300,15 +300,15 @@ def _identity(path: str) -> tuple[int, int] | None:
 
 
 # Seconds between polls of the counter without inotify: a trade-off between latency and CPU use.
-_POLLING = 0.012
+_POLL_INTERVAL = 0.012
 
 # Seconds between polls with inotify, to cover file systems that do not report writes, and to notice a stop request.
-_RESTING = 0.1
+_INOTIFY_POLL_INTERVAL = 0.1
 
 # inotify reports a write before the commit is complete, so the counter is read a few more times.
-_SETTLING = 0.002
+_RECHECK_INTERVAL = 0.002
 
-_SETTLING_TURNS = 5
+_RECHECKS = 5
 
 
 class FileWatch:
@@ -330,7 +330,7 @@ class FileWatch:
         self._file = OpenFile.of(pooled)
         self._raw = raw
         self._lock = threading.Lock()
-        self._unsettled = 0
+        self._rechecks_left = 0
         self.count()
         self._events = self._file_events()
 
@@ -345,7 +345,7 @@ class FileWatch:
                 row = self._raw.execute("PRAGMA data_version").fetchone()
             except sqlite3.OperationalError as error:
                 if _is_locked(error):
-                    self._unsettled = _SETTLING_TURNS
+                    self._rechecks_left = _RECHECKS
                     return None
                 raise
             return int(row[0])
@@ -353,13 +353,13 @@ class FileWatch:
     def pause(self, limit: float) -> None:
         """Wait until `count` is worth calling again, for at most `limit` seconds."""
         if self._events is None:
-            time.sleep(min(_POLLING, limit))
+            time.sleep(min(_POLL_INTERVAL, limit))
             return
-        if self._unsettled:
-            self._unsettled -= 1
-            time.sleep(min(_SETTLING, limit))
-        elif self._events.wait(min(_RESTING, limit)):
-            self._unsettled = _SETTLING_TURNS
+        if self._rechecks_left:
+            self._rechecks_left -= 1
+            time.sleep(min(_RECHECK_INTERVAL, limit))
+        elif self._events.wait(min(_INOTIFY_POLL_INTERVAL, limit)):
+            self._rechecks_left = _RECHECKS
 
     def close(self) -> None:
         """Close the connection."""

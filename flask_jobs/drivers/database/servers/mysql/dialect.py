@@ -90,15 +90,15 @@ class Mysql(Dialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.rollback()
 
-    def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
-        texts = [each.text for each in (*alone.before, alone.statement)]
+    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+        texts = [each.text for each in (*single.before, single.statement)]
         cursor: Any = connection.cursor()
         try:
             if (send := self.pipeline(connection)) is not None:
-                return list(send([("; ".join([*texts, "COMMIT"]), alone.parameters)]))[-2]
-            self.begin(connection, lasting=alone.lasting)
+                return list(send([("; ".join([*texts, "COMMIT"]), single.parameters)]))[-2]
+            self.begin(connection, lasting=single.lasting)
             for text in texts:
-                cursor.execute(text, alone.parameters)
+                cursor.execute(text, single.parameters)
             connection.commit()
         except module.Error:
             self.rollback(connection)
@@ -108,7 +108,7 @@ class Mysql(Dialect):
     def pipeline(
         self, connection: PoolProxiedConnection
     ) -> Callable[[Sequence[BoundStatement]], Iterator[StatementResult]] | None:
-        return partial(_send_together, connection) if CONFIGURED in connection.info else None
+        return partial(_send_pipelined, connection) if CONFIGURED in connection.info else None
 
     def read_each(
         self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
@@ -267,9 +267,9 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
 
 
 def _refused(code: int, cause: BaseException, where: str, module: object) -> JobsError | None:
-    refusal = _ERROR_CODES.error_for(code, _message(cause), where)
-    if refusal is not None:
-        return refusal
+    translated = _ERROR_CODES.error_for(code, _message(cause), where)
+    if translated is not None:
+        return translated
     if isinstance(cause, module.OperationalError | module.InternalError | module.DataError):  # type: ignore[attr-defined]
         return refused_statement(_message(cause), where)
     return None
@@ -283,7 +283,7 @@ def _message(cause: BaseException) -> str:
 _MOST = 100_000
 
 
-def _send_together(connection: PoolProxiedConnection, steps: Sequence[BoundStatement]) -> Iterator[StatementResult]:
+def _send_pipelined(connection: PoolProxiedConnection, steps: Sequence[BoundStatement]) -> Iterator[StatementResult]:
     """Send the statements together, and return their results. The server stops at the first error, which is raised."""
     raw: Any = connection.driver_connection
     cursor = raw.cursor()

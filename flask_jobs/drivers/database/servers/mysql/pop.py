@@ -21,7 +21,7 @@ _NUMBERS = ("seq", "state", "alone", *COUNTERS, "at", "pushed_at")
 _NONE = "-"
 
 
-def _as_one_text(*values: sa.ColumnElement[Any]) -> sa.ColumnElement[str]:
+def _concatenated(*values: sa.ColumnElement[Any]) -> sa.ColumnElement[str]:
     """Concatenate the values, because Python splits a string faster than PyMySQL reads separate columns."""
     return sa.func.concat_ws(sa.literal_column("' '"), *values)
 
@@ -30,7 +30,7 @@ class MysqlJobReserver(JobReserver):
     """Pipelines the statements that the base class sends one by one."""
 
     columns: ClassVar[Sequence[sa.ColumnElement[Any]]] = [
-        _as_one_text(
+        _concatenated(
             *(jobs.c[name] for name in _NUMBERS),
             sa.func.coalesce(jobs.c.retry_until, sa.literal_column(f"'{_NONE}'")),
             jobs.c.queue,
@@ -45,7 +45,7 @@ class MysqlJobReserver(JobReserver):
         self._due_by_now = compile_(_due_by_now(compile_))
         # Reading rows briefly locks them, so read only as many as the previous pop suggests are needed.
         self._read_ahead = 1
-        self._reserve_all = cache(lambda amount: compile_(_reserve(amount)))
+        self._reserve_all = cache(lambda size: compile_(_reserve(size)))
 
     def queue_states(self, transaction: OwnTransaction, queues: Sequence[str], room: Room) -> Sequence[QueueState]:
         """Read the state of the queues, together with the next jobs of the first queue."""
@@ -53,10 +53,10 @@ class MysqlJobReserver(JobReserver):
         state_queries = [(self._due_by_now, {"queue": queue}) for queue in queues]
         limit = min(room.limit, self._read_ahead)
         job_queries = [(self._ready, {"queue": queue, "limit": limit}) for queue in queues[:1]]
-        answers = transaction.rows_of_each([*state_queries, *job_queries])
-        states = [_load_state(queue, text) for queue, [(text,)] in zip(queues, answers, strict=False)]
+        results = transaction.rows_of_each([*state_queries, *job_queries])
+        states = [_load_state(queue, text) for queue, [(text,)] in zip(queues, results, strict=False)]
         if states:
-            ready = [self.row(row) for row in answers[-1]]
+            ready = [self.row(row) for row in results[-1]]
             states[0] = replace(states[0], has_ready=len(ready) == limit < room.limit, ready=ready)
         return states
 
@@ -84,7 +84,7 @@ def _due_by_now(compile_: Compiler) -> sa.Select[Any]:
         of_state = (jobs.c.state == constant(state), jobs.c.queue == QUEUE, jobs.c.at <= compile_.now)
         return sa.select(sa.func.max(jobs.c.at)).where(*of_state).scalar_subquery().is_not(None)
 
-    return sa.select(_as_one_text(compile_.now, paused_until(), is_any(DELAYED), is_any(RESERVED)))
+    return sa.select(_concatenated(compile_.now, paused_until(), is_any(DELAYED), is_any(RESERVED)))
 
 
 def _load_state(queue: str, words: str) -> QueueState:
@@ -94,12 +94,12 @@ def _load_state(queue: str, words: str) -> QueueState:
     return QueueState(queue, float(now), has_ready=True, has_due=due == "1", has_expired=expired == "1")
 
 
-def _reserve(amount: int) -> sa.Update:
-    numbers = placeholders("seq", amount, sa.BigInteger)
-    place = sa.func.field(jobs.c.seq, *numbers, type_=sa.Double) - constant(1)
+def _reserve(size: int) -> sa.Update:
+    numbers = placeholders("seq", size, sa.BigInteger)
+    index = sa.func.field(jobs.c.seq, *numbers, type_=sa.Double) - constant(1)
     values = {
         "state": constant(RESERVED),
-        "at": parameter("lease", sa.Double) + place * sa.literal_column(repr(LEASE_STEP), sa.Double),
+        "at": parameter("lease", sa.Double) + index * sa.literal_column(repr(LEASE_STEP), sa.Double),
         "token": _HOLDER,
         "alone": parameter("is_alone", sa.Boolean),
         "attempts": jobs.c.attempts + constant(1),

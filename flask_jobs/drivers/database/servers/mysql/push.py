@@ -15,11 +15,11 @@ from ...push import (
     JobInserter,
     have_ties,
     have_unused_ids,
+    key_digests,
     push_row,
     push_rows,
     row_values,
     tied_row_values,
-    wanted_digests,
 )
 from ...receipts import EndedJobs
 from ...schema import bookings, ended, failed, jobs, schema
@@ -31,7 +31,7 @@ from .dialect import SEE_ALL, Mysql
 _STATEMENT_BYTES = 1_000_000
 
 # Bytes of a statement other than the job's body.
-_BESIDE = 10_000
+_STATEMENT_OVERHEAD = 10_000
 
 
 class MysqlJobInserter(JobInserter):
@@ -52,17 +52,17 @@ class MysqlJobInserter(JobInserter):
         )
         self._remove_if_used = compile_(_remove_if_used(compile_))
 
-    def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
+    def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store one job without ties, and remove it before the commit if its id is used."""
         envelope = pushes[0].envelope
         if len(pushes) > 1 or pushes[0].front or envelope.ties is not None:
             return None
-        self.refuse_too_large(envelope, envelope.body)
+        self.check_size(envelope, envelope.body)
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
         row = push_row(pushes[0], secrets.token_hex(8), {})
-        return [Pushed(envelope.id, stored=self._store_alone(row))]
+        return [Pushed(envelope.id, stored=self._store_autocommit(row))]
 
-    def _store_alone(self, row: Parameters) -> bool:
+    def _store_autocommit(self, row: Parameters) -> bool:
         try:
             before = [self._insert_row[False]]
             return not self._database.change_alone(self._remove_if_used, row, lasting=True, before=before)
@@ -71,33 +71,33 @@ class MysqlJobInserter(JobInserter):
                 raise
             return False
 
-    def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
+    def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store up to `PORTION` jobs, skipping duplicates."""
         for push in pushes:
-            self.refuse_too_large(push.envelope, push.envelope.body)
+            self.check_size(push.envelope, push.envelope.body)
         if not isinstance(transaction, OwnTransaction):
             self._free_expired_keys(pushes)
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)
-        answers: list[Pushed] = []
+        results: list[Pushed] = []
         for part in _parts(push_rows(pushes, push_token, heads, tied=have_ties(pushes))):
-            answers += self._insert_part(transaction, part)
+            results += self._insert_part(transaction, part)
         if have_unused_ids(transaction, pushes):
-            return answers
+            return results
         used_ids = self._remove_used(transaction, [push.envelope.id for push in pushes], push_token)
-        return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in answers]
+        return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in results]
 
     def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait until no other transaction is about to take several unique keys."""
         # InnoDB waits at the key itself, so two transactions with the same keys in different orders would deadlock. It
         # has no named lock that a commit releases. So the transaction locks a row that always exists and never changes.
-        if len(wanted_digests(pushes)) > 1:
+        if len(key_digests(pushes)) > 1:
             transaction.rows(self._lock_version_row, {})
 
-    def explain_refusal(self, transaction: Transaction, row: Parameters) -> Pushed | None:
+    def explain_conflict(self, transaction: Transaction, row: Parameters) -> Pushed | None:
         """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
         if isinstance(transaction, OwnTransaction):
-            return super().explain_refusal(transaction, row)
+            return super().explain_conflict(transaction, row)
         # The app's transaction usually has an older snapshot, and MariaDB 11.6+ would abort it for locking a row that
         # has changed since. So read the current state on a driver connection, including uncommitted rows, to see what
         # the app's transaction has itself stored.
@@ -143,12 +143,12 @@ class MysqlJobInserter(JobInserter):
             transaction.run_many(self._remove_pushed, [{"id": id_, "push": push_token} for id_ in used_ids])
         return used_ids
 
-    def refuse_too_large(self, envelope: Envelope, text: str) -> None:
+    def check_size(self, envelope: Envelope, text: str) -> None:
         """Raise `StoreRefused` if this text would exceed the server's `max_allowed_packet`."""
         limit = self._dialect.max_packet
-        if limit is None or 2 * len(text) + _BESIDE <= limit:
+        if limit is None or 2 * len(text) + _STATEMENT_OVERHEAD <= limit:
             return
-        size = len(text) + sum(text.count(escaped) for escaped in "\"'\\") + _BESIDE
+        size = len(text) + sum(text.count(escaped) for escaped in "\"'\\") + _STATEMENT_OVERHEAD
         if size > limit:
             raise StoreRefused(
                 f"The job {envelope.name} ({envelope.id}) takes {size} bytes to send and the server's "
@@ -209,5 +209,5 @@ class Snapshots:
             found = [tuple(job) for job in latest.rows(self._job, row)]
             is_booked = bool(latest.rows(self._booked, row))
         # Other jobs change the rows of batches, chains and rate limits.
-        is_alone = bool(found) and found[0][-1] is None and not is_booked
-        return is_alone and found == [tuple(job) for job in transaction.rows(self._job, row)]
+        is_independent = bool(found) and found[0][-1] is None and not is_booked
+        return is_independent and found == [tuple(job) for job in transaction.rows(self._job, row)]

@@ -19,16 +19,16 @@ from ..connection_cache import ConnectionOrigin
 logger = logging.getLogger(__name__)
 
 # Seconds between polls. A new job waits half of this on average.
-_PAUSE = 0.025
+_POLL_INTERVAL = 0.025
 
 # Without a dedicated connection, each poll reads the queues in full.
-_LOOKING = 0.05
+_FALLBACK_POLL_INTERVAL = 0.05
 
 # Seconds before reconnecting after a failed connection attempt.
-_AWAY = 2.0
+_RECONNECT_DELAY = 2.0
 
 _QUERY = 3
-_PARTS = ("_execute_command", "_rfile", "_read_query_result")
+_PRIVATE_ATTRIBUTES = ("_execute_command", "_rfile", "_read_query_result")
 
 # The last of the five packets in a response with one row and one column.
 _END = b"\x05\x00\x00\x05\xfe"
@@ -53,9 +53,9 @@ class PollingWatch:
         self._lock = threading.Lock()
         self._pooled: PoolProxiedConnection | None = None
         self._connection: Any = None
-        self._answers: dict[bytes, bytes] = {}
+        self._responses: dict[bytes, bytes] = {}
         self._changes = 0
-        self._try_at = 0.0
+        self._reconnect_at = 0.0
 
     def is_current(self) -> bool:
         """Always true, because a lost connection is reopened."""
@@ -70,7 +70,7 @@ class PollingWatch:
 
     def pause(self, limit: float) -> None:
         """Wait until `count` is worth calling again, for at most `limit` seconds."""
-        time.sleep(min(_LOOKING if self._connection is None else _PAUSE, limit))
+        time.sleep(min(_FALLBACK_POLL_INTERVAL if self._connection is None else _POLL_INTERVAL, limit))
 
     def close(self) -> None:
         """Close the connection."""
@@ -80,7 +80,7 @@ class PollingWatch:
     def _has_changed(self, query: bytes) -> bool:
         if self._origin.is_outdated():
             self._disconnect()
-        if self._connection is None and clock.monotonic() >= self._try_at:
+        if self._connection is None and clock.monotonic() >= self._reconnect_at:
             self._open()
         if self._connection is None:
             return True
@@ -97,25 +97,25 @@ class PollingWatch:
 
     def _differs(self, query: bytes) -> bool:
         self._connection._execute_command(_QUERY, query)
-        answer = self._connection._rfile.peek()
-        if answer == self._answers.get(query):
-            self._connection._rfile.read(len(answer))
+        response = self._connection._rfile.peek()
+        if response == self._responses.get(query):
+            self._connection._rfile.read(len(response))
             return False
         self._connection._read_query_result()
         # Cache only complete responses: a partial one could later be mistaken for a complete one.
-        if answer[-9:-4] == _END:
-            self._answers[query] = answer
+        if response[-9:-4] == _END:
+            self._responses[query] = response
         return True
 
     def _open(self) -> None:
-        self._try_at = clock.monotonic() + _AWAY
+        self._reconnect_at = clock.monotonic() + _RECONNECT_DELAY
         self._origin = ConnectionOrigin(self._engine)
         try:
             pooled = self._engine.raw_connection()
             connection: Any = pooled.driver_connection
-            if self._mark not in pooled.info or not all(hasattr(connection, part) for part in _PARTS):
+            if self._mark not in pooled.info or not all(hasattr(connection, part) for part in _PRIVATE_ATTRIBUTES):
                 pooled.close()
-                self._try_at = float("inf")
+                self._reconnect_at = float("inf")
                 return
             pooled.detach()
             # Reads must not leave a transaction open.
@@ -127,7 +127,7 @@ class PollingWatch:
 
     def _disconnect(self) -> None:
         pooled, self._pooled, self._connection = self._pooled, None, None
-        self._answers.clear()
+        self._responses.clear()
         if pooled is not None:
             with contextlib.suppress(self._engine.dialect.loaded_dbapi.Error, sa.exc.SQLAlchemyError, OSError):
                 pooled.close()

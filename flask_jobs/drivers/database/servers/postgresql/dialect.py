@@ -16,7 +16,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
 from ...schema import ended, failed, jobs, schema
-from ..dialect import NO_CHANGE, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
+from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol
 from .protocol import PreparedStatements
@@ -37,7 +37,7 @@ CHANNEL = "flask_jobs"
 _LOCK_FOR_TABLES = "SELECT pg_advisory_xact_lock(7102514736281951)"
 
 # DDL waits for every transaction that has used the table, and blocks all others meanwhile.
-_LOCK_BRIEFLY = "SET LOCAL lock_timeout = '4s'"
+_SET_LOCK_TIMEOUT = "SET LOCAL lock_timeout = '4s'"
 
 # The schema in which the table exists, or would be created.
 _SCHEMA_OF = """
@@ -112,9 +112,9 @@ class Postgresql(OnConflictDialect):
     def check_engine(self, engine: sa.Engine) -> None:
         """Do nothing, because every PostgreSQL that SQLAlchemy supports can store jobs."""
 
-    def as_double(self, instant: sa.BindParameter[float]) -> sa.ColumnElement[float]:
+    def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
         # A bare number would have type numeric.
-        return sa.cast(instant, sa.Double)
+        return sa.cast(timestamp, sa.Double)
 
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
         session = self._prepared.session(connection)
@@ -126,8 +126,8 @@ class Postgresql(OnConflictDialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.cursor().execute("ROLLBACK")
 
-    def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
-        return self._prepared.run(connection, alone, module)
+    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+        return self._prepared.run(connection, single, module)
 
     def read_each(
         self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
@@ -135,14 +135,14 @@ class Postgresql(OnConflictDialect):
         # Prepared statements, because planning takes far longer than running them.
         return [self.run_alone(connection, read, module).rows for read in reads]
 
-    def run_without_waiting(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:
-        self._prepared.send(connection, alone, module)
+    def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
+        self._prepared.send(connection, single, module)
 
     @contextmanager
-    def lending(self, connection: PoolProxiedConnection) -> Iterator[None]:
+    def on_checkout(self, connection: PoolProxiedConnection) -> Iterator[None]:
         raw: Any = connection.driver_connection
         session = session_of(connection)
-        with self._answer_timeout.limiting(raw, session), NO_CHANGE if raw.autocommit else _committing_by_itself(raw):
+        with self._answer_timeout.enforce(raw, session), NO_OP if raw.autocommit else _autocommit(raw):
             configure_session(connection, session)
             yield
 
@@ -161,7 +161,7 @@ class Postgresql(OnConflictDialect):
             raise
         self.commit(connection)
 
-    def note_answer(self, connection: PoolProxiedConnection) -> None:
+    def restart_timeout(self, connection: PoolProxiedConnection) -> None:
         raw: Any = connection.driver_connection
         self._answer_timeout.renew(raw.fileno())
 
@@ -171,7 +171,7 @@ class Postgresql(OnConflictDialect):
             connection = connection.execution_options(isolation_level="READ COMMITTED")
             with connection.begin():
                 connection.exec_driver_sql(_LOCK_FOR_TABLES)
-                connection.exec_driver_sql(_LOCK_BRIEFLY)
+                connection.exec_driver_sql(_SET_LOCK_TIMEOUT)
                 connection.exec_driver_sql(_PREFER_OWN_SCHEMA, {"table": schema.name})
                 yield connection
 
@@ -215,7 +215,7 @@ class Postgresql(OnConflictDialect):
         # A lock distinguishes a database from its replicas and restored copies, which have the same name and ids.
         try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
         with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
-            with self._answer_timeout.limiting(own.connection.driver_connection, session_of(own.connection)):
+            with self._answer_timeout.enforce(own.connection.driver_connection, session_of(own.connection)):
                 own.exec_driver_sql(try_lock).close()
             return not _query(connection, try_lock)[0][0]
 
@@ -246,7 +246,7 @@ def _query(connection: PoolProxiedConnection, text: str) -> Sequence[Any]:
 
 
 @contextmanager
-def _committing_by_itself(raw: Any) -> Iterator[None]:
+def _autocommit(raw: Any) -> Iterator[None]:
     # The app's listeners may have begun a transaction on the new connection.
     raw.commit()
     raw.autocommit = True

@@ -54,8 +54,8 @@ class SingleRoundTrip:
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Acknowledge the jobs, and return the stale settlements."""
         acks = cast("Sequence[Ack]", settlements)
-        noted = self._database.run_alone(self._ack, self._ack_parameters(acks), lasting=True)[0][0]
-        return self._settled(acks, noted)
+        ack_count = self._database.run_alone(self._ack, self._ack_parameters(acks), lasting=True)[0][0]
+        return self._settled(acks, ack_count)
 
     def exchange(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
@@ -80,8 +80,8 @@ class SingleRoundTrip:
             rows = self._database.run_alone(statement, parameters, lasting=True)
         else:
             rows = self._exchange_tied(acks, self._exchange[True, many], parameters)
-        now, has_expired, noted, _, nth = rows[0][:5]
-        settled = self._settled(acks, noted)
+        now, has_expired, ack_count, _, nth = rows[0][:5]
+        settled = self._settled(acks, ack_count)
         if has_expired:
             return settled, None
         taken = [JobRow._make(row[5:]) for row in rows] if nth is not None else []
@@ -95,20 +95,20 @@ class SingleRoundTrip:
         The commit does not wait for the disk: if a crash undoes it, workers find the stalled partitions.
         """
         partitions = self._partitions
-        given = partitions.prepare_advance(changed)
-        rows = self._database.run_alone(partitions.advance_all, given, lasting=False, before=[partitions.lock_all])
+        params = partitions.prepare_advance(changed)
+        rows = self._database.run_alone(partitions.advance_all, params, lasting=False, before=[partitions.lock_all])
         self._database.wake({queue for (queue,) in rows})
 
     def _exchange_tied(self, acks: Sequence[Ack], pop: Statement, parameters: Parameters) -> Sequence[Row]:
         """Acknowledge the jobs, advance their partitions and pop, in one message. A stale ack advances nothing."""
         reservations = [ack.reservation for ack in acks]
         ids = {settlement_parameters("ack", one)["settlement"]: one.envelope.id for one in reservations}
-        given, before = {**parameters, "settlements": json.dumps(ids)}, [self._end_each]
+        params, before = {**parameters, "settlements": json.dumps(ids)}, [self._end_each]
         partitions = [one.envelope.partition for one in reservations]
         if changed := {one.number: one.queue for one in partitions if one is not None}:
-            given |= self._partitions.prepare_advance(changed)
+            params |= self._partitions.prepare_advance(changed)
             before += [self._partitions.lock_all, self._partitions.advance_all]
-        return self._database.run_alone(pop, given, lasting=True, before=before, wakes=set(changed.values()))
+        return self._database.run_alone(pop, params, lasting=True, before=before, wakes=set(changed.values()))
 
     def _queue_parameters(self, queues: Sequence[str]) -> dict[str, object]:
         due_first = self._reserver.due_first
@@ -120,12 +120,12 @@ class SingleRoundTrip:
     def _ack_parameters(self, acks: Sequence[Ack]) -> dict[str, object]:
         return {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._ended_jobs.remember_ids}
 
-    def _settled(self, acks: Sequence[Ack], noted: int) -> Settled:
+    def _settled(self, acks: Sequence[Ack], ack_count: int) -> Settled:
         self._ended_jobs.prune_in_own_transaction(self._database, len(acks))
-        if noted == len(acks):
+        if ack_count == len(acks):
             return Settled()
         with self._database.reading() as transaction:
-            return Settled(tuple(self._settlement_writer.never_applied(transaction, acks)))
+            return Settled(tuple(self._settlement_writer.unapplied(transaction, acks)))
 
 
 class PostgresqlSettlementWriter(SettlementWriter):
@@ -140,6 +140,6 @@ class PostgresqlSettlementWriter(SettlementWriter):
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:
         """Acknowledge live reservations of jobs with ties, and return those that were applied."""
-        given = {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._remember_ids}
-        ended = {settlement for (settlement,) in transaction.rows(self._end_each, given)}
+        params = {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._remember_ids}
+        ended = {settlement for (settlement,) in transaction.rows(self._end_each, params)}
         return [ack for ack in acks if settlement_parameters("ack", ack.reservation)["settlement"] in ended]

@@ -63,6 +63,8 @@ class PostgresqlPartitions(Partitions):
         return {"partitions": json.dumps(dict(sorted(changed.items()))), **_PATTERNS}
 
     def _advance(self, transaction: Transaction, changed: dict[int, str]) -> None:
-        given = self.prepare_advance(changed)
-        transaction.run(self.lock_all, given)
-        self._notifier.wake_after_commit(transaction, {queue for (queue,) in transaction.rows(self.advance_all, given)})
+        params = self.prepare_advance(changed)
+        transaction.run(self.lock_all, params)
+        self._notifier.wake_after_commit(
+            transaction, {queue for (queue,) in transaction.rows(self.advance_all, params)}
+        )

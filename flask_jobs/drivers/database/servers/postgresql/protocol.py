@@ -43,7 +43,7 @@ _READ_ONLY = {"25006"}
 # libpq gives no code for a rejected connection, only a message. The server's part follows two spaces, is localized, and
 # quotes the name of a rejected role or database. A server that is starting, stopping or has too many clients quotes no
 # name, unless the role or database has its own connection limit.
-_ANSWER = ":  "
+_SERVER_SEPARATOR = ":  "
 
 _QUOTED = """["'»«„“”‘’「]\\s?{}\\s?["'»«„“”‘’」]"""
 
@@ -55,7 +55,7 @@ _DENIED = re.compile("no such (user|database)|authentication failed|no password 
 NAME_TAKEN = "42P05"
 """The session already has a prepared statement of this name."""
 
-NOT_AS_PREPARED = {"26000", "0A000"}
+PREPARED_INVALID = {"26000", "0A000"}
 """The session has no prepared statement of this name, or the table has changed since."""
 
 _ADVICE = {
@@ -102,9 +102,9 @@ def _code_of(error: BaseException) -> str:
 
 
 def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
-    refusal = _ERROR_CODES.error_for(code, _message(cause), where)
-    if refusal is not None:
-        return refusal
+    translated = _ERROR_CODES.error_for(code, _message(cause), where)
+    if translated is not None:
+        return translated
     if code == "23505" and re.search(r"\bflask_jobs(_failed|_ended)?_pkey\b", str(cause)):
         return StoreRefused(
             f"{where} refused a row because a sequence is behind its table ({_message(cause)}); nothing was written. "
@@ -121,8 +121,8 @@ def _denial(cause: BaseException, url: sa.URL) -> str | None:
     """Return the server's message if it rejected this role or database, otherwise None."""
     quoted = [re.compile(_QUOTED.format(re.escape(name))) for name in _names(cause, url)]
     for line in str(cause).splitlines():
-        _, is_answer, message = line.rpartition(_ANSWER)
-        quotes_name = is_answer and _TOO_MANY not in message and any(name.search(message) for name in quoted)
+        _, is_from_server, message = line.rpartition(_SERVER_SEPARATOR)
+        quotes_name = is_from_server and _TOO_MANY not in message and any(name.search(message) for name in quoted)
         if quotes_name or _DENIED.search(message):
             return message
     return None
@@ -131,8 +131,8 @@ def _denial(cause: BaseException, url: sa.URL) -> str | None:
 def _names(cause: BaseException, url: sa.URL) -> list[str]:
     """Return the known role and database names, including defaults chosen by libpq."""
     attempt = getattr(cause, "pgconn", None)
-    given = [attempt.user.decode(), attempt.db.decode()] if attempt is not None else [url.username, url.database]
-    return [name for name in given if name]
+    names = [attempt.user.decode(), attempt.db.decode()] if attempt is not None else [url.username, url.database]
+    return [name for name in names if name]
 
 
 def _message(cause: BaseException) -> str:
@@ -205,13 +205,13 @@ def _has_internals(raw: Any, module: Any) -> bool:
 
 
 def _read_result(raw: Any, converter: Any, module: Any) -> StatementResult:
-    answer = raw.wait(module.generators.execute(raw.pgconn))[-1]
-    if answer.status not in (module.pq.ExecStatus.TUPLES_OK, module.pq.ExecStatus.COMMAND_OK):
-        raise module.errors.error_from_result(answer, encoding=raw.info.encoding)
-    converter.set_pgresult(answer)
-    rows = converter.load_rows(0, answer.ntuples, tuple)
+    result = raw.wait(module.generators.execute(raw.pgconn))[-1]
+    if result.status not in (module.pq.ExecStatus.TUPLES_OK, module.pq.ExecStatus.COMMAND_OK):
+        raise module.errors.error_from_result(result, encoding=raw.info.encoding)
+    converter.set_pgresult(result)
+    rows = converter.load_rows(0, result.ntuples, tuple)
     converter.set_pgresult(None)  # an idle connection need not keep the rows
-    return StatementResult(answer.command_tuples or 0, rows)
+    return StatementResult(result.command_tuples or 0, rows)
 
 
 # Names contain a hash of the statement's text, so that a name never refers to a different statement.
@@ -234,48 +234,48 @@ class PreparedStatements:
         """Return the session of the connection; None if a pooler may change the session."""
         return session_of(connection) if self._is_supported else None
 
-    def run(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
+    def run(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
         """Run the statement and those before it in one round trip, and prepare them first if needed."""
         session = self.session(connection)
-        settings = transaction_settings(session, lasting=alone.lasting)
-        texts = [each.text for each in (*alone.before, alone.statement)]
+        settings = transaction_settings(session, lasting=single.lasting)
+        texts = [each.text for each in (*single.before, single.statement)]
         if session is None:
-            return _send_text(connection, settings + "; ".join(texts), alone.parameters, module)
+            return _send_text(connection, settings + "; ".join(texts), single.parameters, module)
         named = [_prepared_statement(text) for text in texts]
         new = {each.name for each in named} - session.prepared
         try:
-            if new or settings or alone.before:
+            if new or settings or single.before:
                 steps = [each.prepare + each.execute if each.name in new else each.execute for each in named]
-                ran = _send_text(connection, settings + "; ".join(steps), alone.parameters, module)
+                ran = _send_text(connection, settings + "; ".join(steps), single.parameters, module)
             else:
-                values = [alone.parameters[parameter] for parameter in named[0].parameters]
+                values = [single.parameters[parameter] for parameter in named[0].parameters]
                 ran = _send_prepared(connection, named[0].name, values, module)
         except Exception as error:  # a DBAPI error; nothing was written
             code = _code_of(error)
             if code == NAME_TAKEN and (taken := {name for name in new if name in _message(error)}):
                 # It was prepared in a transaction that failed later.
                 session.prepared |= taken
-            elif code in NOT_AS_PREPARED:
+            elif code in PREPARED_INVALID:
                 self._is_supported = False
             else:
                 raise
-            return self.run(connection, alone, module)
+            return self.run(connection, single, module)
         session.prepared |= new
         return ran
 
-    def send(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:
+    def send(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
         """Run a statement whose result is not needed. If possible, the response is read on the next checkout."""
         session = self.session(connection)
-        named = _prepared_statement(alone.statement.text)
+        named = _prepared_statement(single.statement.text)
         is_known = session is not None and session.is_configured and named.name in session.prepared
         raw, converter = _connection_parts(connection, module)
         if session is None or not is_known or converter is None:
-            self.run(connection, alone, module)
+            self.run(connection, single, module)
             return
-        texts = [str(alone.parameters[parameter]).encode() for parameter in named.parameters]
+        texts = [str(single.parameters[parameter]).encode() for parameter in named.parameters]
         with raw.lock:
             raw.pgconn.send_query_prepared(named.name.encode(), texts)
-        session.has_answer = False
+        session.is_drained = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,5 +291,5 @@ def _prepared_statement(text: str) -> _PreparedStatement:
     name = f"flask_jobs_{hashlib.sha256(text.encode()).hexdigest()[:24]}"
     parameters = tuple(dict.fromkeys(_PARAMETER.findall(text)))
     numbered = _PARAMETER.sub(lambda found: f"${parameters.index(found[1]) + 1}", text)
-    given = ", ".join(f"%({parameter})s" for parameter in parameters)
-    return _PreparedStatement(name, parameters, f"PREPARE {name} AS {numbered}; ", f"EXECUTE {name} ({given})")
+    arguments = ", ".join(f"%({parameter})s" for parameter in parameters)
+    return _PreparedStatement(name, parameters, f"PREPARE {name} AS {numbered}; ", f"EXECUTE {name} ({arguments})")

@@ -10,7 +10,7 @@ from typing import Any
 from .....driver import PORTION
 from .....driver.pushes import Push, Pushed
 from ...base import DatabaseBase
-from ...push import JobInserter, have_ties, have_unused_ids, push_rows, wanted_digests
+from ...push import JobInserter, have_ties, have_unused_ids, key_digests, push_rows
 from ...receipts import EndedJobs
 from ...statements import OwnTransaction, Row, Transaction
 from ..dialect import Parameters, Statement
@@ -33,7 +33,7 @@ class PostgresqlJobInserter(JobInserter):
         self._store_all_new = _for_each_target(sql.STORE_ALL_NEW, local_clock=local_clock)
         self._store_new = _for_each_target(sql.STORE_NEW, local_clock=local_clock)
 
-    def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
+    def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
         if len(pushes) > PORTION or any(push.front or push.envelope.partition is not None for push in pushes):
             return None
@@ -46,37 +46,37 @@ class PostgresqlJobInserter(JobInserter):
         rows = push_rows(pushes, "", {}, tied=len(pushes) == 1 or tied)
         queues = {push.envelope.queue for push in pushes}
         if len(pushes) == 1:
-            given = {**rows[0], **keys}
+            params = {**rows[0], **keys}
             store, before = self._store_one[bool(keys)], [self._free_keys] if keys else []
-            stored = self._database.run_alone(store, given, lasting=True, before=before, wakes=queues)
-            answers = [Pushed(pushes[0].envelope.id, stored=bool(stored))]
+            stored = self._database.run_alone(store, params, lasting=True, before=before, wakes=queues)
+            results = [Pushed(pushes[0].envelope.id, stored=bool(stored))]
         else:
-            given = _given(rows, within=False)
-            found = self._database.run_alone(self._store[False], given, lasting=True, wakes=queues)
-            answers = _answers(pushes, found)
-        if not keys or answers[0].stored:
-            return answers
+            params = _row_parameters(rows, within=False)
+            found = self._database.run_alone(self._store[False], params, lasting=True, wakes=queues)
+            results = _results(pushes, found)
+        if not keys or results[0].stored:
+            return results
         with self._database.writing() as transaction:
             self._database.notifier.wake_after_commit(transaction, queues)
-            return self._explained(transaction, answers, rows)
+            return self._resolve_conflicts(transaction, results, rows)
 
-    def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
+    def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store up to `PORTION` jobs, skipping duplicates."""
         are_new = have_unused_ids(transaction, pushes)
         is_new = are_new and len(pushes) == 1
         rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
         keys = _keys(pushes)
-        if keys and len(pushes) > 1:  # for a single job, `_explained` frees an expired key
-            if self._database.can_work_beside(transaction):
+        if keys and len(pushes) > 1:  # for a single job, `_resolve_conflicts` frees an expired key
+            if self._database.can_use_own_connection(transaction):
                 self._free_expired_keys(pushes)
             else:
                 transaction.run(self._free_keys, keys)
         if is_new:
-            answers = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
+            results = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
         else:
-            answers = _answers(pushes, self._rows_left_out(transaction, rows, are_new=are_new))
+            results = _results(pushes, self._insert_returning_skipped(transaction, rows, are_new=are_new))
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
-        return self._explained(transaction, answers, rows) if keys else answers
+        return self._resolve_conflicts(transaction, results, rows) if keys else results
 
     def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait for other transactions that acquire any of the same unique keys. All lock in the same order."""
@@ -85,22 +85,22 @@ class PostgresqlJobInserter(JobInserter):
 
     def insert_with_ties(self, transaction: Transaction, row: Parameters) -> bool:
         """Insert one row with ties. Return False if its id is used or its unique key is held."""
-        return (row["id"],) not in self._rows_left_out(transaction, [row])
+        return (row["id"],) not in self._insert_returning_skipped(transaction, [row])
 
-    def _rows_left_out(
+    def _insert_returning_skipped(
         self, transaction: Transaction, rows: Sequence[Parameters], *, are_new: bool = False
     ) -> Sequence[Row]:
         """Store these rows, and return the ids of those that were skipped."""
         store = (self._store_all_new if are_new else self._store)[any(row.get("unique_key") for row in rows)]
-        return transaction.rows(store, _given(rows, within=not isinstance(transaction, OwnTransaction)))
+        return transaction.rows(store, _row_parameters(rows, within=not isinstance(transaction, OwnTransaction)))
 
-    def _explained(
-        self, transaction: Transaction, answers: Sequence[Pushed], rows: Sequence[Parameters]
+    def _resolve_conflicts(
+        self, transaction: Transaction, results: Sequence[Pushed], rows: Sequence[Parameters]
     ) -> list[Pushed]:
         """Add the unique key holders to the results, and store skipped jobs whose id and key are free."""
         return [
-            answer if answer.stored else self.explain_refusal(transaction, row) or self.store_single(transaction, row)
-            for answer, row in zip(answers, rows, strict=True)
+            result if result.stored else self.explain_conflict(transaction, row) or self.store_single(transaction, row)
+            for result, row in zip(results, rows, strict=True)
         ]
 
 
@@ -111,10 +111,10 @@ def _for_each_target(text: str, *, local_clock: bool) -> dict[bool, Statement]:
     }
 
 
-def _given(rows: Sequence[Parameters], *, within: bool) -> dict[str, object]:
+def _row_parameters(rows: Sequence[Parameters], *, within: bool) -> dict[str, object]:
     # Parsing the JSON takes the server longer than storing the rows, so 0 and NULL are omitted.
     sent = [
-        {name: value for name, value in row.items() if value or (value is not None and name in sql.ZERO_COUNTS)}
+        {name: value for name, value in row.items() if value or (value is not None and name in sql.ZERO_IS_SIGNIFICANT)}
         for row in rows
     ]
     return {"rows": json.dumps(sent, separators=(",", ":")), "within": within}
@@ -122,23 +122,23 @@ def _given(rows: Sequence[Parameters], *, within: bool) -> dict[str, object]:
 
 def _keys(pushes: Sequence[Push]) -> dict[str, object]:
     """Return the unique keys of the jobs as the parameter of `FREE_KEYS`."""
-    digests = wanted_digests(pushes)
+    digests = key_digests(pushes)
     return {"keys": json.dumps(sorted(digests))} if digests else {}
 
 
 def _stripes(pushes: Sequence[Push]) -> dict[str, object]:
     """Return the unique keys' sorted lock stripes, or nothing for a single key, which cannot deadlock."""
-    digests = wanted_digests(pushes)
+    digests = key_digests(pushes)
     if len(digests) < 2:
         return {}
     return {"stripes": json.dumps(sorted({zlib.crc32(digest.encode()) % _STRIPES for digest in digests}))}
 
 
-def _answers(pushes: Sequence[Push], found: Sequence[tuple[Any, ...]]) -> list[Pushed]:
-    left_out = {row[0] for row in found}
-    answers: list[Pushed] = []
+def _results(pushes: Sequence[Push], found: Sequence[tuple[Any, ...]]) -> list[Pushed]:
+    skipped = {row[0] for row in found}
+    results: list[Pushed] = []
     for push in pushes:
         id_ = push.envelope.id
-        answers.append(Pushed(id_, id_ not in left_out))
-        left_out.add(id_)
-    return answers
+        results.append(Pushed(id_, id_ not in skipped))
+        skipped.add(id_)
+    return results

@@ -68,7 +68,7 @@ _UNFLUSHED = "SET LOCAL synchronous_commit = off"
 _IDLE_MARGIN = 0.5
 
 # Seconds to wait for the response to a NOTIFY, which is only ever blocked by other notifications.
-_ANSWER_SECONDS = 1.0
+_DRAIN_TIMEOUT = 1.0
 
 _SESSION = "flask_jobs.session"
 
@@ -78,13 +78,13 @@ class Session:
     """The driver's view of a session: its prepared statements and its settings.
 
     `answer_within` (see `open_engine`) overrides `STATEMENT_SECONDS`. `is_configured` is None until `configure_session`
-    has run. `has_answer` is false while a response is still unread.
+    has run. `is_drained` is false while a response is still unread.
     """
 
     answer_within: float | None = None
     prepared: set[str] = field(default_factory=set)
     is_configured: bool | None = None
-    has_answer: bool = True
+    is_drained: bool = True
     idle_limit: float = math.inf
     _opened_at: float = field(default_factory=clock.monotonic)
     _used_at: float = field(default_factory=clock.monotonic)
@@ -100,24 +100,24 @@ class Session:
         is_old = self._used_at - self._opened_at > connection_cache.KEPT_SECONDS
         return not is_old and self._used_at - before < self.idle_limit - _IDLE_MARGIN
 
-    def read_answer(self, raw: Any) -> bool:
+    def drain(self, raw: Any) -> bool:
         """Read the response to a statement that was sent without waiting. Return False if none arrives."""
-        if not self.has_answer:
+        if not self.is_drained:
             try:
-                self.has_answer = _is_read(raw)
+                self.is_drained = _drain(raw)
             except Exception:  # a DBAPI error: the server has closed the session
                 return False
-        return self.has_answer
+        return self.is_drained
 
 
-def _is_read(raw: Any) -> bool:
-    ends = clock.monotonic() + _ANSWER_SECONDS
+def _drain(raw: Any) -> bool:
+    deadline = clock.monotonic() + _DRAIN_TIMEOUT
     while True:
         if not raw.pgconn.is_busy():
             if raw.pgconn.get_result() is None:
                 return True
             continue
-        if not wait_readable([raw.fileno()], ends - clock.monotonic()):
+        if not wait_readable([raw.fileno()], deadline - clock.monotonic()):
             return False
         raw.pgconn.consume_input()
 
@@ -140,10 +140,10 @@ def configure_session(connection: PoolProxiedConnection, session: Session | None
     raw: Any = connection.driver_connection
     cursor = connection.cursor()
     cursor.execute(configuration(raw.info.backend_pid, session))
-    answer = cursor.fetchone()
-    session.is_configured = answer is not None
-    if answer is not None:
-        session.idle_limit = answer[0] or math.inf
+    row = cursor.fetchone()
+    session.is_configured = row is not None
+    if row is not None:
+        session.idle_limit = row[0] or math.inf
 
 
 def configuration(backend_pid: object, session: Session) -> str:
@@ -181,55 +181,55 @@ class AnswerTimeout:
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self._lock = threading.Lock()
-        self._lent: dict[object, tuple[float, int, float]] = {}
+        self._deadlines: dict[object, tuple[float, int, float]] = {}
         self._thread: threading.Thread | None = None
 
     @contextlib.contextmanager
-    def limiting(self, raw: Any, session: Session | None) -> Iterator[None]:
+    def enforce(self, raw: Any, session: Session | None) -> Iterator[None]:
         """Apply the timeout to a connection within the block. If a pooler may have caused it, the error says so."""
-        loan = self._begin(raw.fileno(), None if session is None else session.answer_within)
+        token = self._begin(raw.fileno(), None if session is None else session.answer_within)
         try:
             yield
         except Exception as error:  # a DBAPI error
-            if loan not in self._lent and not (session is not None and session.is_configured):
+            if token not in self._deadlines and not (session is not None and session.is_configured):
                 (driver_error(error) or error).add_note(POOL_EXHAUSTED)
             raise
         finally:
             with self._lock:
-                self._lent.pop(loan, None)
+                self._deadlines.pop(token, None)
 
     def _begin(self, descriptor: int, answer_within: float | None) -> object:
-        loan, seconds = object(), self._seconds if answer_within is None else answer_within + _MARGIN
+        token, seconds = object(), self._seconds if answer_within is None else answer_within + _MARGIN
         with self._lock:
-            self._lent[loan] = (clock.monotonic() + seconds, descriptor, seconds)
+            self._deadlines[token] = (clock.monotonic() + seconds, descriptor, seconds)
             if self._thread is None:
-                self._thread = threading.Thread(target=self._check_loans, name="flask-jobs-limit", daemon=True)
+                self._thread = threading.Thread(target=self._check_deadlines, name="flask-jobs-limit", daemon=True)
                 self._thread.start()
-        return loan
+        return token
 
     def renew(self, descriptor: int) -> None:
         """Restart the timeout, because the server has responded."""
         with self._lock:
-            for loan, (_, lent, seconds) in self._lent.items():
-                if lent == descriptor:
-                    self._lent[loan] = (clock.monotonic() + seconds, descriptor, seconds)
+            for token, (_, watched, seconds) in self._deadlines.items():
+                if watched == descriptor:
+                    self._deadlines[token] = (clock.monotonic() + seconds, descriptor, seconds)
 
-    def _check_loans(self) -> None:
+    def _check_deadlines(self) -> None:
         idle = 0
         while True:
             time.sleep(_CHECK_EVERY)
             with self._lock:
                 self._shut_overdue()
-                idle = 0 if self._lent else idle + 1
+                idle = 0 if self._deadlines else idle + 1
                 if idle > _IDLE_CHECKS:
                     self._thread = None
                     return
 
     def _shut_overdue(self) -> None:
         now = clock.monotonic()
-        for loan, (deadline, descriptor, _) in list(self._lent.items()):
+        for token, (deadline, descriptor, _) in list(self._deadlines.items()):
             if deadline < now:
-                del self._lent[loan]
+                del self._deadlines[token]
                 _shut(descriptor)
 
 

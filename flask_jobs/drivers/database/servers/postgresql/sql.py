@@ -64,7 +64,7 @@ A target names a single index, so statements with keys have none. They also skip
 caller must find the reason for every skipped row.
 """
 
-ZERO_COUNTS = frozenset({"id", "name", "body", "retry_amount", "key_amount"})
+ZERO_IS_SIGNIFICANT = frozenset({"id", "name", "body", "retry_amount", "key_amount"})
 """The columns whose 0 or empty string must be sent to `STORE`. For all others, it is the default."""
 
 STORE_ONE = """
@@ -164,7 +164,7 @@ noted AS (
 )"""
 
 # Lists the queues that are not paused, and checks them for expired leases.
-_ASK = """
+_QUEUES = """
 asked AS MATERIALIZED (
     SELECT a.queue, a.due_first, a.place
     FROM ROWS FROM (json_to_recordset(%(queues)s::json) AS (queue text, due_first boolean))
@@ -207,8 +207,8 @@ _HAS_JOBS = """(
     )
 )"""
 
-# Like `_ASK`, but skips empty queues. The server evaluates `asked` only as far as it is read.
-_ASK_MANY = f"""{_OCCUPIED},
+# Like `_QUEUES`, but skips empty queues. The server evaluates `asked` only as far as it is read.
+_MANY_QUEUES = f"""{_OCCUPIED},
 asked AS MATERIALIZED (
     SELECT a.queue, strpos(%(due_first)s::text, ',' || a.queue || ',') > 0 AS due_first, a.place
     FROM (SELECT * FROM named a WHERE {_HAS_JOBS} OFFSET 0) AS a
@@ -317,7 +317,7 @@ def build_exchange(*, tied: bool = False, many_queues: bool = False, one_job: bo
     """
     parts = (
         _COUNT_APPLIED if tied else _ACKNOWLEDGE,
-        _ASK_MANY if many_queues else _ASK,
+        _MANY_QUEUES if many_queues else _QUEUES,
         _FIND,
         _CHOOSE_ONE if one_job else _CHOOSE,
         _RESERVE.replace("{unflushed}", "NULL" if tied else "(SELECT set_config('synchronous_commit', 'off', true))"),

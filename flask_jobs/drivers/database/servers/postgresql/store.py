@@ -126,7 +126,7 @@ class PostgresqlStore(DatabaseStore):
             return None
         ordered = sorted(quotas, key=lambda quota: quota.key)
         rows = [{"key": one.key, "amount": one.amount, "length": one.length, "span": one.span} for one in ordered]
-        given = {"quotas": json.dumps(rows), "owner": owner, "limiter": name}
-        found = self._database.run_alone(self._charge, given, lasting=True, before=[self._lock_limits])
+        params = {"quotas": json.dumps(rows), "owner": owner, "limiter": name}
+        found = self._database.run_alone(self._charge, params, lasting=True, before=[self._lock_limits])
         numbers = {key: number for key, number, _ in found if key is not None}
         return Granted(tuple([Place(quota, numbers[quota.key]) for quota in quotas])) if numbers else None

@@ -22,7 +22,7 @@ from ..connection_cache import ConnectionOrigin
 logger = logging.getLogger(__name__)
 
 # Seconds between polls without a listening connection.
-_RESTING = 0.05
+_FALLBACK_POLL_INTERVAL = 0.05
 
 # Seconds between polls while listening, because notifications may be lost or held back by a proxy.
 _LOOKING = 0.25
@@ -31,7 +31,7 @@ _LOOKING = 0.25
 _AGAIN = 0.005
 
 # Seconds before reconnecting after a failed connection attempt.
-_AWAY = 2.0
+_RECONNECT_DELAY = 2.0
 
 
 class NotificationWatch:
@@ -46,8 +46,8 @@ class NotificationWatch:
         self._connection: Any = None
         self._notified: Counter[str] = Counter()
         self._missed = 0
-        self._look_again_at = math.inf
-        self._try_at = 0.0
+        self._recheck_at = math.inf
+        self._reconnect_at = 0.0
 
     def is_current(self) -> bool:
         """Always true, because a lost connection is reopened."""
@@ -58,25 +58,25 @@ class NotificationWatch:
         with self._lock:
             self._listen()
             self._read_notifications()
-            if clock.monotonic() >= self._look_again_at:
-                self._look_again_at = math.inf
+            if clock.monotonic() >= self._recheck_at:
+                self._recheck_at = math.inf
                 self._missed += 1
-            looks = int(clock.monotonic() / _LOOKING)
-            return self._missed + looks + sum(self._notified[queue] for queue in queues)
+            polls = int(clock.monotonic() / _LOOKING)
+            return self._missed + polls + sum(self._notified[queue] for queue in queues)
 
     def pause(self, limit: float) -> None:
         """Wait for a notification, for at most `limit` seconds."""
         connection = self._connection
-        limit = max(0.0, min(limit, self._look_again_at - clock.monotonic()))
+        limit = max(0.0, min(limit, self._recheck_at - clock.monotonic()))
         if connection is not None:
             # If another thread has closed the connection, the next count opens a new one.
             with (
                 contextlib.suppress(OSError, ValueError, self._engine.dialect.loaded_dbapi.Error),
-                InterruptibleWait() as wakeful,
+                InterruptibleWait() as waiter,
             ):
-                wakeful.wait(connection.fileno(), limit)
+                waiter.wait(connection.fileno(), limit)
                 return
-        time.sleep(min(_RESTING, limit))
+        time.sleep(min(_FALLBACK_POLL_INTERVAL, limit))
 
     def close(self) -> None:
         """Close the connection."""
@@ -86,7 +86,7 @@ class NotificationWatch:
     def _listen(self) -> None:
         if self._origin.is_outdated():
             self._disconnect()
-        if self._connection is not None or clock.monotonic() < self._try_at:
+        if self._connection is not None or clock.monotonic() < self._reconnect_at:
             return
         self._origin = ConnectionOrigin(self._engine)
         try:
@@ -100,7 +100,7 @@ class NotificationWatch:
             # start later.
             logger.debug("Cannot listen for notifications right now; falling back to polling: %s", error)
             self._disconnect()
-            self._try_at = clock.monotonic() + _AWAY
+            self._reconnect_at = clock.monotonic() + _RECONNECT_DELAY
         # Earlier notifications are lost.
         self._missed += 1
 
@@ -111,7 +111,7 @@ class NotificationWatch:
         try:
             if _is_readable(self._connection):
                 self._notified.update(_payloads(self._connection))
-                self._look_again_at = clock.monotonic() + _AGAIN
+                self._recheck_at = clock.monotonic() + _AGAIN
         except (OSError, ValueError, self._engine.dialect.loaded_dbapi.Error) as error:
             logger.debug("Lost the connection that listens for notifications; opening a new one: %s", error)
             self._disconnect()
