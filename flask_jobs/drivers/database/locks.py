@@ -1,4 +1,4 @@
-"""Keeps locks in a table, with one row for each place of a key that was ever held."""
+"""Lock storage, with one row per slot of a key."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ _HOLDER = parameter("lock_holder", sa.String)
 _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
-# After how many acquires abandoned places are removed, and how many at once.
-_SWEEP_EVERY, _SWEEP_LIMIT = 50, 20
+# Sweep abandoned slots once per this many acquires, and at most this many at a time.
+_SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
 
-# How often an acquire tries again because another process took the free place first.
+# Maximum attempts when other processes keep taking the free slot first.
 _MAX_ATTEMPTS = 100
 
 
 class Locks:
-    """Takes, extends and releases places of keys."""
+    """Acquires, extends and releases lock slots."""
 
     def __init__(self, database: DatabaseBase, *, retry_after: float) -> None:
         compile_ = database.compile
@@ -50,17 +50,17 @@ class Locks:
         self._is_live = compile_(sa.select(locks.c.place).where(*_ROW, _is_live(compile_)))
         self._remove = compile_(sa.delete(locks).where(*_ROW))
         self._look_later = compile_(sa.update(locks).where(*_ROW).values(until=_in_seconds(compile_)))
-        self._calls = _SWEEP_EVERY
+        self._calls = _SWEEP_THRESHOLD
 
     @retry_on_conflict
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        """Take one of the key's places, or return the holder whose place ends first."""
+        """Acquire one of the key's slots, or return the holder whose slot expires first."""
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
         with self._database.writing(lasting=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
-                answer = self._try(transaction, holder.id, row)
-                if answer is not None:
-                    return answer
+                result = self._try_acquire(transaction, holder.id, row)
+                if result is not None:
+                    return result
         raise StoreRefused(
             f"The lock {key!r} was not acquired, because other processes took every free slot first. Nothing was "
             "written."
@@ -68,22 +68,22 @@ class Locks:
 
     @retry_on_conflict
     def extend(self, key: str, holder: Holder, seconds: float) -> bool:
-        """Extend a place. Return False if the holder has lost it."""
+        """Extend a slot. Return False if the holder has lost it."""
         row = {"lock_key": key, "lock_holder": holder.id, "seconds": seconds}
         with self._database.writing(lasting=False) as transaction:
             if holder.delivery is not None:
-                # The place of a job lasts as long as its lease, which the worker renews.
+                # A job holds its slot as long as its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
             return transaction.run(self._extend, row) > 0
 
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
-        """Release the holder's place. Return False if the holder has none."""
+        """Release the holder's slot. Return False if it holds none."""
         with self._database.writing(lasting=False) as transaction:
             return transaction.run(self._release, {"lock_key": key, "lock_holder": holder_id}) > 0
 
     def page(self, after: tuple[str, int], limit: int) -> list[Hold]:
-        """Return the held places that follow this key and place."""
+        """Return the held slots after the given (key, slot)."""
         key, place = after
         page = {"lock_key": key, "lock_place": place, "limit": limit, "now": clock.now()}
         with self._database.reading() as transaction:
@@ -91,9 +91,9 @@ class Locks:
 
     @retry_on_conflict
     def sweep(self) -> None:
-        """Remove some abandoned places, once in `_SWEEP_EVERY` calls."""
+        """Delete some abandoned slots, once every `_SWEEP_THRESHOLD` calls."""
         self._calls += 1
-        if self._calls < _SWEEP_EVERY:
+        if self._calls < _SWEEP_THRESHOLD:
             return
         self._calls = 0
         with self._database.writing(lasting=False) as transaction:
@@ -111,21 +111,21 @@ class Locks:
         seq, _, token = holder.delivery.receipt.partition(":")
         return {**row, "lock_seq": int(seq), "lock_token": token, "seconds": self._retry_after}
 
-    def _try(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
+    def _try_acquire(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
         """Try once, with the existing rows locked. Return None if another process may have added a row meanwhile."""
         known = {place for (place,) in transaction.rows(self._rows, row)}
-        # A statement of its own sees what was committed while the first one waited for the rows.
+        # A separate statement, so that it sees what was committed while the first waited for the row locks.
         live = transaction.rows(self._live, {**row, "now": clock.now()})
         if any(found == holder for _, found, _, _ in live):
             return Held()
         held = {place for place, _, _, _ in live}
-        free_place = next((place for place in range(int(str(row["places"]))) if place not in held), None)
-        if free_place is None:
+        free_slot = next((place for place in range(int(str(row["places"]))) if place not in held), None)
+        if free_slot is None:
             return _taken(live)
-        if free_place in known:
-            transaction.run(self._take_over, {**row, "lock_place": free_place, "now": clock.now()})
+        if free_slot in known:
+            transaction.run(self._take_over, {**row, "lock_place": free_slot, "now": clock.now()})
             return Held()
-        transaction.run(self._add, {**row, "lock_place": free_place, "now": clock.now()})
+        transaction.run(self._add, {**row, "lock_place": free_slot, "now": clock.now()})
         return None
 
 
@@ -169,7 +169,7 @@ def _is_live(compile_: Compiler) -> sa.ColumnElement[bool]:
 
 
 def _live(compile_: Compiler) -> sa.Select[Any]:
-    """Select the places that are held, with their holders and ends."""
+    """Select the held slots with their holders and expiry times."""
     both = sa.outerjoin(locks, jobs, sa.and_(*_live_reservation(compile_)))
     has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
     return (
@@ -180,7 +180,7 @@ def _live(compile_: Compiler) -> sa.Select[Any]:
 
 
 def _page(compile_: Compiler) -> sa.Select[Any]:
-    """Select the places that are held, by key and place."""
+    """Select the held slots, ordered by key and slot."""
     both = sa.outerjoin(locks, jobs, sa.and_(*_live_reservation(compile_)))
     has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
     is_next = (locks.c.key >= _KEY, sa.or_(locks.c.key > _KEY, locks.c.place > _PLACE))

@@ -1,4 +1,4 @@
-"""Job records in a table of their own, so that an app transaction that writes one never locks the job's row."""
+"""Job record storage. The table is separate, so that writing a record in an app transaction never locks the job."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from .statements import (
     Compiler,
     OwnTransaction,
     Transaction,
+    chunked,
     constant,
-    in_portions,
     limited,
     padded,
     parameter,
@@ -40,7 +40,7 @@ class _StaleClaim(Exception):
 
 
 class Records(DatabaseBase, WritesRecordsWithin):
-    """Keeps job records. Only creating one requires the table, which databases of earlier releases lack."""
+    """Stores job records. Only creating one requires the table, which databases from earlier releases lack."""
 
     @retry_on_conflict
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
@@ -52,14 +52,14 @@ class Records(DatabaseBase, WritesRecordsWithin):
         statements, envelope = self._record_statements, reservation.envelope
         new = StoredRecord.new(envelope, new_stamp())
         row = {"record_id": new.job_id, "new_stamp": new.stamp}
-        # Not lasting: the first durable commit that depends on the claim also flushes it.
+        # No flush needed: the first durable commit that depends on the claim also flushes it.
         with suppress(_StaleClaim), self.writing(lasting=False) as transaction:
             if envelope.retried_from is not None:
                 self.move_records(transaction, {envelope.retried_from: envelope.id})
             if create:
                 values = {"first": new.first_id, "owner_id": new.owner, "seconds": UNFINISHED_RECORD}
                 transaction.run_later(statements.insert, {**row, **values})
-            # This waits for a checkpoint that is being committed. The lease may pass meanwhile, so it is checked last.
+            # This waits for a checkpoint that is being committed. The lease may expire meanwhile, so check it last.
             transaction.run_later(statements.restamp, row)
             found, is_live = transaction.rows_of_each(
                 [(statements.by_id, row), (statements.is_live, receipt_parameters(reservation))]
@@ -99,7 +99,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
 
     @retry_on_conflict
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Give the record to another job, unless that job has one."""
+        """Reassign the record to another job, unless that job already has one."""
         if self.has_records_table():
             with self.writing() as transaction:
                 self.move_records(transaction, {old_id: new_id})
@@ -130,8 +130,8 @@ class Records(DatabaseBase, WritesRecordsWithin):
         """Move the records of retried jobs from their old ids to their new ones."""
         statements = self._record_statements
         existing: set[str] = set()
-        for portion in in_portions([*new_ids, *new_ids.values()]):
-            ids = padded("record_id", portion)
+        for chunk in chunked([*new_ids, *new_ids.values()]):
+            ids = padded("record_id", chunk)
             existing.update(job_id for (job_id,) in transaction.rows(statements.existing(len(ids)), ids))
         for old_id, new_id in sorted(new_ids.items()):
             if old_id in existing and new_id not in existing:
@@ -183,8 +183,8 @@ class _RecordStatements:
         self.by_first_id = compile_(select.where(table.c.first_id == job_id))
         self.page = compile_(limited(page.order_by(table.c.first_id)))
         self.existing = cache(
-            lambda amount: compile_(
-                sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", amount, sa.String)))
+            lambda size: compile_(
+                sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", size, sa.String)))
             )
         )
         self.move = compile_(update.values(job_id=parameter("new_id", sa.String), stamp=stamp))

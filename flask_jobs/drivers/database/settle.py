@@ -1,6 +1,6 @@
 """Applies settlements: acks, releases and failures of reserved jobs.
 
-The receipt fences late settlements. Each is applied completely or not at all, and a repeated one is recognised.
+The receipt fences late settlements. Each is applied atomically, and a retried one is detected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .receipts import IS_LIVE, EndedJobs, RowLocks, all_live, receipt_parameters
 from .rows import JOB_COLUMNS, counter_parameters, dump_progress, error_parameters, history_after, job_row
 from .schema import COUNTERS, DELAYED, READY, RESERVED, failed, jobs
 from .servers.charsets import Charsets
-from .statements import Compiler, OwnTransaction, constant, in_portions, instant_parameters, padded, parameter
+from .statements import Compiler, OwnTransaction, chunked, constant, padded, parameter, timestamp_parameters
 from .workflows import Workflows
 
 
@@ -39,9 +39,9 @@ class SettlementWriter:
         self._row_locks = RowLocks(compile_)
         self._charsets = Charsets(compile_)
         self._note_end = ended_jobs.insert_end(*IS_LIVE)
-        self._note_ends = cache(lambda amount: ended_jobs.insert_ends(amount, _ack_settlement(compile_)))
+        self._note_ends = cache(lambda size: ended_jobs.insert_ends(size, _ack_settlement(compile_)))
         self._remove_all = cache(
-            lambda amount: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(amount)))
+            lambda size: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(size)))
         )
         self._note_release = ended_jobs.insert_release(*IS_LIVE)
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
@@ -59,14 +59,14 @@ class SettlementWriter:
         return RateLimits(self._compile)
 
     def settle(self, transaction: OwnTransaction, settlements: Sequence[Settlement]) -> Callable[[], Settled]:
-        """Apply the settlements of live reservations, and push the jobs that follow.
+        """Apply the settlements of live reservations, and push follow-up jobs.
 
-        The returned function gives the stale settlements. Call it in the same transaction, after all other statements.
+        Return a function that gives the stale settlements. Call it in the same transaction, after all other statements.
         """
         acks = [settlement for settlement in settlements if isinstance(settlement, Ack)]
         plain = [ack for ack in acks if not _is_tied(ack)]
         rows = rows_by_token(plain)
-        # One statement locks its rows in the order of their numbers, but several statements together do not.
+        # A single statement locks its rows in `seq` order, but a series of statements does not.
         if len(settlements) > 1 and (len(plain) < len(settlements) or len(rows) > 1):
             self._row_locks.lock_in_order(transaction, [row_number(one.reservation) for one in settlements])
         acked = self._ack(transaction, rows)
@@ -74,7 +74,7 @@ class SettlementWriter:
         ended: list[Ack | Fail] = []
         if tied := [ack for ack in acks if _is_tied(ack)]:
             ended += self.end_with_ties(transaction, tied)
-            stale += self.never_applied(transaction, _without(tied, ended))
+            stale += self.unapplied(transaction, _without(tied, ended))
         for settlement in settlements:
             match settlement:
                 case Release() if not self._release(transaction, settlement):
@@ -96,7 +96,7 @@ class SettlementWriter:
 
         def settled() -> Settled:
             are_all_live = sum(row_count() for row_count in acked) == len(plain)
-            stale_acks = [] if are_all_live else self.never_applied(transaction, plain)
+            stale_acks = [] if are_all_live else self.unapplied(transaction, plain)
             return Settled((*stale_acks, *stale), tuple(followed))
 
         return settled
@@ -111,11 +111,11 @@ class SettlementWriter:
         return transaction.run(self._give_back_key, receipt_parameters(reservation)) == 1
 
     def _ack(self, transaction: OwnTransaction, rows: Mapping[str, Sequence[int]]) -> list[Callable[[], int]]:
-        """Acknowledge the live reservations of these rows. The returned functions say how many there were."""
+        """Acknowledge these rows' live reservations. Return functions that give the affected row counts."""
         counts: list[Callable[[], int]] = []
         for holder, numbers in rows.items():
-            for portion in in_portions(sorted(numbers)):
-                parameters = {"holder": holder, **padded("seq", portion)}
+            for chunk in chunked(sorted(numbers)):
+                parameters = {"holder": holder, **padded("seq", chunk)}
                 counts.append(transaction.run_later(self._note_ends(len(parameters) - 1), parameters))
                 transaction.run_later(self._remove_all(len(parameters) - 1), parameters)
         return counts
@@ -129,14 +129,14 @@ class SettlementWriter:
         self._ack(transaction, rows_by_token(ended))
         return ended
 
-    def never_applied(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Settlement]:
+    def unapplied(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Settlement]:
         """Return the acks that were never applied."""
         return [ack for ack in acks if not self._was_applied(transaction, ack)]
 
     def _release(self, transaction: OwnTransaction, release: Release) -> bool:
         row = {
             **settlement_parameters("release", release.reservation),
-            **instant_parameters("due", release.due),
+            **timestamp_parameters("due", release.due),
             **{f"{name}_then": value for name, value in counter_parameters(release.counters).items()},
             "past": history_after(release.reservation, release.entry),
         }
@@ -152,7 +152,7 @@ class SettlementWriter:
             **error_parameters(fail.error, partial(self._charsets.encodable, transaction)),
             **counter_parameters(fail.counters),
             "past": history_after(fail.reservation, fail.entry),
-            # The key of the push: a retry takes it again even if the job has released it.
+            # The key from the original push: a retry reacquires it even if the job has released it.
             "key_again": digest_of(fail.reservation.envelope.ties),
         }
         if not transaction.run(self._note_end, row):
@@ -203,7 +203,7 @@ def _put_back(compile_: Compiler) -> sa.Update:
         .where(*IS_LIVE)
         .values(
             state=constant(DELAYED),
-            at=compile_.instant("due"),
+            at=compile_.timestamp("due"),
             token=sa.null(),
             progress=sa.null(),
             history=parameter("past", sa.Text),
@@ -240,25 +240,25 @@ class Leases:
         self._head = compile_(select_head())
 
     def renew(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend the live leases, and return the reservations whose lease is over."""
+        """Extend the live leases, and return the reservations whose lease has expired."""
         if len(reservations) > 1:
             self._row_locks.lock_in_order(transaction, [row_number(reservation) for reservation in reservations])
         renewed = [
             transaction.run_later(
-                self._renew, {**receipt_parameters(reservation), "seconds": self._retry_after + place * LEASE_STEP}
+                self._renew, {**receipt_parameters(reservation), "seconds": self._retry_after + index * LEASE_STEP}
             )
-            for place, reservation in enumerate(reservations)
+            for index, reservation in enumerate(reservations)
         ]
         return [one for one, row_count in zip(reservations, renewed, strict=True) if not row_count()]
 
     def recover(self, transaction: OwnTransaction, token: str, keep: Collection[str]) -> int:
-        """Return the jobs of the pop to the heads of their queues, in the order of the pop, except those to keep."""
+        """Return the pop's jobs, except those in `keep`, to the heads of their queues in their original order."""
         found = transaction.rows(self._held_by, {"holder": token})
         to_free = [(seq, queue) for seq, job_id, queue in found if job_id not in keep]
-        # Rows of jobs to keep are not locked, because another thread may be settling them.
+        # The rows in `keep` are not locked, because another thread may be settling them.
         held = self._row_locks.lock_live(transaction, token, [seq for seq, _ in to_free])
         lost = [(seq, queue) for seq, queue in to_free if seq in held]
-        # The last job first, because each goes before all others.
+        # In reverse, because each job is inserted ahead of all others.
         for seq, queue in reversed(lost):
             head = transaction.rows(self._head, {"queue": queue})[0][0]
             transaction.run(self._recover, {"row_seq": seq, "head": head})
@@ -266,7 +266,7 @@ class Leases:
         return len(lost)
 
     def held(self, transaction: OwnTransaction, token: str, now: float) -> list[Reservation]:
-        """Return the reservations that the token holds, in the order of the pop or of the latest renewals."""
+        """Return the token's reservations, in the order they were popped or last renewed."""
         rows = map(job_row, transaction.rows(self._find_held, {"holder": token}))
         return [row.held_reservation(token, now) for row in rows]
 

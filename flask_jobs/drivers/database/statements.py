@@ -1,7 +1,7 @@
-"""Compiles statements of SQLAlchemy Core once for a server, and then runs them as text.
+"""Compiles SQLAlchemy Core statements once per server, then runs them as text.
 
 Compiling takes longer than running. A worker runs the same few statements all day, and most processes never run the
-others, so that a statement is compiled when it is first used.
+others, so each statement is compiled on first use.
 """
 
 from __future__ import annotations
@@ -26,46 +26,46 @@ Row = tuple[Any, ...]
 
 T = TypeVar("T")
 
-_VALUES_AT_ONCE = 512
+_VALUE_CHUNK_SIZE = 512
 
 
 def parameter(name: str, type_: sa.types.TypeEngine[Any] | type[sa.types.TypeEngine[Any]]) -> sa.BindParameter[Any]:
-    """Return a parameter that gets its value when the statement runs.
+    """Return a bind parameter.
 
-    In an UPDATE its name must differ from all columns. Core would otherwise take it for the column's new value.
+    In an UPDATE, its name must differ from every column's. Otherwise Core treats it as that column's new value.
     """
     return sa.bindparam(name, type_=type_)
 
 
 def constant(value: int) -> sa.ColumnElement[int]:
-    """Return a number that is written into the statement, so that the server's planner sees it."""
+    """Return an inline integer literal, so that the query planner sees its value."""
     return sa.literal_column(str(value), sa.Integer)
 
 
-def in_portions(values: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split the values into portions that fit into one statement."""
-    # SQLite before 3.32 takes 999 parameters, and a statement has some more.
-    for start in range(0, len(values), _VALUES_AT_ONCE):
-        yield values[start : start + _VALUES_AT_ONCE]
+def chunked(values: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split the values into chunks that fit into one statement."""
+    # SQLite before 3.32 allows 999 parameters, and the statement has a few others.
+    for start in range(0, len(values), _VALUE_CHUNK_SIZE):
+        yield values[start : start + _VALUE_CHUNK_SIZE]
 
 
 def padded(name: str, values: Sequence[object], *, step: int | None = None) -> dict[str, object]:
-    """Return the values as parameters.
+    """Return the values as numbered parameters.
 
-    The last value is repeated up to a power of two, or a multiple of `step`, so that few statements serve all amounts.
+    The last value is repeated up to a power of two, or a multiple of `step`, so that a few statements cover all sizes.
     """
-    amount = 1 << (len(values) - 1).bit_length() if step is None else -(-len(values) // step) * step
-    return {f"{name}{place}": values[min(place, len(values) - 1)] for place in range(amount)}
+    size = 1 << (len(values) - 1).bit_length() if step is None else -(-len(values) // step) * step
+    return {f"{name}{index}": values[min(index, len(values) - 1)] for index in range(size)}
 
 
-def placeholders(name: str, amount: int, type_: type[sa.types.TypeEngine[Any]]) -> list[sa.BindParameter[Any]]:
-    """Return the parameters that `padded` gives values to."""
-    return [parameter(f"{name}{place}", type_) for place in range(amount)]
+def placeholders(name: str, size: int, type_: type[sa.types.TypeEngine[Any]]) -> list[sa.BindParameter[Any]]:
+    """Return the bind parameters for the values from `padded`."""
+    return [parameter(f"{name}{index}", type_) for index in range(size)]
 
 
 def limited(select: sa.Select[Any]) -> sa.Select[Any]:
     """Limit the rows to the parameter `limit`."""
-    # Without this offset, Core adds an offset parameter with a name of its own.
+    # Without an explicit offset, Core adds an offset parameter with a generated name.
     return select.limit(parameter("limit", sa.Integer)).offset(constant(0))
 
 
@@ -92,22 +92,22 @@ class Compiler:
         """Return the statement, which is compiled to text when it is first used."""
         return _CompiledStatement(statement, self._engine.dialect)
 
-    def instant(self, name: str) -> sa.ColumnElement[float]:
-        """Return an instant that is given by the parameters of `instant_parameters`."""
-        # Some servers compute the time again at each mention. The CASE saves that for absolute instants.
+    def timestamp(self, name: str) -> sa.ColumnElement[float]:
+        """Return a timestamp expression that takes the parameters from `timestamp_parameters`."""
+        # Some servers recompute the time at each reference. The CASE avoids that for absolute timestamps.
         is_relative = parameter(f"{name}_relative", sa.Integer) == constant(1)
         since = sa.case((is_relative, self.now), else_=sa.literal_column("0.0", sa.Double))
         return parameter(f"{name}_amount", sa.Double) + since
 
 
 class _CompiledStatement(Statement):
-    """A statement whose text and names are made when they are first read."""
+    """A statement that is compiled on first use."""
 
     def __init__(self, element: sa.sql.ClauseElement, dialect: sa.Dialect) -> None:
         self._element = element
         self._dialect = dialect
 
-    # mypy takes a cached property for read-only.
+    # mypy treats a cached property as read-only.
     @cached_property
     def text(self) -> str:  # type: ignore[override]
         return str(self._compiled)
@@ -124,7 +124,7 @@ class _CompiledStatement(Statement):
         return compiled
 
 
-def instant_parameters(name: str, when: When | None) -> dict[str, object]:
+def timestamp_parameters(name: str, when: When | None) -> dict[str, object]:
     """Return `when` as parameters. The server adds a duration to its own time; None becomes NULL."""
     match when:
         case None:
@@ -143,15 +143,15 @@ def multi_row_insert(insert: Statement, rows: Sequence[Parameters]) -> tuple[Sta
     head, values, row = insert.text.partition(" VALUES ")
     texts: list[str] = []
     parameters: dict[str, object] = {}
-    for place, given in enumerate(rows):
+    for index, params in enumerate(rows):
         # Parameters that belong to no row, such as the time of a local clock, keep their names.
-        texts.append(_NAMED_PARAMETER.sub(_renaming(place, given), row))
-        parameters |= {f"{name}_{place}": value for name, value in given.items()}
+        texts.append(_NAMED_PARAMETER.sub(_renaming(index, params), row))
+        parameters |= {f"{name}_{index}": value for name, value in params.items()}
     return Statement(head + values + ", ".join(texts), None), parameters
 
 
-def _renaming(place: int, given: Parameters) -> Callable[[re.Match[str]], str]:
-    return lambda found: f"%({found[1]}_{place})s" if found[1] in given else found[0]
+def _renaming(index: int, params: Parameters) -> Callable[[re.Match[str]], str]:
+    return lambda found: f"%({found[1]}_{index})s" if found[1] in params else found[0]
 
 
 class Transaction(Protocol):
@@ -164,18 +164,18 @@ class Transaction(Protocol):
         """Run the statement, and return how many rows it changed."""
 
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
-        """Run the statement once for each row of parameters, and return how many rows changed in all."""
+        """Run the statement once per parameter set, and return the total number of affected rows."""
 
     def rows(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
         """Run the statement, and return its rows."""
 
 
-# The timeout for an answer starts again after so many rows.
+# The response timeout restarts after this many rows.
 _ROWS_AT_ONCE = 100
 
 
 class OwnTransaction:
-    """A transaction on a connection of the driver's own."""
+    """A transaction on one of the driver's own connections."""
 
     def __init__(self, connection: PoolProxiedConnection, dialect: Dialect) -> None:
         self._connection = connection
@@ -188,12 +188,12 @@ class OwnTransaction:
         self._now = clock.now()
 
     def run(self, statement: Statement, parameters: Parameters) -> int:
-        self._note_answer()
+        self._restart_timeout()
         self._cursor.execute(statement.text, statement.bind(parameters, self._now))
         return self._cursor.rowcount
 
     def run_later(self, statement: Statement, parameters: Parameters) -> Callable[[], int]:
-        """Run the statement before the next one or the commit. The returned function says how many rows changed.
+        """Run the statement before the next one or the commit. Return a function that gives the affected row count.
 
         Calling that function early may cost a round trip.
         """
@@ -202,15 +202,15 @@ class OwnTransaction:
 
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
         row_count = 0
-        # Some clients send the rows one by one, and a thousand answers may take longer than the timeout for one.
+        # Some clients send the rows one by one, and a thousand round trips may exceed the response timeout.
         for start in range(0, len(rows), _ROWS_AT_ONCE):
-            self._note_answer()
+            self._restart_timeout()
             self._cursor.executemany(statement.text, statement.bind_all(rows[start : start + _ROWS_AT_ONCE], self._now))
             row_count += self._cursor.rowcount
         return row_count
 
     def rows(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
-        self._note_answer()
+        self._restart_timeout()
         self._cursor.execute(statement.text, statement.bind(parameters, self._now))
         return self._cursor.fetchall()
 
@@ -219,8 +219,8 @@ class OwnTransaction:
         return [self.rows(statement, parameters) for statement, parameters in steps]
 
     def stream(self, statement: Statement, parameters: Parameters) -> Iterator[Row]:
-        """Run the statement, and read its rows one by one as the caller asks for them."""
-        self._note_answer()
+        """Run the statement, and fetch its rows lazily."""
+        self._restart_timeout()
         cursor = self._connection.cursor()
         self._streams.append(cursor)
         cursor.execute(statement.text, statement.bind(parameters, self._now))
@@ -235,19 +235,19 @@ class OwnTransaction:
         """Commit the transaction."""
         self._dialect.commit(self._connection)
 
-    def _note_answer(self) -> None:
-        self._dialect.note_answer(self._connection)
+    def _restart_timeout(self) -> None:
+        self._dialect.restart_timeout(self._connection)
 
 
 PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
-"""The parameter styles of the app's Python driver for which a statement can be adapted."""
+"""The DBAPI parameter styles that a statement can be adapted to."""
 
 
 class AppTransaction(ExitStack):
-    """Runs statements in the app's own transaction, so that the app's logs and counters see them.
+    """Runs statements in the app's transaction, so that the app's logs and query counters see them.
 
-    `schema` is the schema with the tables of jobs. The transaction itself may use another schema, such as that of a
-    tenant. Settings are overridden from the first statement that searches a table until the end of the `with` block.
+    `schema` contains the job tables. The transaction itself may use another schema, such as a tenant's. Settings are
+    overridden from the first statement that searches a table until the end of the `with` block.
     """
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, schema: str | None = None) -> None:
@@ -290,10 +290,10 @@ _SEARCH = re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs")
 
 @lru_cache(maxsize=64)
 def _adapt(text: str, names: tuple[str, ...] | None, schema: str | None, *, by_position: bool) -> Statement:
-    """Put the schema before each table, and write the parameters in the style of the app's Python driver."""
+    """Qualify each table with the schema, and convert the parameters to the style of the app's DBAPI."""
     if schema is not None:
-        place = schema.replace("%", "%%") if names is None else schema
-        text = _TABLE.sub(lambda found: f"{place}.{found[0]}", text)
+        prefix = schema.replace("%", "%%") if names is None else schema
+        text = _TABLE.sub(lambda found: f"{prefix}.{found[0]}", text)
     if by_position and names is None:
         names = tuple(_NAMED_PARAMETER.findall(text))
         text = _NAMED_PARAMETER.sub("%s", text)
@@ -352,17 +352,17 @@ class PipelinedTransaction(OwnTransaction):
         return statement.text, statement.bind(parameters, self._now)
 
     def _send_now(self, steps: Sequence[BoundStatement]) -> list[StatementResult]:
-        """Send the deferred statements and then these, and return the results of these."""
+        """Send the deferred statements followed by `steps`, and return the results of `steps`."""
         deferred, self._deferred = self._deferred, []
-        answers = self._send([*(one.step for one in deferred), *steps])
+        results = self._send([*(one.step for one in deferred), *steps])
         for one in deferred:
-            one.row_count = next(answers).row_count
-        return list(answers)
+            one.row_count = next(results).row_count
+        return list(results)
 
 
 @dataclass(slots=True)
 class _DeferredStatement:
-    """A statement that is not sent yet. `row_count` is set once the server has answered."""
+    """A statement that has not been sent yet. `row_count` is set once the server has responded."""
 
     step: BoundStatement
     row_count: int | None = None

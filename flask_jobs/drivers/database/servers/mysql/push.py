@@ -1,7 +1,4 @@
-"""Stores jobs on MySQL and MariaDB.
-
-One statement inserts many rows there, but cannot say which rows it left out.
-"""
+"""Stores jobs on MySQL and MariaDB, where a multi-row insert cannot report which rows it skipped."""
 
 from __future__ import annotations
 
@@ -18,11 +15,11 @@ from ...push import (
     JobInserter,
     have_ties,
     have_unused_ids,
+    key_digests,
     push_row,
     push_rows,
     row_values,
     tied_row_values,
-    wanted_digests,
 )
 from ...receipts import EndedJobs
 from ...schema import bookings, ended, failed, jobs, schema
@@ -30,15 +27,15 @@ from ...statements import Compiler, OwnTransaction, Transaction, multi_row_inser
 from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 
-# Bytes of jobs in one statement, well below the smallest max_allowed_packet in use.
+# Bytes of job data per statement, well below the smallest max_allowed_packet in use.
 _STATEMENT_BYTES = 1_000_000
 
-# Bytes of a statement beside the body of a job.
-_BESIDE = 10_000
+# Bytes of a statement other than the job's body.
+_STATEMENT_OVERHEAD = 10_000
 
 
 class MysqlJobInserter(JobInserter):
-    """Inserts jobs first, and then removes those with used ids. So no other transaction can use an id in between."""
+    """Inserts jobs first, then deletes those with used ids, so that no other transaction can use an id in between."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -55,55 +52,55 @@ class MysqlJobInserter(JobInserter):
         )
         self._remove_if_used = compile_(_remove_if_used(compile_))
 
-    def store_at_once(self, pushes: Sequence[Push]) -> list[Pushed] | None:
+    def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store one job without ties, and remove it before the commit if its id is used."""
         envelope = pushes[0].envelope
         if len(pushes) > 1 or pushes[0].front or envelope.ties is not None:
             return None
-        self.refuse_too_large(envelope, envelope.body)
+        self.check_size(envelope, envelope.body)
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
         row = push_row(pushes[0], secrets.token_hex(8), {})
-        return [Pushed(envelope.id, stored=self._store_alone(row))]
+        return [Pushed(envelope.id, stored=self._store_autocommit(row))]
 
-    def _store_alone(self, row: Parameters) -> bool:
+    def _store_autocommit(self, row: Parameters) -> bool:
         try:
             before = [self._insert_row[False]]
             return not self._database.change_alone(self._remove_if_used, row, lasting=True, before=before)
-        except Exception as error:  # only the dialect knows the class of the Python driver's error
+        except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
                 raise
             return False
 
-    def store_portion(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the new ones of up to `PORTION` jobs."""
+    def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
+        """Store up to `PORTION` jobs, skipping duplicates."""
         for push in pushes:
-            self.refuse_too_large(push.envelope, push.envelope.body)
+            self.check_size(push.envelope, push.envelope.body)
         if not isinstance(transaction, OwnTransaction):
             self._free_expired_keys(pushes)
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)
-        answers: list[Pushed] = []
+        results: list[Pushed] = []
         for part in _parts(push_rows(pushes, push_token, heads, tied=have_ties(pushes))):
-            answers += self._insert_part(transaction, part)
+            results += self._insert_part(transaction, part)
         if have_unused_ids(transaction, pushes):
-            return answers
+            return results
         used_ids = self._remove_used(transaction, [push.envelope.id for push in pushes], push_token)
-        return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in answers]
+        return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in results]
 
     def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait until no other transaction is about to take several unique keys."""
         # InnoDB waits at the key itself, so two transactions with the same keys in different orders would deadlock. It
         # has no named lock that a commit releases. So the transaction locks a row that always exists and never changes.
-        if len(wanted_digests(pushes)) > 1:
+        if len(key_digests(pushes)) > 1:
             transaction.rows(self._lock_version_row, {})
 
-    def explain_refusal(self, transaction: Transaction, row: Parameters) -> Pushed | None:
-        """Return the answer for a job that was not stored; None if the reason is gone by now."""
+    def explain_conflict(self, transaction: Transaction, row: Parameters) -> Pushed | None:
+        """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
         if isinstance(transaction, OwnTransaction):
-            return super().explain_refusal(transaction, row)
-        # The app's transaction usually sees an older state. MariaDB 11.6 and newer would undo the whole transaction if
-        # it locked a row that has changed since. So a connection of the driver reads the current state, with
-        # uncommitted rows, to see what the app's transaction has stored itself.
+            return super().explain_conflict(transaction, row)
+        # The app's transaction usually has an older snapshot, and MariaDB 11.6+ would abort it for locking a row that
+        # has changed since. So read the current state on a driver connection, including uncommitted rows, to see what
+        # the app's transaction has itself stored.
         id_, digest = str(row["id"]), row["unique_key"]
         with self._database.reading() as latest:
             latest.run_later(SEE_ALL, {})
@@ -123,10 +120,10 @@ class MysqlJobInserter(JobInserter):
         return self._insert_all(transaction, [row])
 
     def _insert_part(self, transaction: Transaction, rows: Sequence[Parameters]) -> list[Pushed]:
-        """Insert these rows, or as many of them as are new."""
+        """Insert those of the rows that are new."""
         if self._insert_all(transaction, rows):
             return [Pushed(str(row["id"])) for row in rows]
-        # One by one, to store the new rows and find the reason for each other row.
+        # One by one, to store the new rows and find out why each of the others conflicts.
         return [self._store_if_new(transaction, row) for row in rows]
 
     def _store_if_new(self, transaction: Transaction, row: Parameters) -> Pushed:
@@ -146,12 +143,12 @@ class MysqlJobInserter(JobInserter):
             transaction.run_many(self._remove_pushed, [{"id": id_, "push": push_token} for id_ in used_ids])
         return used_ids
 
-    def refuse_too_large(self, envelope: Envelope, text: str) -> None:
-        """Raise `StoreRefused` if this text of the job is larger than the server's largest packet."""
+    def check_size(self, envelope: Envelope, text: str) -> None:
+        """Raise `StoreRefused` if this text would exceed the server's `max_allowed_packet`."""
         limit = self._dialect.max_packet
-        if limit is None or 2 * len(text) + _BESIDE <= limit:
+        if limit is None or 2 * len(text) + _STATEMENT_OVERHEAD <= limit:
             return
-        size = len(text) + sum(text.count(escaped) for escaped in "\"'\\") + _BESIDE
+        size = len(text) + sum(text.count(escaped) for escaped in "\"'\\") + _STATEMENT_OVERHEAD
         if size > limit:
             raise StoreRefused(
                 f"The job {envelope.name} ({envelope.id}) takes {size} bytes to send and the server's "
@@ -181,15 +178,15 @@ def _remove_if_used(compile_: Compiler) -> sa.Delete:
     return sa.delete(jobs).where(*is_ours, sa.or_(is_remembered, has_failed))
 
 
-# On since MariaDB 11.6. The server then undoes a whole transaction that locks a row which has changed after its first
-# read.
+# On by default since MariaDB 11.6. The server then aborts a transaction that locks a row that has changed since the
+# transaction's first read.
 
 
 _IS_STRICT = Statement("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'", None)
 
 
 class Snapshots:
-    """Finds the jobs that the app's transaction on MariaDB can lock without being undone."""
+    """Finds the jobs that the app's transaction can lock on MariaDB without being aborted."""
 
     def __init__(self, database: DatabaseBase) -> None:
         self._database = database
@@ -201,7 +198,7 @@ class Snapshots:
         self._booked = database.compile(sa.select(bookings.c.key).where(bookings.c.owner == job_id))
 
     def lockable(self, transaction: Transaction, job_ids: Sequence[str]) -> list[str]:
-        """Return those of the jobs that the transaction can remove."""
+        """Return the ids of the jobs that the transaction can delete."""
         if not any(value == "ON" for _, value in transaction.rows(_IS_STRICT, {})):
             return list(job_ids)
         return [job_id for job_id in job_ids if self._is_unchanged(transaction, {"job_id": job_id})]
@@ -212,5 +209,5 @@ class Snapshots:
             found = [tuple(job) for job in latest.rows(self._job, row)]
             is_booked = bool(latest.rows(self._booked, row))
         # Other jobs change the rows of batches, chains and rate limits.
-        is_alone = bool(found) and found[0][-1] is None and not is_booked
-        return is_alone and found == [tuple(job) for job in transaction.rows(self._job, row)]
+        is_independent = bool(found) and found[0][-1] is None and not is_booked
+        return is_independent and found == [tuple(job) for job in transaction.rows(self._job, row)]

@@ -1,4 +1,4 @@
-"""Waits for jobs on MySQL and MariaDB, which send no notifications: repeats one cheap query on its own connection."""
+"""Waits for jobs on MySQL and MariaDB, which lack notifications, by polling on a dedicated connection."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ from ..connection_cache import ConnectionOrigin
 
 logger = logging.getLogger(__name__)
 
-# Seconds between two queries. A new job waits for half of it on average.
-_PAUSE = 0.025
+# Seconds between polls. A new job waits half of this on average.
+_POLL_INTERVAL = 0.025
 
-# Seconds between two looks without a connection, which are full reads of the queues.
-_LOOKING = 0.05
+# Without a dedicated connection, each poll reads the queues in full.
+_FALLBACK_POLL_INTERVAL = 0.05
 
-# Seconds until the next try after the server has refused a connection.
-_AWAY = 2.0
+# Seconds before reconnecting after a failed connection attempt.
+_RECONNECT_DELAY = 2.0
 
 _QUERY = 3
-_PARTS = ("_execute_command", "_rfile", "_read_query_result")
+_PRIVATE_ATTRIBUTES = ("_execute_command", "_rfile", "_read_query_result")
 
-# The last of the five packets of an answer with one row and one column.
+# The last of the five packets in a response with one row and one column.
 _END = b"\x05\x00\x00\x05\xfe"
 
 
-# All states of `flask_jobs`.
+# The ready, delayed and reserved states.
 _STATES = range(3)
 
 
 class PollingWatch:
-    """Repeats a query for the state of the queues, and compares each answer with the one before.
+    """Polls the state of the queues, and compares each response with the previous one.
 
-    Most answers equal the one before, byte for byte. Comparing the bytes saves the Python driver's parsing, which takes
-    more time than everything else. That needs private attributes of the driver. Without them, and on a pool that is not
-    `marked` as the driver's own, each look counts as a change.
+    Most responses are byte-identical to the last. Comparing raw bytes avoids PyMySQL's parsing, which takes longer than
+    everything else, but relies on its private attributes. Without them, or on a pool that is not `marked` as the
+    driver's own, every poll counts as a change.
     """
 
     def __init__(self, engine: sa.Engine, *, marked: str) -> None:
@@ -53,24 +53,24 @@ class PollingWatch:
         self._lock = threading.Lock()
         self._pooled: PoolProxiedConnection | None = None
         self._connection: Any = None
-        self._answers: dict[bytes, bytes] = {}
+        self._responses: dict[bytes, bytes] = {}
         self._changes = 0
-        self._try_at = 0.0
+        self._reconnect_at = 0.0
 
     def is_current(self) -> bool:
-        """Always true, because a lost connection is opened again."""
+        """Always true, because a lost connection is reopened."""
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return how often an answer differed from the one before, or the server gave none."""
+        """Return the number of polls whose response was different or missing."""
         with self._lock:
             if self._has_changed(_state_query(tuple(queues))):
                 self._changes += 1
             return self._changes
 
     def pause(self, limit: float) -> None:
-        """Wait until it makes sense to count again, for at most `limit` seconds."""
-        time.sleep(min(_LOOKING if self._connection is None else _PAUSE, limit))
+        """Wait until `count` is worth calling again, for at most `limit` seconds."""
+        time.sleep(min(_FALLBACK_POLL_INTERVAL if self._connection is None else _POLL_INTERVAL, limit))
 
     def close(self) -> None:
         """Close the connection."""
@@ -80,7 +80,7 @@ class PollingWatch:
     def _has_changed(self, query: bytes) -> bool:
         if self._origin.is_outdated():
             self._disconnect()
-        if self._connection is None and clock.monotonic() >= self._try_at:
+        if self._connection is None and clock.monotonic() >= self._reconnect_at:
             self._open()
         if self._connection is None:
             return True
@@ -92,33 +92,33 @@ class PollingWatch:
             self._disconnect()
             return True
         except BaseException:
-            self._disconnect()  # the rest of the answer is still to come
+            self._disconnect()  # the rest of the response is still unread
             raise
 
     def _differs(self, query: bytes) -> bool:
         self._connection._execute_command(_QUERY, query)
-        answer = self._connection._rfile.peek()
-        if answer == self._answers.get(query):
-            self._connection._rfile.read(len(answer))
+        response = self._connection._rfile.peek()
+        if response == self._responses.get(query):
+            self._connection._rfile.read(len(response))
             return False
         self._connection._read_query_result()
-        # A part of an answer could later look like a whole one.
-        if answer[-9:-4] == _END:
-            self._answers[query] = answer
+        # Cache only complete responses: a partial one could later be mistaken for a complete one.
+        if response[-9:-4] == _END:
+            self._responses[query] = response
         return True
 
     def _open(self) -> None:
-        self._try_at = clock.monotonic() + _AWAY
+        self._reconnect_at = clock.monotonic() + _RECONNECT_DELAY
         self._origin = ConnectionOrigin(self._engine)
         try:
             pooled = self._engine.raw_connection()
             connection: Any = pooled.driver_connection
-            if self._mark not in pooled.info or not all(hasattr(connection, part) for part in _PARTS):
+            if self._mark not in pooled.info or not all(hasattr(connection, part) for part in _PRIVATE_ATTRIBUTES):
                 pooled.close()
-                self._try_at = float("inf")
+                self._reconnect_at = float("inf")
                 return
             pooled.detach()
-            # No read may keep a transaction open.
+            # Reads must not leave a transaction open.
             connection.autocommit(True)
         except (sa.exc.SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
             logger.debug("Cannot watch for jobs right now; falling back to polling: %s", error)
@@ -127,7 +127,7 @@ class PollingWatch:
 
     def _disconnect(self) -> None:
         pooled, self._pooled, self._connection = self._pooled, None, None
-        self._answers.clear()
+        self._responses.clear()
         if pooled is not None:
             with contextlib.suppress(self._engine.dialect.loaded_dbapi.Error, sa.exc.SQLAlchemyError, OSError):
                 pooled.close()
@@ -135,7 +135,7 @@ class PollingWatch:
 
 @cache
 def _state_query(queues: tuple[str, ...]) -> bytes:
-    """Return the query for the state of these queues as one text. Their names are valid, and need no escapes."""
+    """Return a query for these queues' state as one string. The names are validated, and need no escaping."""
     parts = [part for queue in queues for part in (*_earliest(queue), _paused(queue))]
     shown = ", ".join(f"COALESCE(({part}), '-')" for part in parts)
     return f"SELECT CONCAT_WS(' ', {shown}) AS shown".encode()

@@ -1,7 +1,6 @@
-"""What is special to PostgreSQL, through psycopg or psycopg2.
+"""The dialect for PostgreSQL, using psycopg or psycopg2.
 
-A pooler may change the session after each transaction, so the driver relies on no setting of a session that it has not
-checked.
+A pooler may switch sessions after each transaction, so the driver never relies on unverified session settings.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
 from ...schema import ended, failed, jobs, schema
-from ..dialect import NO_CHANGE, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
+from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol
 from .protocol import PreparedStatements
@@ -34,11 +33,11 @@ from .watch import NotificationWatch
 CHANNEL = "flask_jobs"
 """The notification channel for the names of queues that have new jobs."""
 
-# One process at a time creates tables. The number only has to differ from those of other locks.
+# One process at a time creates tables. The key is arbitrary, but must differ from other advisory locks.
 _LOCK_FOR_TABLES = "SELECT pg_advisory_xact_lock(7102514736281951)"
 
-# A change of a table waits for each transaction that has used it, and all others then wait for the change.
-_LOCK_BRIEFLY = "SET LOCAL lock_timeout = '4s'"
+# DDL waits for every transaction that has used the table, and blocks all others meanwhile.
+_SET_LOCK_TIMEOUT = "SET LOCAL lock_timeout = '4s'"
 
 # The schema in which the table exists, or would be created.
 _SCHEMA_OF = """
@@ -47,7 +46,7 @@ SELECT coalesce(
     quote_ident(current_schema())
 )"""
 
-# Each schema with tables of jobs, and whether the transaction resolves names like a new session.
+# Each schema that has job tables, and whether the transaction resolves names as a new session would.
 _OWN_SCHEMAS = """
 SELECT relnamespace::regnamespace::text,
     has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT'), pg_table_is_visible(oid),
@@ -67,7 +66,7 @@ FROM pg_class c JOIN pg_class own ON own.oid = to_regclass('flask_jobs_schema')
 WHERE starts_with(c.relname, 'flask_jobs') AND pg_table_is_visible(c.oid)
     AND NOT EXISTS (SELECT FROM pg_class WHERE relname = c.relname AND relnamespace = own.relnamespace)"""
 
-# Draws a number, because `pg_sequences` shows no value after a restart of the sequence. Read-only sessions get NULL.
+# Calls `nextval`, because `pg_sequences` shows no value after a sequence restart. Read-only sessions get NULL.
 _IS_SEQUENCE_BEHIND = """
 SELECT CASE WHEN current_setting('transaction_read_only') = 'off' AND has_sequence_privilege(name, 'USAGE')
     THEN nextval(name) < (SELECT max(seq) FROM {table}) END
@@ -97,7 +96,7 @@ def text_statement(text: str, *, local_clock: bool) -> Statement:
 class Postgresql(OnConflictDialect):
     """Uses connections with autocommit, and sends BEGIN and COMMIT itself."""
 
-    # The beginning of the statement: constant, so that the server can read an index up to it.
+    # The statement's start time is constant, so the server can use it as an index bound.
     server_time = sa.cast(sa.extract("epoch", sa.func.statement_timestamp()), sa.Double)
 
     charsets = Statement(
@@ -113,9 +112,9 @@ class Postgresql(OnConflictDialect):
     def check_engine(self, engine: sa.Engine) -> None:
         """Do nothing, because every PostgreSQL that SQLAlchemy supports can store jobs."""
 
-    def as_double(self, instant: sa.BindParameter[float]) -> sa.ColumnElement[float]:
-        # A bare number would be of the type numeric.
-        return sa.cast(instant, sa.Double)
+    def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
+        # A bare number would have type numeric.
+        return sa.cast(timestamp, sa.Double)
 
     def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
         session = self._prepared.session(connection)
@@ -127,8 +126,8 @@ class Postgresql(OnConflictDialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.cursor().execute("ROLLBACK")
 
-    def run_alone(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> StatementResult:
-        return self._prepared.run(connection, alone, module)
+    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+        return self._prepared.run(connection, single, module)
 
     def read_each(
         self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
@@ -136,14 +135,14 @@ class Postgresql(OnConflictDialect):
         # Prepared statements, because planning takes far longer than running them.
         return [self.run_alone(connection, read, module).rows for read in reads]
 
-    def run_without_waiting(self, connection: PoolProxiedConnection, alone: SingleStatement, module: Any) -> None:
-        self._prepared.send(connection, alone, module)
+    def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
+        self._prepared.send(connection, single, module)
 
     @contextmanager
-    def lending(self, connection: PoolProxiedConnection) -> Iterator[None]:
+    def on_checkout(self, connection: PoolProxiedConnection) -> Iterator[None]:
         raw: Any = connection.driver_connection
         session = session_of(connection)
-        with self._answer_timeout.limiting(raw, session), NO_CHANGE if raw.autocommit else _committing_by_itself(raw):
+        with self._answer_timeout.enforce(raw, session), NO_OP if raw.autocommit else _autocommit(raw):
             configure_session(connection, session)
             yield
 
@@ -152,17 +151,17 @@ class Postgresql(OnConflictDialect):
         if not transaction_settings(self._prepared.session(connection), lasting=True):
             yield
             return
-        # The session is not the driver's alone, so the settings need a transaction.
+        # The session may be shared, so the settings must be scoped to a transaction.
         try:
             self.begin(connection)
             yield
         except Exception:
-            with suppress(Exception):  # the class is the Python driver's own: the connection is lost
+            with suppress(Exception):  # a DBAPI error: the connection is lost
                 self.rollback(connection)
             raise
         self.commit(connection)
 
-    def note_answer(self, connection: PoolProxiedConnection) -> None:
+    def restart_timeout(self, connection: PoolProxiedConnection) -> None:
         raw: Any = connection.driver_connection
         self._answer_timeout.renew(raw.fileno())
 
@@ -172,7 +171,7 @@ class Postgresql(OnConflictDialect):
             connection = connection.execution_options(isolation_level="READ COMMITTED")
             with connection.begin():
                 connection.exec_driver_sql(_LOCK_FOR_TABLES)
-                connection.exec_driver_sql(_LOCK_BRIEFLY)
+                connection.exec_driver_sql(_SET_LOCK_TIMEOUT)
                 connection.exec_driver_sql(_PREFER_OWN_SCHEMA, {"table": schema.name})
                 yield connection
 
@@ -185,7 +184,7 @@ class Postgresql(OnConflictDialect):
             tables = self.tables_ahead_of_sequence(connection)
         for table in tables:
             with self.creating_tables(engine) as connection:
-                # Otherwise a concurrent insert could draw a higher number than the one that is set.
+                # Otherwise a concurrent insert could get a higher value than the one being set.
                 connection.exec_driver_sql(f"LOCK TABLE {table} IN SHARE MODE")
                 if connection.exec_driver_sql(_ADVANCE_SEQUENCE.format(table=table)).scalar() is None:
                     raise NotAllowed(describe_lagging_sequence(table, engine))
@@ -205,7 +204,7 @@ class Postgresql(OnConflictDialect):
         return None
 
     def is_pooled(self, connection: PoolProxiedConnection) -> bool:
-        # A pooler announces a process id of its own. pg8000 does not show the announced one.
+        # A pooler reports its own process id. pg8000 does not expose the reported id.
         announced = getattr(getattr(connection.driver_connection, "info", None), "backend_pid", None)
         return announced is not None and announced != _query(connection, "SELECT pg_backend_pid()")[0][0]
 
@@ -213,10 +212,10 @@ class Postgresql(OnConflictDialect):
         return bool(_query(connection, "SHOW transaction_isolation")[0][0] == "read committed")
 
     def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
-        # A lock tells a database from its replicas and restored copies, which have the same name and identifiers.
+        # A lock distinguishes a database from its replicas and restored copies, which have the same name and ids.
         try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
         with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
-            with self._answer_timeout.limiting(own.connection.driver_connection, session_of(own.connection)):
+            with self._answer_timeout.enforce(own.connection.driver_connection, session_of(own.connection)):
                 own.exec_driver_sql(try_lock).close()
             return not _query(connection, try_lock)[0][0]
 
@@ -247,7 +246,7 @@ def _query(connection: PoolProxiedConnection, text: str) -> Sequence[Any]:
 
 
 @contextmanager
-def _committing_by_itself(raw: Any) -> Iterator[None]:
+def _autocommit(raw: Any) -> Iterator[None]:
     # The app's listeners may have begun a transaction on the new connection.
     raw.commit()
     raw.autocommit = True
