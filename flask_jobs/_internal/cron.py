@@ -1,7 +1,7 @@
-"""When schedules are due: cron texts, intervals, time zones, and what happens when clocks change. Pure functions.
+"""Pure functions that compute when schedules are due: cron expressions, intervals, time zones and DST changes.
 
-A tick is an instant at which a schedule is due, in whole epoch seconds. cronsim reads the cron text and finds matching
-times of a clock that never changes. The functions here decide which instants these times are in a time zone.
+A tick is a time at which a schedule is due, in whole epoch seconds. cronsim parses the expression and finds matching
+naive times. The functions here convert those to timestamps in a time zone.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ UTC = "UTC"
 
 _HOUR, _DAY = 3_600, 86_400
 
-# Intervals are counted from this instant, the beginning of a Monday in UTC.
+# Intervals are counted from this timestamp, the start of a Monday in UTC.
 _FIRST_MONDAY = 4 * _DAY
 
 _EVERY = "every "
@@ -48,7 +48,7 @@ class Timing(ABC):
 
     @abstractmethod
     def after(self, instant: float) -> int:
-        """Return the first tick after this instant."""
+        """Return the first tick after this timestamp."""
 
     @property
     @abstractmethod
@@ -56,14 +56,14 @@ class Timing(ABC):
         """The timing as a phrase, such as ``At 07:00 on Monday through Friday``."""
 
     def ticks(self, after: float) -> Iterator[int]:
-        """Yield all ticks after this instant, without end."""
+        """Yield all ticks after this timestamp, indefinitely."""
         tick = self.after(after)
         while True:
             yield tick
             tick = self.after(tick)
 
     def newest(self, first: int, upto: float, limit: int) -> list[int]:
-        """Return the last ticks from the tick `first` up to this instant, in order, and at most `limit`."""
+        """Return the last `limit` ticks between the tick `first` and `upto`, in order."""
         span = _HOUR
         while True:
             start = max(first - 1.0, upto - span)
@@ -73,12 +73,12 @@ class Timing(ABC):
             span *= 4
 
     def local(self, tick: float) -> dt.datetime:
-        """Return the instant as a datetime in the schedule's time zone."""
+        """Return the timestamp as a datetime in the schedule's time zone."""
         return dt.datetime.fromtimestamp(tick, time_zone(self.zone))
 
     @staticmethod
     def parse(text: str) -> Timing:
-        """Read the text of a stored timing. Raises `InvalidArgument` if a newer release has written another form."""
+        """Parse a stored timing. Raises `InvalidArgument` if a newer release wrote it in another format."""
         rule, _, zone = text.rpartition(" ")
         if rule.startswith(_EVERY) and rule.removeprefix(_EVERY).isdecimal():
             return Interval(int(rule.removeprefix(_EVERY)), zone)
@@ -87,13 +87,13 @@ class Timing(ABC):
 
 @dataclass(frozen=True)
 class Interval(Timing):
-    """Ticks at a distance of so many seconds, counted from a fixed instant, so that all hosts agree."""
+    """Ticks at an interval of `seconds`, counted from a fixed origin so that all hosts agree."""
 
     seconds: int
     zone: str = UTC
 
     def after(self, instant: float) -> int:
-        """Return the first tick after this instant."""
+        """Return the first tick after this timestamp."""
         return int((instant - _FIRST_MONDAY) // self.seconds + 1) * self.seconds + _FIRST_MONDAY
 
     @property
@@ -112,23 +112,23 @@ _UNITS = ((7 * _DAY, "week"), (_DAY, "day"), (_HOUR, "hour"), (60, "minute"), (1
 
 @dataclass(frozen=True)
 class Cron(Timing):
-    """Ticks at the times of a valid cron text (see `cron_text`).
+    """Ticks at the times of a valid cron expression (see `cron_text`).
 
-    When clocks change, a schedule for certain times keeps one tick for each: a time that is left out has its tick right
-    after the gap, and a time that comes twice has its tick at the first. A schedule for every hour, or with a star for
-    its minutes, follows the clock instead.
+    Across a DST change, a schedule with fixed times ticks once for each: a skipped time ticks right after the gap, and
+    a repeated time ticks at its first occurrence. A schedule for every hour, or with `*` for its minutes, follows the
+    wall clock instead.
     """
 
     text: str
     zone: str = UTC
 
     def after(self, instant: float) -> int:
-        """Return the first tick after this instant."""
+        """Return the first tick after this timestamp."""
         return self._after_by_the_clock(instant) if self._follows_clock else self._after_by_times(instant)
 
     @property
     def in_words(self) -> str:
-        """The cron text as a phrase, such as ``At 07:00 on Monday through Friday``."""
+        """The cron expression as a phrase, such as ``At 07:00 on Monday through Friday``."""
         return CronSim(self.text, dt.datetime(2000, 1, 1)).explain()
 
     def __str__(self) -> str:
@@ -144,14 +144,14 @@ class Cron(Timing):
         return next(tick for time in CronSim(self.text, local) if (tick := self._instant_of(time)) > instant)
 
     def _instant_of(self, time: dt.datetime) -> int:
-        """Return the first instant at which clocks show this time, or the end of the gap that leaves it out."""
+        """Return the timestamp of this local time's first occurrence, or the end of the DST gap that skips it."""
         first = time.replace(tzinfo=time_zone(self.zone))
-        # For a time in a gap, the two folds are in the reverse order, one before the gap and one behind.
+        # For a time in a gap, the two folds are reversed: one lies before the gap and one after it.
         begin, end = int(first.replace(fold=1).timestamp()), int(first.timestamp())
         return self._change(begin, end) if begin < end else end
 
     def _after_by_the_clock(self, instant: float) -> int:
-        """Find the next matching time as if clocks never changed; if they change before it, look again from there."""
+        """Find the next match assuming a constant UTC offset. If the offset changes first, search again from there."""
         start = int(instant // 1) + 1
         while True:
             offset = self._offset(start)
@@ -164,7 +164,7 @@ class Cron(Timing):
             start = self._change(changed, min(changed + _DAY, tick))
 
     def _change(self, before: int, after: int) -> int:
-        """Return the instant between these two at which clocks change."""
+        """Return the timestamp between these two at which the UTC offset changes."""
         offset = self._offset(before)
         while after - before > 1:
             middle = (before + after) // 2
@@ -179,12 +179,12 @@ class Cron(Timing):
 
 @lru_cache(maxsize=256)
 def time_zone(name: str) -> dt.tzinfo:
-    """Return the time zone, or raise `InvalidArgument`, which names a similar one."""
-    if name == UTC:  # also known where no time zones are installed
+    """Return the time zone, or raise `InvalidArgument` with a suggestion."""
+    if name == UTC:  # available even without a time zone database
         return dt.UTC
     try:
         return zoneinfo.ZoneInfo(name)
-    except (KeyError, ValueError, OSError, TypeError):  # a path may lead to a folder, or out of the database
+    except (KeyError, ValueError, OSError, TypeError):  # the name may point to a directory, or outside the database
         raise InvalidArgument(f"There is no time zone {name!r}.{_similar_zone(name)}") from None
 
 
@@ -207,7 +207,7 @@ _DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 
 
 def cron_text(text: str) -> str:
-    """Return the cron text in its stored form, or raise `InvalidArgument`, which names the nearest right one."""
+    """Return the cron expression in its stored form, or raise `InvalidArgument` with a suggested correction."""
     parts = _MACROS.get(text.strip().lower(), text).lower().split()
     if len(parts) == 1 and (macro := get_close_matches(f"@{parts[0].lstrip('@')}", _MACROS, n=1)):
         raise InvalidArgument(f"{text!r} is not a valid cron expression. Did you mean {macro[0]!r}?")
@@ -269,7 +269,7 @@ def _nearest(place: int, part: str) -> str:
 def _nearest_value(place: int, value: str) -> str:
     if value.isdecimal():
         number = int(value[:9])
-        # Midnight and the full hour, counted from the other end.
+        # Minute 60 and hour 24 wrap around to 0.
         return "0" if (place, number) in ((0, 60), (1, 24)) else str(max(_LOWEST[place], min(number, _HIGHEST[place])))
     names = {3: _MONTHS, 4: _DAYS}.get(place, ())
     return next((name for name in names if value.startswith(name)), next(iter(get_close_matches(value, names)), value))

@@ -13,7 +13,7 @@ import uuid
 
 from .. import clock
 
-# A clock set back by more milliseconds than this is followed; within it, order matters more than the clock.
+# If the clock goes back by more milliseconds than this, ids follow it. Below that, they keep increasing.
 _SET_BACK = 10_000
 
 _COUNTER_BITS = 12
@@ -24,15 +24,15 @@ _last = 0
 
 def new_id() -> str:
     """Return a new job id, larger than every id that this process has created before."""
-    chance = int.from_bytes(os.urandom(8)) >> 2 | 1 << 63  # begins with the two bits of the variant, 10
-    text = (_tick() << 64 | chance).to_bytes(16).hex()  # begins with a zero, where the version has no place yet
+    chance = int.from_bytes(os.urandom(8)) >> 2 | 1 << 63  # starts with the two variant bits, 10
+    text = (_tick() << 64 | chance).to_bytes(16).hex()  # starts with a zero: the version is not inserted yet
     return f"{text[1:9]}-{text[9:13]}-7{text[13:16]}-{text[16:20]}-{text[20:]}"
 
 
 def derived_id(text: str, *, milliseconds: int) -> str:
-    """Return an id that is always the same for the text, so that a repeated step stores no second job.
+    """Return a deterministic id for the text, so that a repeated step does not store a second job.
 
-    A hash takes the place of the random part. The id sorts as if it had been created at this time since 1970.
+    A hash replaces the random part. The id sorts as if it had been created `milliseconds` after the epoch.
     """
     number = milliseconds << 80 | int.from_bytes(hashlib.sha256(text.encode()).digest()[:10])
     number = number & ~(0xF << 76) | 7 << 76
@@ -40,10 +40,10 @@ def derived_id(text: str, *, milliseconds: int) -> str:
 
 
 def _tick() -> int:
-    """Return the milliseconds followed by the counter, as one number, larger than the last one.
+    """Return the milliseconds followed by the counter, as one increasing number.
 
-    A full counter continues with the next millisecond. The number is smaller than the last one only if the clock was
-    set back by more than `_SET_BACK`.
+    The counter overflows into the next millisecond. The number decreases only if the clock was set back by more than
+    `_SET_BACK`.
     """
     global _last
     with _lock:

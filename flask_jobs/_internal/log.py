@@ -14,11 +14,11 @@ from .redaction import redact_error
 
 
 def is_enabled(logger: logging.Logger, level: int) -> bool:
-    """Whether the application's logging accepts lines of this level from one of the library's loggers.
+    """Whether the application's logging accepts this level from one of the library's loggers.
 
-    `dictConfig` and `fileConfig` by default disable each logger that exists already. Which loggers exist depends on the
-    order of imports, not on what the application wants, so the logger is enabled again. Levels, filters and handlers
-    stay the application's own.
+    By default, `dictConfig` and `fileConfig` disable every existing logger. Which loggers exist depends on import
+    order, not on the application's intent, so the logger is re-enabled. Levels, filters and handlers are left
+    unchanged.
     """
     logger.disabled = False
     return logger.isEnabledFor(level)
@@ -56,9 +56,9 @@ def write(
     fields: Mapping[str, object] | None = None,
     error: BaseException | None = None,
 ) -> None:
-    """Log a line, with `fields` on its record and the traceback of `error`; as safe as `exception`.
+    """Log a line, with `fields` on its record and the traceback of `error`. Like `exception`, it never raises.
 
-    The traceback begins in the application's code, as the stored one does: use this for errors of the application.
+    The traceback starts in application code, like the stored one, so use this for application errors.
     """
     about = None
     if error is not None:
@@ -79,14 +79,16 @@ _LIBRARY_FOLDERS = (
 
 
 def application_frames(frames: TracebackType | None) -> TracebackType | None:
-    """Return the frames from the first one in the application's code on; None if there is none."""
+    """Return the traceback from the first frame in application code; None if there is none."""
     while frames is not None and frames.tb_frame.f_code.co_filename.startswith(_LIBRARY_FOLDERS):
         frames = frames.tb_next
     return frames
 
 
 def needs_traceback(error: BaseException) -> bool:
-    """Whether the traceback says more than the message. It does not if the library refuses a job, or a worker died."""
+    """Whether the traceback adds anything to the message. It does not if the library rejected a job or a worker
+    died.
+    """
     frames = error.__traceback__
     if type(error).__module__.startswith("flask_jobs."):
         frames = application_frames(frames)

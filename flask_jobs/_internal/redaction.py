@@ -20,7 +20,7 @@ HIDDEN = "[hidden]"
 # Shorter values match only as whole words, so that the code 123 does not garble the order number 41234.
 _SHORT = 6
 
-# Libraries truncate long values in their messages. So many characters at either end identify a value.
+# Libraries truncate long values in their messages. This many characters at either end identify a value.
 _FRAGMENT = 16
 
 # How many levels of causes and exception groups a redacted copy keeps.

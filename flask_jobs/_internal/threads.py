@@ -22,10 +22,10 @@ logger = logging.getLogger(__name__)
 def start_with_signals_blocked(thread: threading.Thread) -> None:
     """Start the thread with all signals blocked, so that the main thread receives them.
 
-    The kernel may deliver the second of two signals to any thread that has not blocked the signal. That does not
-    interrupt a system call of the main thread, so its handler would run only after, say, a `sleep` of the job.
+    The kernel may deliver the second of two signals to any thread that has not blocked it. That does not interrupt a
+    system call in the main thread, so the handler would run only after, say, the job's `sleep`.
 
-    Not for threads that run the application's code: a program started there inherits the blocked signals.
+    Not for threads that run application code: a subprocess started there inherits the blocked signals.
     """
     before = block_signals(signal.valid_signals())
     try:
@@ -39,12 +39,12 @@ _LONGEST = min(1e9, threading.TIMEOUT_MAX)
 
 
 class PeriodicThread:
-    """Background thread that makes a call every `every` seconds, until it is stopped. It outlives errors of the call.
+    """Background thread that calls a function every `every` seconds until stopped, and survives its errors.
 
-    If the call returns a float, the next one follows after so many seconds instead. After an error the next call
-    follows after `pause_after_error` seconds, if given. An error is logged as `problem`, such as "Leases could not be
-    renewed"; while the store is away, once. `at_once`: make the first call without waiting. `at_end` is called once
-    when the thread is stopped. Signals are blocked unless `blocks_signals` is false.
+    If the function returns a float, that is the delay until the next call. After an error the delay is
+    `pause_after_error`, if given. Errors are logged as `problem`, such as "Leases could not be renewed", and only once
+    per store outage. `at_once`: make the first call without waiting. `at_end` is called once when the thread is
+    stopped. Signals are blocked unless `blocks_signals` is false.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class PeriodicThread:
             self._thread.start()
 
     def stop(self, *, patience: float = 0.0) -> None:
-        """Make no further call, and wait up to `patience` seconds for the end of the thread."""
+        """Make no further calls, and wait up to `timeout` seconds for the thread to exit."""
         self._ended.set()
         self._thread.join(patience)
 
@@ -90,7 +90,7 @@ class PeriodicThread:
             self._make(self._at_end)
 
     def _make(self, call: Callable[[], object]) -> float:
-        """Make the call, and return after how many seconds the next one follows."""
+        """Call the function, and return the seconds until the next call."""
         try:
             answer = call()
         except (ConnectionLost, StoreRefused) as error:
@@ -98,7 +98,7 @@ class PeriodicThread:
                 log.write(logger, logging.WARNING, "%s; trying again: %s", self._problem, error)
             self._is_store_away = True
             return self._pause_after_error
-        except Exception:  # a bug of a driver must not end what the thread does for the workers
+        except Exception:  # a driver bug must not kill a thread that the workers depend on
             log.exception(logger, "%s; trying again.", self._problem)
             return self._pause_after_error
         self._is_store_away = False
@@ -106,9 +106,9 @@ class PeriodicThread:
 
 
 class RunsPeriodically:
-    """Base of objects whose `_thread` makes its calls within the block.
+    """Base class for context managers that run `_thread` for the duration of the block.
 
-    The end of the block waits for the thread, at most `_patience` seconds: the store may never answer.
+    On exit it waits for the thread for at most `_stop_timeout` seconds, since the store may never respond.
     """
 
     _thread: PeriodicThread
@@ -123,9 +123,9 @@ class RunsPeriodically:
 
 
 class CallThread:
-    """Background thread that makes calls one after the other, because the code that is called may take long.
+    """Background thread that runs potentially slow calls one at a time, in order.
 
-    For a worker that runs jobs in its main thread, signals are blocked; see `start_with_signals_blocked`.
+    Set `blocks_signals` in a worker that runs jobs in its main thread; see `start_with_signals_blocked`.
     """
 
     def __init__(self, name: str, *, blocks_signals: bool = False) -> None:
@@ -142,12 +142,12 @@ class CallThread:
             self._thread.start()
 
     def call(self, function: Callable[[], object]) -> None:
-        """Make this call as soon as the earlier ones have returned. Safe to use in a signal handler."""
+        """Queue a call to run after the earlier ones. Safe to use in a signal handler."""
         self._calls.append(function)
         self._wake.put(True)
 
     def stop(self, seconds: float) -> None:
-        """End the thread once the pending calls have returned, and wait for that for at most so many seconds."""
+        """Stop the thread after the pending calls, waiting up to `seconds` for it to exit."""
         self._wake.put(False)
         if self._thread.is_alive():
             self._thread.join(seconds)
@@ -156,11 +156,11 @@ class CallThread:
         while self._wake.get():
             try:
                 self._calls.popleft()()
-            except Exception:  # a bug in one call must not keep the next ones
+            except Exception:  # a bug in one call must not prevent the later ones
                 log.exception(logger, "Unexpected error in a background thread; continuing.")
 
 
-# Each handler that is installed, with its signal and the previous handler; the newest last.
+# Each installed handler, with its signal and the previous handler, oldest first.
 _installed: list[tuple[int, Any, Any]] = []
 
 
@@ -175,8 +175,8 @@ def install_handler(number: int, handler: Any) -> Any:
 
 
 def is_installed(number: int, handler: Any) -> bool:
-    """Whether the signal has this handler. Asked before each fetch."""
-    # `signal.getsignal` first tries to make an enum member of the handler, which takes 200 times as long.
+    """Whether the signal has this handler. Called before each fetch."""
+    # `signal.getsignal` first tries to convert the handler to an enum member, which takes 200 times as long.
     return bool(_signal.getsignal(number) is handler)
 
 
@@ -199,7 +199,7 @@ _mask = _Mask()
 
 
 def _block_signals() -> None:
-    # Python drops the signals that a new process receives before it runs its first line. Blocked signals wait.
+    # Python drops signals that a new process receives before it runs its first line. Blocked signals stay pending.
     _mask.before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()) if _installed else None
 
 

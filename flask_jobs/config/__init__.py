@@ -56,7 +56,7 @@ _GUESSES = {
 LATE_AFTER = 300.0
 
 MEMORY = "memory"
-"""As the name of a store: the memory of the process."""
+"""The name of the in-memory, per-process store."""
 
 DEFAULT_CONNECTIONS: Mapping[str, Mapping[str, object]] = {
     "database": {"driver": "database", "url": None},
@@ -84,7 +84,7 @@ COMMON: Mapping[str, object] = {
 
 
 BEHIND_BROKER: Mapping[str, object] = {"remember_ids": 86_400.0}
-"""Defaults of connections with a message broker, and of their stores: a broker may deliver a message again late."""
+"""Defaults for broker connections and their stores: a broker may redeliver a message much later."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,12 +93,12 @@ class ConnectionSettings:
 
     - `retry_after`: the length of a lease.
     - `renew`: workers renew the leases of running jobs.
-    - `prefetch`: how many short jobs a worker may reserve at a time; None for as many as are useful.
+    - `prefetch`: how many short jobs a worker may reserve at a time; None for automatic.
     - `remember_ids`: how long the id of a job counts as used.
-    - `keep_failed`, `keep_finished`: how long failed and other finished jobs are kept; None for ever, 0 not at all.
+    - `keep_failed`, `keep_finished`: how long failed and other finished jobs are kept; None forever, 0 not at all.
     - `keep_fields`: keep the fields of finished jobs, too.
-    - `clock`: the store's or this host's. None is the store's, or this host's while the app is TESTING.
-    - `push_failed`: whether a commit raises an error if its jobs could not be stored after it, or only logs them.
+    - `clock`: the store's or this host's. None means the store's, or this host's while the app is TESTING.
+    - `push_failed`: whether to raise or only log when jobs cannot be stored after a commit.
     - `options`: the driver's own settings.
     """
 
@@ -130,16 +130,16 @@ def _always() -> bool:
 class Config:
     """All JOBS_ settings of one app.
 
-    - `max_payload`: the largest body of a job, in bytes.
-    - `store`: the connection whose store keeps locks and limits; None for the job's own connection.
-    - `named`: the connections that the app's settings name, not those that exist by default.
-    - `maintenance`: returns whether workers must take no jobs now. A function of the application, which may raise.
-    - `timezone`: the time zone of schedules that name none.
-    - `late_after`: for how many seconds a job may be due before its queue is late, for all queues or by queue.
-    - `version`: the app's name for its present code.
-    - `trace`: whether the trace of an attempt is linked to that of the dispatch, or a part of it; None: no traces.
-    - `trace_url`: the address of a trace, with ``{trace}`` in place of its id.
-    - `guessed`: a warning for each key that looks like a setting but is none.
+    - `max_payload`: the maximum size of a job's body, in bytes.
+    - `store`: the connection whose store holds locks and limits; None for the job's own connection.
+    - `named`: the connections that the app configures explicitly, as opposed to the built-in defaults.
+    - `maintenance`: returns whether workers must stop fetching jobs. Application code, which may raise.
+    - `timezone`: the default time zone for schedules.
+    - `late_after`: the latency in seconds above which a queue is late, for all queues or by queue.
+    - `version`: the app's label for the deployed code.
+    - `trace`: whether an attempt's trace is linked to the dispatch's trace, or part of it; None disables tracing.
+    - `trace_url`: the URL of a trace, with ``{trace}`` in place of its id.
+    - `guessed`: a warning for each key that looks like a setting but is not one.
     """
 
     default: str
@@ -160,11 +160,11 @@ class Config:
     guessed: tuple[str, ...] = ()
 
     def queue_is_late_after(self, queue: str) -> float:
-        """Return for how many seconds a job of this queue may be due before the queue is late."""
+        """Return the latency, in seconds, above which this queue is late."""
         return self.late_after if isinstance(self.late_after, float) else self.late_after.get(queue, LATE_AFTER)
 
     def address_of_trace(self, trace_id: str) -> str | None:
-        """Return the address of this trace; None without JOBS_TRACE_URL."""
+        """Return the URL of this trace; None without JOBS_TRACE_URL."""
         return None if self.trace_url is None else self.trace_url.replace("{trace}", trace_id)
 
     def warnings(self) -> list[str]:
@@ -283,7 +283,7 @@ def _connection(name: object, given: object, driver_keys: DriverKeys, *, is_behi
         raise ConfigurationError(f"{where} must be a dict of settings, not {type(given).__name__}.")
     default = DEFAULT_CONNECTIONS.get(name, {})
     if given.get("driver", default.get("driver")) != default.get("driver"):
-        default = {}  # another driver under a name of ours: its keys are no defaults for it
+        default = {}  # a built-in name with a different driver: the built-in defaults do not apply
     of_broker = BEHIND_BROKER if is_behind_broker or "store" in given else {}
     merged = {**COMMON, **of_broker, **default, **given}
     if not isinstance(merged.get("driver"), str):
@@ -419,7 +419,7 @@ def _takes_nothing(function: Callable[..., object]) -> bool:
         signature_of(function).bind()
     except TypeError:
         return False
-    except ValueError:  # written in C without saying what it takes; the call will tell
+    except ValueError:  # a C function without a signature; a mismatch will surface when it is called
         return True
     return True
 
@@ -427,7 +427,7 @@ def _takes_nothing(function: Callable[..., object]) -> bool:
 def _base_url(value: object) -> str | None:
     if value is None:
         return None
-    with contextlib.suppress(ValueError):  # urlsplit refuses some hosts itself
+    with contextlib.suppress(ValueError):  # urlsplit itself rejects some hosts
         parts = urlsplit(value) if isinstance(value, str) else None
         if parts is not None and parts.scheme in ("http", "https") and parts.hostname:
             return str(value)

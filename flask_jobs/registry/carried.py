@@ -1,4 +1,4 @@
-"""Values that travel with each job from the code that dispatches it, such as the id of a request or a tenant."""
+"""Context values propagated from the dispatching code to each job, such as a request id or a tenant."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Carrier(NamedTuple):
 
 
 class CarriedValues:
-    """The registered values: `read` asks for them at a dispatch, and `restore` sets them in the context of a job."""
+    """The registered values. `read` collects them at dispatch, and `restore` sets them in the job's context."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, Carrier] = {}
@@ -37,7 +37,7 @@ class CarriedValues:
         self.by_name[name] = Carrier(read, restore)
 
     def read(self) -> dict[str, str | int]:
-        """Return the present values by name, without those that are None."""
+        """Return the current values by name, omitting those that are None."""
         values: dict[str, str | int] = {}
         for name, carrier in self.by_name.items():
             value = carrier.read()
@@ -52,7 +52,7 @@ class CarriedValues:
         return values
 
     def restore(self, metadata: object) -> None:
-        """Set the values in the metadata of a stored job. Those that this code does not know are ignored."""
+        """Restore the values from a stored job's metadata. Unregistered names are ignored."""
         values = metadata.get("carried") if isinstance(metadata, Mapping) else None
         if not isinstance(values, Mapping):
             return

@@ -1,4 +1,4 @@
-"""Consumers: which job a message of another program becomes."""
+"""Consumers, which turn messages from other services into jobs."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ class Message:
 
 
 class Consumers:
-    """The consumers of one `Jobs` object, by connection and queue. The connection None is the default one."""
+    """The consumers of one `Jobs` object, by connection and queue. None stands for the default connection."""
 
     def __init__(self) -> None:
         self.by_queue: dict[tuple[str | None, str], Task[[Message], Any]] = {}
 
     def add(self, queue: str, connection: str | None, task: Task[[Message], Any]) -> None:
-        """Let the task take the messages of the queue."""
+        """Register the task as the queue's consumer."""
         known = self.by_queue.get((connection, queue), task)
         if not is_reload(known.call, task.call):
             raise ConfigurationError(
@@ -47,7 +47,7 @@ class Consumers:
         self.by_queue[connection, queue] = task
 
     def find(self, queue: str, connection: str, default: str) -> Task[[Message], Any] | None:
-        """Return the task that takes messages of this queue, or None. `default` is the default connection."""
+        """Return the task that consumes this queue, or None. `default` is the default connection."""
         found = self.by_queue.get((connection, queue))
         return self.by_queue.get((None, queue)) if found is None and connection == default else found
 

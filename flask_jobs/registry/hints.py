@@ -1,4 +1,4 @@
-"""Points from misspelled options, and from those of Celery and RQ, to the right ones."""
+"""Suggests the correct option for a misspelled one, or for one from Celery or RQ."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def find_misspellings(cls: type[Job]) -> Iterator[str]:
 
 
 def _may_be_option(name: str, owner: type) -> bool:
-    """Whether the attribute may be a misspelled option: not an option, not private, and not a field of instances."""
+    """Whether the attribute may be a misspelled option: not an option, not private, and not an instance field."""
     is_data = isinstance(vars(owner)[name], types.MemberDescriptorType)
     if dataclasses.is_dataclass(owner):
         is_data |= any(field.name == name for field in dataclasses.fields(owner))
@@ -86,7 +86,7 @@ def _may_be_option(name: str, owner: type) -> bool:
 
 
 def _is_misspelling(name: str, option: str) -> bool:
-    # One letter more or less at the end of a word makes another word, such as "queued", "handler" or "tag".
+    # Adding or dropping a final letter gives a different word, such as "queued", "handler" or "tag".
     if "_" not in option and (name[:-1] == option or name + "s" == option):
         return False
     if len(name) != len(option):

@@ -39,7 +39,7 @@ class Limit:
     is_rolling: bool = False
 
     def __init__(self, amount: int, seconds: Duration, key: str = "", is_rolling: bool = False) -> None:
-        # A number stays as it was given, because its text is part of the stored key.
+        # A number is not converted, because its string form is part of the stored key.
         window = seconds.total_seconds() if isinstance(seconds, dt.timedelta) else seconds
         for name, value in {"amount": amount, "seconds": window, "key": key, "is_rolling": is_rolling}.items():
             object.__setattr__(self, name, value)
@@ -135,7 +135,7 @@ class Limiters:
         )
 
     def limits_of(self, name: str, job: object) -> list[Limit]:
-        """Return the limits that the limiter has for the job. Equal windows keep the lowest amount only."""
+        """Return the limiter's limits for the job. Among limits with the same window, only the lowest is kept."""
         self.require_limiter(name)
         result = self._limiters[name](job)
         if result is None:

@@ -63,7 +63,7 @@ class JobOptions:
     prefetch: int | None = None
 
     def with_backoff_for(self, attempt: int) -> JobOptions:
-        """Return the options with a backoff method replaced by its answer for this attempt.
+        """Return the options with a backoff method replaced by its result for this attempt.
 
         If the method raises, or does not return seconds, this is logged and the default backoff is used.
         """
@@ -73,7 +73,7 @@ class JobOptions:
 
     @cached_property
     def json_text(self) -> str:
-        """The options as text for `from_json`. A backoff method must be replaced before: see `with_backoff_for`."""
+        """The options as text for `from_json`. Replace a backoff method first, using `with_backoff_for`."""
         return json.dumps(asdict(self))
 
     @classmethod
@@ -95,7 +95,7 @@ class RecordOptions:
 def read_option(job: Job | type[Job], name: str) -> Any:
     """Return the validated option, with durations in seconds. Raises `InvalidArgument`, naming the class and option.
 
-    If a class leaves the value to its instances, with a property or a slot, the class itself has the default.
+    For a class that defines the option per instance, with a property or a slot, this returns the default.
     """
     default = _DEFAULTS[name]
     value = getattr(job, name, default)
@@ -111,7 +111,7 @@ def read_or_default(job: Job | type[Job], name: str) -> Any:
     """Return the option, or its default if it is invalid: one job must not break a worker's startup or a listing."""
     try:
         return read_option(job, name)
-    except Exception:  # a property of the application may raise anything
+    except Exception:  # an application's property may raise anything
         return _DEFAULTS[name]
 
 
@@ -169,14 +169,14 @@ class_expiry = cast("Callable[[type[Job]], When | None]", lru_cache(4096)(partia
 def _is_field_or_method(cls: type[Job], name: str) -> bool:
     try:
         value = getattr(cls, name, None)
-    except Exception:  # a class property of the application may raise anything
+    except Exception:  # an application's class property may raise anything
         return True
     is_field = is_dataclass(cls) and any(field.name == name for field in fields(cls))
     return is_field or callable(value) or _is_descriptor(value)
 
 
 def _is_own(cls: type[Job], name: str) -> bool:
-    """Whether the class has this attribute for a purpose of its own: as a field, method or constructor argument."""
+    """Whether the class uses this attribute for its own purposes: as a field, method or constructor argument."""
     if inspect.getattr_static(cls, name, None) is None:
         return False
     return _is_field_or_method(cls, name) or _is_argument(cls, name)
@@ -232,7 +232,7 @@ def resolve_retries(declared: Mapping[str, object], defaults: WorkerDefaults) ->
 
 
 def check(job: Job | type[Job]) -> None:
-    """Raise `InvalidArgument`, which names class and option, if an option of the job or class is invalid."""
+    """Raise `InvalidArgument`, naming the class and option, if an option of the job or class is invalid."""
     for name in _INSTANCE_OPTIONS:
         read_option(job, name)
     record_options(job if isinstance(job, type) else type(job))
@@ -245,7 +245,7 @@ def options_of_dispatch(
     timeout: Duration | None = None,
     backoff: Duration | Sequence[Duration] | None = None,
 ) -> dict[str, Any]:
-    """Return the options that a dispatch names instead of the job's own, in the form in which they are stored."""
+    """Return a dispatch's overrides of job options, in their stored form."""
     if max_attempts is None and timeout is None and backoff is None:
         return {}
     if callable(backoff):
@@ -255,7 +255,7 @@ def options_of_dispatch(
 
 
 def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
-    """Return the options with those that `options_of_dispatch` returned."""
+    """Return the options with the overrides from `options_of_dispatch` applied."""
     if not stored:
         return options
     known = {name: stored[name] for name in ("max_attempts", "timeout", "backoff") if name in stored}
@@ -267,7 +267,7 @@ def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
 
 
 def deadline(job: Job) -> When | None:
-    """Return the instant after which no further attempt starts, to be stored at dispatch; None if there is none."""
+    """Return the time after which no further attempt starts, to be stored at dispatch; None if there is none."""
     if job.retry_until is None:  # the common case, without a call
         return None
     value: When | Callable[[], object] | None = read_option(job, "retry_until")
@@ -283,7 +283,7 @@ class Checker:
         self._passed: dict[type[Job], tuple[object, ...]] = {}
 
     def __call__(self, job: Job) -> None:
-        """Raise `InvalidArgument`, which names class and option, if an option of the job is invalid."""
+        """Raise `InvalidArgument`, naming the class and option, if an option of the job is invalid."""
         values = _all_values(job)
         known = self._passed.get(type(job))
         # Compared by identity, not by equality: True equals 1, but is not a valid number.
@@ -409,7 +409,7 @@ _CHECKS: Mapping[str, Callable[..., Any]] = {
 
 _DEFAULTS = {name: getattr(Job, name, None) for name in _CHECKS} | {"atomic": False}
 
-# Newer than the first release, so a job class may use these names for attributes of its own.
+# Added after the first release, so a job class may already use these names for its own attributes.
 _CLASS_OPTIONS = ("expires", "keep_result", "atomic")
 
 _METHODS = ("middleware", "failed", "tags", "unique_id", "partition_key", "display_name")
@@ -442,7 +442,7 @@ def _call_backoff(method: Callable[[int], float], attempt: int) -> tuple[float, 
 
 UNTIL_FINISHED, UNTIL_PROCESSING = "until_finished", "until_processing"
 
-# Shown characters of a unique key. Stores compare a digest of the whole key.
+# How many characters of a unique key are displayed. Stores compare a digest of the whole key.
 _SHOWN = 200
 
 
@@ -467,7 +467,7 @@ def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Ke
 
 def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Partition | None:
     """Return the job's partition in its queue, or None if it has none."""
-    # A job of an older program may have a field of this name.
+    # A job written for an older release may have a field with this name.
     if type(job).partition_key is Job.partition_key or not callable(job.partition_key):
         return None
     key = job.partition_key()
@@ -480,8 +480,8 @@ def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Pa
     digest = hashlib.sha256(f"{queue}\0{key}".encode("utf-8", "surrogatepass")).hexdigest()
     return Partition(
         queue=queue,
-        # 52 bits, above every instant and exact as a double. Should two keys ever give the same number, their jobs
-        # would share a partition.
+        # 52 bits: above every timestamp, and exact as a double. If two keys ever collided, their jobs would share a
+        # partition.
         number=(1 << 52) + int(digest[:13], 16),
         said=_shown(redact(str(key))),
         stops=read_option(job, "partition_stops"),

@@ -38,7 +38,7 @@ OPTIONS = (*Job.__annotations__, "unique_id", "partition_key", "display_name", *
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """A model class and its stored name. `delete_when_missing`: a job whose row is gone ends without an error."""
+    """A model class and its stored name. `delete_when_missing`: silently discard a job whose row was deleted."""
 
     name: str
     cls: type
@@ -82,7 +82,7 @@ class _Names:
 
 
 class JobNames:
-    """The registered jobs, their aliases and the steps between their versions."""
+    """The registered jobs, with their aliases and upcasters."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -107,7 +107,7 @@ class JobNames:
     def task(
         self, name: str, *, aliases: Sequence[str] = (), **options: object
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
-        """Make a task of a function: calling the task returns a job, and its `call` runs the function directly.
+        """Turn a function into a task: calling the task returns a job, and its `call` runs the function directly.
 
         `options` are the options of a job class, such as ``max_attempts=1``.
         """
@@ -238,7 +238,7 @@ class ModelNames:
     def model(self, name: str, *, delete_when_missing: bool = False) -> Callable[[type[T]], type[T]]:
         """Give a model class its stored name, so that jobs can refer to its rows. Subclasses share the name.
 
-        `delete_when_missing`: if the row is gone when the job runs, the job ends without an error instead of failing.
+        `delete_when_missing`: if the row no longer exists when the job runs, the job is discarded instead of failing.
         """
         require_called(name, "@jobs.model")
 
@@ -261,7 +261,7 @@ class ModelNames:
         return found
 
     def model_of(self, obj: object) -> Model | None:
-        """Return the registered model of an instance or class, or that of its nearest registered parent."""
+        """Return the registered model for an instance or class, or for its nearest registered parent."""
         cls = obj if isinstance(obj, type) else type(obj)
         names = self._models.names
         return next((self._by_name[names[c]] for c in cls.__mro__ if c in names), None)

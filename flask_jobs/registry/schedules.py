@@ -1,4 +1,4 @@
-"""Schedules as the code declares them: which job, when, and what becomes of missed ticks."""
+"""Schedules as declared in code: the job, its timing, and the policy for missed ticks."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from .options import read_or_default
 S = TypeVar("S", bound="type[Job] | Task[..., Any]")
 
 LATEST, ALL, NONE = "latest", "all", "none"
-"""Which missed ticks are made up for."""
+"""The catch-up policies for missed ticks."""
 
 
 @dataclass(frozen=True)
 class Schedule:
-    """A declared schedule: the ticks are those of `cron`, or come `every` so many seconds. `make` creates their jobs.
+    """A declared schedule, which ticks according to `cron` or at an interval of `every` seconds.
 
-    `connection` is that of the job, None for the default one. `timezone` None is the app's JOBS_TIMEZONE. `missed` says
-    which ticks are made up for if no worker was there, and `grace` how many seconds after its tick a job is still
-    useful; None: until the next tick.
+    `make` creates each job. `connection` is the job's connection, or None for the default. `timezone` defaults to
+    JOBS_TIMEZONE. `missed` selects the ticks to catch up on after downtime. `grace` is how many seconds after its tick
+    a job is still useful; None means until the next tick.
     """
 
     name: str
@@ -64,7 +64,7 @@ class Schedules:
         missed: str,
         grace: object,
     ) -> Callable[[object], bool]:
-        """Check when the schedule is due. The returned function adds it for a job, and returns whether it is new."""
+        """Validate the timing. The returned function adds the schedule for a job, and returns whether it is new."""
         if cron is not None and not isinstance(cron, str):
             raise InvalidArgument(
                 "A schedule needs a time: a cron expression, as in jobs.schedule('0 7 * * mon-fri'), or an interval, "
@@ -93,7 +93,7 @@ class Schedules:
         return add
 
     def _add(self, schedule: Schedule) -> bool:
-        """Add the schedule. The same one may come again, when its module is reloaded or another app is made."""
+        """Add the schedule. It may be declared again, when its module is reloaded or another app is created."""
         known = self.by_name.get(schedule.name)
         if known is not None and not _is_same(known, schedule):
             free = next(f"{schedule.name}-{n}" for n in range(2, 10_000) if f"{schedule.name}-{n}" not in self.by_name)
@@ -105,7 +105,7 @@ class Schedules:
         return known is None
 
     def _job(self, job: object) -> tuple[Callable[[], Job], type[Job], tuple[tuple[str, object], ...]]:
-        """Return what creates the jobs of the schedule, their class, and the fields that are known already."""
+        """Return the schedule's job factory, the job class, and the fields that are already known."""
         if isinstance(job, Job):
             self._require_name(type(job))
             return (lambda: job), type(job), tuple(fields_of(job).items())
@@ -172,7 +172,7 @@ def _zone_name(zone: object) -> str | None:
 
 
 def _is_same(known: Schedule, new: Schedule) -> bool:
-    # A reloaded module has another class object under the same path.
+    # Reloading a module creates a new class object with the same path.
     return known == new and _path(known.kind) == _path(new.kind)
 
 

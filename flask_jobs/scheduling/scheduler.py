@@ -27,7 +27,7 @@ from .state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 logger = logging.getLogger(__name__)
 
 KIND = "schedule"
-"""The kind of the notes that hold schedules. Their keys are the names."""
+"""The kind of the notes that hold schedules. Each is keyed by its schedule's name."""
 
 LOOK_EVERY = 30.0
 """The maximum polling interval for stored schedules, in seconds."""
@@ -37,13 +37,13 @@ CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
 
 _HANGS_AFTER = 10.0
 
-# Seconds between two checks of a constructor that is still running.
+# Seconds between checks of a constructor that is still running.
 _POLL_EVERY = 0.25
 
 # Seconds until a note expires. It must outlast any downtime, unless its schedule was removed from the code.
 _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 
-# If no supervisor claims the timing in force for so many seconds, another one declares its own.
+# If no supervisor claims the stored timing for this many seconds, another one declares its own.
 _UNCLAIMED = 3 * LOOK_EVERY
 
 # Backoff limits after a constructor error, in seconds.
@@ -99,7 +99,7 @@ class ScheduleKeeper:
         return any(entry.build is not None for entry in self._entries)
 
     def fire(self, *, timeout: float | None = None) -> bool:
-        """Fire all due ticks. Return False if another process was faster with one of them: then call this again.
+        """Fire all due ticks. Return False if another process fired one of them first; then call this again.
 
         With a `timeout`, constructors run in threads, and a later call fires the ticks of those that exceed it.
         """
@@ -215,11 +215,11 @@ class _Build:
 
 @dataclass(slots=True)
 class _Entry:
-    """A declared schedule with its note, as it was read or written last.
+    """A declared schedule with its note, as last read or written.
 
-    `unclaimed` has `unclaimed_since` of the note, and since when this process has seen that, on the monotonic clock.
-    No job is made before `retry_at`, on the same clock; `pause` is the last pause between two tries. There is at most
-    one `build`, so a constructor that hangs occupies one thread.
+    `unclaimed` holds the note's `unclaimed_since`, and the monotonic time when this process first saw it. No job is
+    constructed before `retry_at`, on the same clock; `pause` is the last backoff delay. There is at most one `build`,
+    so a hung constructor occupies only one thread.
     """
 
     schedule: Schedule
@@ -263,7 +263,7 @@ class _Entry:
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """A schedule as it is to be stored, with the job of a tick."""
+    """The new state of a schedule, with the job for a tick, if any."""
 
     entry: _Entry
     stored: StoredSchedule
@@ -326,7 +326,7 @@ def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float,
 
 
 def expire_removed(driver: KeepsSchedules, declared: Collection[str]) -> None:
-    """Let the notes of schedules expire in a week if they are overdue and not declared. Paused schedules are kept.
+    """Set the notes of overdue, undeclared schedules to expire in a week. Paused schedules are kept.
 
     A supervisor that declares one of them within the week renews its note.
     """
@@ -365,7 +365,7 @@ def change_schedule(
 
 
 def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: Push | None = None) -> ScheduleStep:
-    """Return the step from the note with this text to the new state of the schedule."""
+    """Return the step that replaces the note text `before` with the schedule's new state."""
     note = Note(KIND, name, stored.dump(), _LIFETIME, At(stored.next))
     if push is None:
         return ScheduleStep(note, before)
@@ -392,7 +392,7 @@ class Scheduler:
         self._keeper = make(self._report)
         self._has_looked = threading.Event()
         self._lacks_tables = False
-        # Both threads call code of the application, which may start programs, and these would inherit blocked signals.
+        # Both threads call application code, which may start subprocesses that would inherit blocked signals.
         self._thread = PeriodicThread(
             self._look,
             every=LOOK_EVERY,
@@ -408,7 +408,7 @@ class Scheduler:
     def __enter__(self) -> Scheduler:
         self._reports.start()
         self._thread.start()
-        # A worker that ends with the queue must find the jobs that are due by now.
+        # A worker that stops when the queue is empty must first see the jobs that are already due.
         self._has_looked.wait(_FIRST_LOOK)
         return self
 

@@ -50,11 +50,11 @@ class Tick:
 class StoredSchedule:
     """The stored state of a schedule.
 
-    `timing` is the text of the timing in force, and `declared_at` when the supervisor started that has declared it.
-    `replaced` has the timing before and its next tick, until a tick is over: a rollback goes on from there.
-    `unclaimed_since`: since when no supervisor has confirmed that its code has this timing. `problem` says why the job
-    of the next tick cannot be made. `fired_early` are ticks that had already fired when the clock was set back; they
-    never fire again. `rest` are the parts that a newer release has added.
+    `timing` is the active timing as text, and `declared_at` the start time of the supervisor that declared it.
+    `replaced` holds the previous timing and its next tick until a tick passes, so that a rollback can resume there.
+    `unclaimed_since`: since when no supervisor has confirmed that its code has this timing. `problem` explains why the
+    next tick's job cannot be constructed. `fired_early` are ticks that had already fired when the clock was set back;
+    they never fire again. `rest` holds the keys that a newer release has added.
     """
 
     timing: str
@@ -97,7 +97,7 @@ class StoredSchedule:
                 unclaimed_since=parts.pop("unclaimed_since", None),
                 paused_since=parts.pop("paused_since", None),
                 problem=parts.pop("problem", ""),
-                # A newer release may know further results.
+                # A newer release may store other results.
                 ticks=tuple(Tick(at, TickResult(result), job) for at, result, job in ticks if result in _RESULTS),
                 fired_early=tuple(map(int, parts.pop("fired_early", ()))),
                 rest=parts,
@@ -114,22 +114,22 @@ class StoredSchedule:
         return replace(self.noting(tick), next=next_tick, replaced=None, problem="")
 
     def next_unfired(self, timing: Timing, after: float) -> int:
-        """Return the first tick after this instant that did not fire early."""
+        """Return the first tick after this timestamp that did not fire early."""
         return next(tick for tick in timing.ticks(after) if tick not in self.fired_early)
 
     def restarted(self, timing: Timing, after: float) -> StoredSchedule:
-        """Return the schedule continuing from this instant, without the later ticks that are known to have fired."""
+        """Return a copy that resumes from this timestamp, skipping later ticks that are known to have fired."""
         fired = {tick.at for tick in self.ticks if tick.at > after and tick.result is TickResult.PUSHED}
         stored = replace(self, fired_early=tuple(sorted(fired.union(self.fired_early))[-MAX_CATCH_UP:]))
         return replace(stored, next=stored.next_unfired(timing, after))
 
     def is_ahead(self, timing: Timing, now: float) -> bool:
         """Whether waiting for the next tick would skip earlier ones, because the clock was set back."""
-        # A host with other time zone data also stores an unexpected tick, but not one that this timing has.
+        # A host with different time zone data may also store an unexpected tick, but not one of this timing's.
         return self.restarted(timing, now + ON_TIME).next < self.next and timing.after(self.next - 1) == self.next
 
     def has_history_since(self, instant: float) -> bool:
-        """Whether the history reaches back to this instant, so that it lists every tick that fired after it."""
+        """Whether the history reaches back to this timestamp, so that it lists every tick that fired after it."""
         is_complete = len(self.ticks) < KEPT_TICKS
         return not self.ticks or self.ticks[0].at <= instant or (is_complete and self.declared_at <= instant)
 
@@ -145,11 +145,11 @@ def next_state(
     grace: float | None = None,
     begun: Sequence[int] = (),
 ) -> tuple[StoredSchedule, Sequence[int]]:
-    """Return the schedule as it has to be now, for code with this timing, and the ticks that get a job before that.
+    """Return the schedule's up-to-date state for code with this timing, and the ticks to fire.
 
-    `started_at` is when the supervisor with this code has started: the newest declaration holds. `is_unclaimed`: no
-    living supervisor has code with the timing in force. `begun` are ticks whose jobs are already being constructed:
-    newer ticks do not supersede them, or a constructor that is slower than the interval would never dispatch a job.
+    `started_at` is when the supervisor with this code started: the newest declaration wins. `is_unclaimed`: no live
+    supervisor has code with the stored timing. `begun` are ticks whose jobs are already being constructed: newer ticks
+    do not supersede them, or a constructor that is slower than the interval would never dispatch a job.
     """
     if stored is None:
         return StoredSchedule(str(timing), timing.after(now), started_at), ()
@@ -172,7 +172,7 @@ def next_state(
 
 
 def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSchedule:
-    """Follow a clock that was set back, unless a tick could fire twice. `status` reports that case."""
+    """Adjust to a clock that was set back, unless a tick could fire twice. `status` reports that case."""
     if stored.next in stored.fired_early:  # written by an earlier release, which does not skip these ticks
         return replace(stored, next=stored.next_unfired(timing, stored.next))
     if stored.next > now and stored.has_history_since(now) and stored.is_ahead(timing, now):
@@ -181,9 +181,9 @@ def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSche
 
 
 def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_at: float) -> StoredSchedule:
-    """Return the schedule with another timing, which counts from now, or from an overdue tick of the old timing.
+    """Return the schedule with a new timing, which counts from now, or from an overdue tick of the old timing.
 
-    After a rollback the timing goes on with the tick that it had next, unless the other timing has fired meanwhile.
+    After a rollback, the restored timing resumes at its pending tick, unless the other timing has fired meanwhile.
     """
     earlier, next_tick = stored.replaced or ("", 0)
     since = next_tick - 1 if earlier == str(timing) else min(now, stored.next - 1)
@@ -206,7 +206,7 @@ def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int
         return old.next
     last_run = old.ticks[-1].at if old.ticks else int(old.declared_at)
     passed = next(iter(timing.newest(last_run + 1, now, 1)), None)
-    # A tick that is closer to the last run than to the pending one is the new time of a run that took place.
+    # A tick that is closer to the last run than to the pending one is just the new time of that last run.
     return passed if passed is not None and (not old.ticks or old.next - passed < passed - last_run) else None
 
 

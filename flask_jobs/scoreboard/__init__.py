@@ -1,1 +1,1 @@
-"""Shared memory in which a worker notes its jobs for its supervisor."""
+"""Shared memory in which a worker records its jobs for its supervisor."""

@@ -7,11 +7,11 @@ A scoreboard is a header and one section for each worker thread:
 - header: magic, process status, stop reason, control flags, drain reason, number of `failed()` calls, number of
   threads that are held back;
 - section: small fields (the token of the pending pop, the running job, renewals), then two records. A record holds the
-  jobs of one pop. The thread writes the unused record and then switches `CURRENT`, so one record is always whole;
-- after the sections: the messages of the worker (see `ring`), then each thread's database backends, as far as both
-  processes know them.
+  jobs of one pop. The thread writes the unused record and then switches `CURRENT`, so one is always complete;
+- after the sections: the worker's messages (see `ring`), then each thread's database backends, provided that both
+  processes support them.
 
-A checksum precedes each field that is longer than a byte, so that the reader notices a half-written one.
+A checksum precedes each field that is longer than a byte, so that the reader can detect a torn write.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from enum import IntEnum
 from mmap import mmap
 
 Memory = mmap | bytearray
-"""What a scoreboard is written to."""
+"""The buffer that backs a scoreboard."""
 
 MAX_JOBS = 64
-"""How many jobs one thread can note at a time."""
+"""The maximum number of jobs that one thread can record at a time."""
 
 TIMER_STOPPED = -1.0
 """The `limit` of a running job whose timer has stopped."""
@@ -71,7 +71,7 @@ RECORD_SIZE = 32_768
 STAGES, TEXT = 16, 16 + MAX_JOBS
 
 MAX_ID_LENGTH, MAX_NAME_LENGTH = 36, 120
-"""Longer ids and names are cut, so that a record has room for any pop, even if a stored job was tampered with."""
+"""Longer ids and names are truncated, so that any pop fits in a record, even if a stored job was tampered with."""
 
 MAX_OPTIONS_LENGTH = RECORDS - RUNNING - CHECKSUM.size - RUN.size
 
@@ -89,7 +89,7 @@ def with_checksum(body: bytes) -> bytes:
 
 
 class JobStage(IntEnum):
-    """How far a worker has come with a job that it holds."""
+    """A worker's progress with a job that it holds."""
 
     HELD = 0
     """Reserved, but not started."""
@@ -100,7 +100,7 @@ class JobStage(IntEnum):
     DONE = 3
     SKIPPED = 4
     SETTLED = 5
-    """The store knows the outcome."""
+    """The outcome has been stored."""
 
     @property
     def is_open(self) -> bool:
@@ -109,7 +109,7 @@ class JobStage(IntEnum):
 
 
 class ProcessStatus(IntEnum):
-    """How far a worker process has come."""
+    """The lifecycle stage of a worker process."""
 
     STARTING = 0
     READY = 1
@@ -117,7 +117,7 @@ class ProcessStatus(IntEnum):
 
 
 class ControlFlag(IntEnum):
-    """What a supervisor asks of a worker process. Each flag is one bit."""
+    """A supervisor's instructions to a worker process. Each flag is one bit."""
 
     PAUSE = 1
     """Fetch no jobs."""
@@ -159,12 +159,12 @@ class Running:
 
 @dataclass(frozen=True, slots=True)
 class ThreadView:
-    """What one worker thread has noted on the scoreboard, as the supervisor read it.
+    """A snapshot of one worker thread's scoreboard section, as read by the supervisor.
 
     `pending_token` is the token of a pop whose reply has not arrived. `token` and `fetched_at` (monotonic clock) belong
-    to the pop that brought `held`. `is_busy` says whether the thread runs the application's code. `renewed_at` is when
-    the worker itself last sent a renewal that the store confirmed. `not_fetching_at` is when the thread last decided
-    not to fetch jobs, because it pauses or may run no more.
+    to the pop that reserved `held`. `is_busy`: the thread is running application code. `renewed_at` is when the worker
+    itself last sent a renewal that the store confirmed. `not_fetching_at` is when the thread last skipped a fetch,
+    because it was paused or had reached its job limit.
     """
 
     number: int
@@ -175,7 +175,7 @@ class ThreadView:
     held: tuple[HeldEntry, ...] = ()
     running: Running | None = None
     is_busy: bool = False
-    renewed_at: float = field(default=0.0, compare=False)  # a renewal is no sign that the job makes progress
+    renewed_at: float = field(default=0.0, compare=False)  # a renewal does not mean that the job is progressing
     not_fetching_at: float = field(default=0.0, compare=False)
 
     @property
@@ -200,5 +200,5 @@ class ThreadView:
 
     @property
     def unsettled(self) -> tuple[HeldEntry, ...]:
-        """The jobs whose outcome the store does not know."""
+        """The jobs whose outcome has not been stored."""
         return tuple(held for held in self.held if held.stage is not JobStage.SETTLED)

@@ -8,9 +8,9 @@ import zlib
 from .layout import Memory
 
 RING_SIZE = 262_144
-"""The size of a ring in bytes: what a busy worker writes in some tenths of a second."""
+"""The size of a ring in bytes: what a busy worker writes in a few tenths of a second."""
 
-# How many bytes were ever written and read. The writer changes only the first number, the reader only the second.
+# The total bytes written and read. Only the writer updates the first number, and only the reader the second.
 _POSITIONS = struct.Struct("<QQ")
 _POSITION = struct.Struct("<Q")
 
@@ -19,9 +19,9 @@ _HEAD = struct.Struct("<II")
 
 
 class MessageRing:
-    """A queue of messages between one writer and one reader, which never wait for each other.
+    """A non-blocking ring buffer of messages, for one writer and one reader.
 
-    `start` is where the ring begins in the memory. It has `RING_SIZE` bytes.
+    It occupies `RING_SIZE` bytes of the memory, from offset `start`.
     """
 
     def __init__(self, memory: Memory, start: int = 0) -> None:
@@ -31,7 +31,7 @@ class MessageRing:
         self._size = RING_SIZE - _POSITIONS.size
 
     def write(self, message: bytes) -> bool:
-        """Add a message, and say whether there was room for it."""
+        """Append a message. Return False if there is no room for it."""
         written, read = _POSITIONS.unpack_from(self._memory, self._start)
         body = _HEAD.pack(zlib.crc32(message), len(message)) + message
         if len(body) > self._size - (written - read):
@@ -41,12 +41,12 @@ class MessageRing:
         self._memory[self._first + place : self._first + place + len(fitting)] = fitting
         if rest := body[len(fitting) :]:
             self._memory[self._first : self._first + len(rest)] = rest
-        # Only now, so that the message of a worker that dies while it writes does not exist.
+        # Updated last, so that the reader never sees a partial message from a worker that died while writing.
         _POSITION.pack_into(self._memory, self._start, written + len(body))
         return True
 
     def read(self) -> list[bytes]:
-        """Take all messages."""
+        """Remove and return all messages."""
         written, read = _POSITIONS.unpack_from(self._memory, self._start)
         if written == read:
             return []

@@ -58,17 +58,17 @@ PopRecord = tuple[str, float, list[tuple[str, str, str, str, int]]]
 
 
 class Scoreboard:
-    """Shared memory in which a worker process notes its jobs, and in which its supervisor sets control flags.
+    """Shared memory in which a worker process records its jobs, and in which its supervisor sets control flags.
 
-    The notes survive the process: the supervisor reads them after the worker was killed.
+    The contents outlive the process, so the supervisor can read them after the worker is killed.
     """
 
     def __init__(self, memory: Memory, threads: int) -> None:
         self._memory = memory
         self._threads = threads
         self.messages = MessageRing(memory, _size(threads)) if len(memory) > _size(threads) else None
-        """Messages of the worker to its supervisor; None if the other process belongs to a release without them."""
-        # The last whole view of each thread, returned while the thread writes.
+        """The worker's messages to its supervisor; None if the other process runs a release without them."""
+        # The last consistent view of each thread, returned while the thread is writing.
         self._views: dict[int, ThreadView] = {}
         # The last pop of each thread by serial number, so that its JSON is parsed once.
         self._pops: dict[int, tuple[int, PopRecord]] = {}
@@ -85,7 +85,7 @@ class Scoreboard:
     @classmethod
     def open(cls, descriptor: int, threads: int) -> Scoreboard:
         """Open, in a worker process, the scoreboard that the supervisor has created."""
-        # A supervisor of an earlier release has made no room for messages or backends.
+        # A supervisor from an earlier release allocates no space for messages or backends.
         memory = mmap.mmap(descriptor, os.fstat(descriptor).st_size)
         if memory[: len(MAGIC)] != MAGIC:
             raise ValueError("The shared memory has an incompatible scoreboard version. Restart the supervisor.")
@@ -103,16 +103,16 @@ class Scoreboard:
     # Written by the worker process
 
     def ready(self) -> None:
-        """The worker process begins to fetch jobs."""
+        """Record that the worker process is ready to fetch jobs."""
         self._memory[STATUS] = ProcessStatus.READY
 
     def leaving(self, reason: int) -> None:
-        """The worker process ends. `reason` is the position of its `StopReason`."""
+        """Record that the worker process is exiting. `reason` is the index of its `StopReason`."""
         self._memory[STOP_REASON] = reason
         self._memory[STATUS] = ProcessStatus.LEAVING
 
     def draining(self, reason: int) -> None:
-        """A thread has stopped, and the others finish their jobs. `reason` is the position of the `StopReason`."""
+        """Record that one thread has stopped and the rest are finishing. `reason` is the `StopReason` index."""
         self._memory[DRAIN_REASON] = reason + 1
 
     def is_held_back(self, number: int) -> bool:
@@ -134,7 +134,7 @@ class Scoreboard:
     # Written by the supervisor
 
     def set_flag(self, flag: ControlFlag, *, wanted: bool = True) -> None:
-        """Set a control flag, or remove it."""
+        """Set or clear a control flag."""
         flags = self._memory[FLAGS]
         self._memory[FLAGS] = flags | flag if wanted else flags & ~flag
 
@@ -143,7 +143,7 @@ class Scoreboard:
         self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
 
     def note_renewal(self, view: ThreadView, sent: float) -> None:
-        """Tell the worker that the store has confirmed a renewal of the jobs in this view, sent at this time."""
+        """Tell the worker that the store confirmed a renewal of this view's jobs, sent at time `sent`."""
         at = HEADER_SIZE + view.number * SECTION_SIZE + RENEWED
         for copy in (0, 1):
             start = at + copy * RENEWAL.size
@@ -151,12 +151,12 @@ class Scoreboard:
 
     @property
     def status(self) -> ProcessStatus:
-        """How far the worker process has come."""
+        """The lifecycle stage of the worker process."""
         return ProcessStatus(self._memory[STATUS])
 
     @property
     def stop_reason(self) -> int:
-        """The position of the `StopReason` that the worker process has noted."""
+        """The index of the `StopReason` that the worker process recorded."""
         return self._memory[STOP_REASON]
 
     @property
@@ -166,7 +166,7 @@ class Scoreboard:
 
     @property
     def drain_reason(self) -> int | None:
-        """The position of the `StopReason` for which the process is draining, or None."""
+        """The index of the `StopReason` for which the process is draining, or None."""
         return self._memory[DRAIN_REASON] - 1 if self._memory[DRAIN_REASON] else None
 
     def backends(self) -> list[str]:
@@ -179,11 +179,11 @@ class Scoreboard:
         return backends
 
     def views(self) -> list[ThreadView]:
-        """Read the notes of all threads."""
+        """Read the sections of all threads."""
         return [self.view(number) for number in range(self._threads)]
 
     def view(self, number: int) -> ThreadView:
-        """Read the notes of one thread. If the thread keeps writing meanwhile, return the last whole view."""
+        """Read one thread's section. If concurrent writes keep interfering, return the last consistent view."""
         for _ in range(3):
             view = self._read(number)
             if view is not None:
@@ -245,7 +245,7 @@ class Scoreboard:
 
     def _running(self, start: int) -> Running | None:
         # Read this first. If the timer stops during this method, the old limit does no harm; if a new run begins, its
-        # timer must not be taken for stopped.
+        # timer must not be mistaken for a stopped one.
         stopped_run = self._memory[start + STOPPED_TIMER]
         at = start + RUNNING + CHECKSUM.size
         run, position, began, limit, length = RUN.unpack_from(self._memory, at)

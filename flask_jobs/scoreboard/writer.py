@@ -52,19 +52,19 @@ class NullWriter:
         """The worker is about to send a pop with this token."""
 
     def fetched(self, token: str, reservations: Sequence[Reservation]) -> None:
-        """The pop has reserved these jobs. All jobs of the pop before are settled."""
+        """The pop has reserved these jobs. All jobs from the previous pop are settled."""
 
     def clear(self) -> None:
-        """The worker holds no job and waits for no reply."""
+        """The worker holds no jobs and has no pop in flight."""
 
     def busy(self) -> None:
-        """The worker begins to run code of the application."""
+        """The worker starts running application code."""
 
     def job_entered(self, position: int) -> None:
-        """The worker begins with the job at this position of the pop."""
+        """The worker starts the job at this position in the pop."""
 
     def timer_started(self, limit: float, options: str) -> None:
-        """The time limit of the current job begins."""
+        """The current job's timer starts."""
 
     def body_started(self) -> None:
         """The worker calls `handle()` of the current job."""
@@ -79,16 +79,16 @@ class NullWriter:
         """The current job has succeeded or was skipped, so it must not run again."""
 
     def job_settled(self, position: int) -> None:
-        """The store knows the outcome of the job at this position."""
+        """The outcome of the job at this position has been stored."""
 
     def idle(self) -> None:
-        """The worker runs no code of the application any more."""
+        """The worker is no longer running application code."""
 
     def leases_renewed(self, sent: float) -> None:
         """The store has confirmed a renewal that the worker itself sent at this time."""
 
     def not_fetching(self) -> None:
-        """The worker fetches no jobs for now, because it pauses or may run no more."""
+        """The worker is not fetching, because it is paused or has reached its job limit."""
 
     def backends_changed(self, backends: str) -> None:
         """The worker now uses these database backends, separated by spaces."""
@@ -124,7 +124,7 @@ class ScoreboardWriter(NullWriter):
         self._memory[at : at + len(body)] = body
 
     def fetched(self, token: str, reservations: Sequence[Reservation]) -> None:
-        """The pop has reserved these jobs. All jobs of the pop before are settled."""
+        """The pop has reserved these jobs. All jobs from the previous pop are settled."""
         sent = TOKEN.unpack_from(self._memory, self._start + PENDING + CHECKSUM.size)[0]
         jobs = [
             [job.id[:MAX_ID_LENGTH], held.receipt, job.queue, job.name[:MAX_NAME_LENGTH], held.attempt]
@@ -146,26 +146,26 @@ class ScoreboardWriter(NullWriter):
         memory[self._start + CURRENT] = unused
 
     def clear(self) -> None:
-        """The worker holds no job and waits for no reply."""
+        """The worker holds no jobs and has no pop in flight."""
         length = CHECKSUM.size + TOKEN.size
         self._memory[self._start + PENDING : self._start + PENDING + length] = bytes(length)
         self.fetched("", ())
 
     def busy(self) -> None:
-        """The worker begins to run code of the application."""
+        """The worker starts running application code."""
         self._memory[self._start + BUSY] = 1
 
     def job_entered(self, position: int) -> None:
-        """The worker begins with the job at this position of the pop."""
+        """The worker starts the job at this position in the pop."""
         memory, start = self._memory, self._start
         memory[start + BUSY] = 1
-        # Time limit and options of the job before must not be read as those of this job. No checksum is 0.
+        # Invalidate the previous job's time limit and options. A valid checksum is never 0.
         memory[start + RUNNING : start + RUNNING + CHECKSUM.size] = _NO_CHECKSUM
         memory[self._stages + position] = JobStage.ENTERED
         self._position = position
 
     def timer_started(self, limit: float, options: str) -> None:
-        """The time limit of the current job begins."""
+        """The current job's timer starts."""
         text = options.encode()
         self._options = text if len(text) <= MAX_OPTIONS_LENGTH else b""
         self.limit_changed(limit)
@@ -184,7 +184,7 @@ class ScoreboardWriter(NullWriter):
 
     def timer_stopped(self) -> None:
         """The time limit of the current job no longer applies."""
-        # The number of the run is written, so that this never applies to the next run.
+        # Write the run number, so that this cannot apply to the next run.
         self._memory[self._start + STOPPED_TIMER] = self._run
 
     def job_done(self, *, skipped: bool = False) -> None:
@@ -192,11 +192,11 @@ class ScoreboardWriter(NullWriter):
         self._memory[self._stages + self._position] = JobStage.SKIPPED if skipped else JobStage.DONE
 
     def job_settled(self, position: int) -> None:
-        """The store knows the outcome of the job at this position."""
+        """The outcome of the job at this position has been stored."""
         self._memory[self._stages + position] = JobStage.SETTLED
 
     def idle(self) -> None:
-        """The worker runs no code of the application any more."""
+        """The worker is no longer running application code."""
         self._memory[self._start + BUSY] = 0
 
     def leases_renewed(self, sent: float) -> None:
@@ -204,7 +204,7 @@ class ScoreboardWriter(NullWriter):
         self._write_instant(RENEWED_HERE, sent)
 
     def not_fetching(self) -> None:
-        """The worker fetches no jobs for now, because it pauses or may run no more."""
+        """The worker is not fetching, because it is paused or has reached its job limit."""
         self._write_instant(NOT_FETCHING, clock.monotonic())
 
     def backends_changed(self, backends: str) -> None:
@@ -224,5 +224,5 @@ class ScoreboardWriter(NullWriter):
 
     def _write_instant(self, offset: int, instant: float) -> None:
         at = self._start + offset
-        # The instant is written twice, so that the reader notices a half-written one.
+        # Written twice, so that the reader can detect a torn write.
         self._memory[at : at + INSTANTS.size] = INSTANTS.pack(instant, instant)

@@ -28,7 +28,7 @@ Scope = tuple[type, str]
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """The classes in the annotation of a field. `unclear` means that a name in it does not exist at run time."""
+    """The classes in a field's annotation. `unclear` means that it uses a name that is undefined at run time."""
 
     classes: tuple[type, ...] = ()
     unclear: bool = False
@@ -54,8 +54,8 @@ NOTHING = Candidates()
 class Annotations:
     """Reads and caches the annotations of job classes and dataclasses.
 
-    A field has the annotation of its declaration in the class, and of the parameter of `__init__` with its name. For
-    the job of a function the parameters of the function are used.
+    A field combines its class-level annotation with that of the `__init__` parameter of the same name. A task's job
+    uses the parameters of the task function.
     """
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class Annotations:
         return self._fields(owner).get(field, NOTHING)
 
     def for_decoding(self, owner: type, field: str) -> Candidates:
-        """Return the classes that this stored field may hold. A field that the class has lost may hold those of all."""
+        """Return the classes that this stored field may hold. A removed field may hold the classes of any field."""
         fields = self._fields(owner)
         if field in fields:
             return fields[field]

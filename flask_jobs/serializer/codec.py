@@ -1,7 +1,7 @@
 """The format of values that JSON has no type for.
 
-Such a value is an object with one key, its tag: ``{"$decimal": "1.10"}``. A dict of the application that looks like a
-tagged value is stored with a tag, too. Stored values must stay readable: tags may be added, but never changed.
+Such a value is an object with one key, its tag: ``{"$decimal": "1.10"}``. An application dict that looks like a tagged
+value is stored with a tag, too. Stored values must stay readable: tags may be added, but never changed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ JSON: TypeAlias = Any
 """A value that `json` reads and writes."""
 
 DEPTH = 32
-"""The largest number of nested containers, dataclasses and codecs."""
+"""The maximum nesting depth of containers, dataclasses and codecs."""
 
 MAX_PLAIN_INT = 1 << 63
 """Integers beyond this limit are tagged and written in hex, because Python parses at most 4,300 decimal digits."""
@@ -69,15 +69,15 @@ class References(Protocol):
         """
 
     def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load the rows of all references. For a row that is gone return a stand-in, or raise `ModelNotFound`."""
+        """Load the rows of all references. For a deleted row, return a placeholder or raise `ModelNotFound`."""
 
     def load_remaining(
         self, wanted: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Return the rows that exist, and a detached object with only the key for each one that is gone."""
+        """Return the existing rows, and a detached, key-only object for each deleted one."""
 
     def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
-        """Like `load`, but replace what the session has already read of these rows."""
+        """Like `load`, but refresh rows that the session has already loaded."""
 
 
 LoadRows = Callable[[Collection[Reference]], Mapping[Reference, object]]
@@ -94,7 +94,7 @@ class InvalidValue(Exception):
         self._steps: list[str] = []
 
     def add_step(self, step: str) -> None:
-        """Add the next outer step of the path."""
+        """Prepend a step to the path."""
         self._steps.append(step)
 
     @property
@@ -109,14 +109,14 @@ class InvalidValue(Exception):
 
 
 def path_step(key: object, place: int) -> str:
-    """Return a value of a dict as a step of a path. A key that is no identifier is data: its place is shown, from 1."""
+    """Format a dict key as a path step. A key that is not an identifier is data, so its 1-based position is shown."""
     is_name = type(key) is str and key.isidentifier() and len(key) <= _SHOWN_KEY
     return f"[{key!r}]" if is_name else f"[key {place}]"
 
 
 @dataclass(frozen=True, slots=True)
 class ScalarType:
-    """A type of values without parts. `read` raises one of `READ_ERRORS` for a stored value of another type."""
+    """A scalar type. `read` raises one of `READ_ERRORS` for a stored value of another type."""
 
     tag: str
     cls: type
@@ -134,17 +134,17 @@ def is_plain(text: str) -> bool:
 
 
 def write_split_text(text: str) -> JSON:
-    """Return a string with separate surrogates, in parts that JSON must not join."""
+    """Encode a string with separate surrogates, split into parts so that JSON does not join them."""
     return {"$str": _SPLIT_SURROGATES.split(text)}
 
 
 def write_int(value: int) -> JSON:
-    """Return an integer of any size."""
+    """Encode an integer of any size."""
     return value if -MAX_PLAIN_INT <= value < MAX_PLAIN_INT else {"$int": f"{value:x}"}
 
 
 def write_key_part(value: Any) -> JSON:
-    """Return a part of a primary key. Codecs do not apply, and a subclass of a scalar is stored as its base class."""
+    """Encode part of a primary key. Codecs do not apply, and a subclass of a scalar is stored as its base class."""
     if isinstance(value, ColumnValue):
         return {"$column": write_key_part(value.value)}
     if kind := next(filter(None, map(SCALARS_BY_CLASS.get, type(value).__mro__)), None):
@@ -283,7 +283,7 @@ SCALAR_TYPES = (
 
 # This module may be imported while freezegun is active.
 SCALARS_BY_CLASS = {unfrozen(kind.cls): kind for kind in SCALAR_TYPES}
-"""The tagged types without parts, by their exact class."""
+"""The tagged scalar types, by exact class."""
 
 SCALAR_CLASSES = frozenset({bool, int, float, str, *SCALARS_BY_CLASS})
 
@@ -293,4 +293,4 @@ SCALAR_READERS: dict[str, Callable[[Any], object]] = {
     "$column": lambda raw: ColumnValue(read_key_part(raw)),
     **{kind.tag: kind.read for kind in SCALAR_TYPES},
 }
-"""The functions that read values without parts, by tag."""
+"""The functions that decode scalars, by tag."""

@@ -25,7 +25,7 @@ def with_standard_zone(value: dt.datetime | dt.time) -> dt.datetime | dt.time:
                 return converted
     elif not _has_fixed_offset(zone):
         return value
-    # Also for a named zone whose rules give another offset, as after arithmetic with pytz: the instant must not move.
+    # This includes a named zone whose rules disagree, as after pytz arithmetic: the absolute time must not change.
     return value.replace(tzinfo=dt.timezone(offset))
 
 

@@ -95,7 +95,7 @@ class Decoder:
         except InvalidValue:
             raise
         except Exception:  # members of sets are hashed and compared, which may raise anything
-            raise InvalidValue(f"is not a valid {tag[1:]}.") from None  # the message of the error may quote the value
+            raise InvalidValue(f"is not a valid {tag[1:]}.") from None  # the error message may quote the value
 
     def _tuple(self, raw: JSON, depth: int, scope: Scope) -> tuple[object, ...]:
         return tuple(self._items(_list(raw), depth, scope))
@@ -122,7 +122,7 @@ class Decoder:
         value = self._value(stored, _enter(depth), scope)
         try:
             return cls(value)
-        except Exception:  # `_missing_` is a method of the application, which may raise anything
+        except Exception:  # `_missing_` is application code, which may raise anything
             raise InvalidValue(f"is no longer a member of {cls.__qualname__}.") from None
 
     def _dataclass(self, raw: JSON, depth: int, scope: Scope) -> object:
@@ -143,7 +143,7 @@ class Decoder:
         plain = self._value(stored, _enter(depth), scope)
         try:
             return codec.decode(plain)
-        except Exception as error:  # a function of the application, which may raise anything
+        except Exception as error:  # application code, which may raise anything
             raise InvalidValue(f"cannot be decoded: the codec {codec.name!r} raised an error in decode().") from error
 
 

@@ -1,4 +1,4 @@
-"""Stored values as readable text for operators. Runs no code of the application and creates none of its objects."""
+"""Formats stored values for operators, without running application code or creating application objects."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, read_key_part
 
 CHARACTERS = 300
-"""The number of characters of a value that are shown."""
+"""The maximum number of characters shown for a value."""
 
 
 def readable(raw: JSON) -> str:
-    """Return a stored value as text, shortened."""
+    """Return a stored value as truncated text."""
     text = _text(raw, 0)
     return text if len(text) <= CHARACTERS else f"{text[:CHARACTERS]} … [{len(text) - CHARACTERS} more characters]"
 
 
 def has_value(raw: JSON, path: Sequence[str], text: str) -> bool:
-    """Whether a stored value, or the value that `path` names within it, reads as this text in lower case.
+    """Whether a stored value, or the value at `path` within it, equals `text` when formatted in lower case.
 
-    Of a list, a tuple or a set each part is compared. A row reads as its primary key or as ``order#4711``.
+    A list, tuple or set matches if any item does. A row matches its primary key, or the form ``order#4711``.
     """
     try:
         return _has_value(raw, path, text, 0)
@@ -28,7 +28,7 @@ def has_value(raw: JSON, path: Sequence[str], text: str) -> bool:
 
 
 def names_in(raw: JSON) -> set[str]:
-    """Return the strings in a stored list or tuple. A single string counts as a list with this string."""
+    """Return the strings in a stored list or tuple. A single string counts as a one-item list."""
     parts = raw.get("$tuple") if isinstance(raw, dict) else [raw] if isinstance(raw, str) else raw
     return {part for part in parts if isinstance(part, str)} if isinstance(parts, list) else set()
 

@@ -96,7 +96,7 @@ class Encoder:
         if isinstance(value, Enum):
             return self._enum(value, depth, scope)
         if cls.__module__.startswith("sqlalchemy."):
-            # The collections that a row has for its relationships and mutable columns are plain ones for a job.
+            # SQLAlchemy's collections for relationships and mutable columns are stored as plain collections.
             for base in cls.__mro__:
                 if base in _WRITERS:
                     return _WRITERS[base](self, value, depth, scope)
@@ -107,7 +107,7 @@ class Encoder:
         cls, restored, cause = unfrozen(type(value)), None, None
         try:
             restored = codec.decode(codec.encode(value))
-        except Exception as error:  # functions of the application, which may raise anything
+        except Exception as error:  # application code, which may raise anything
             cause = error
         # For example, a codec for `date` must not break `datetime`.
         is_native = cls in SCALAR_CLASSES or issubclass(cls, Enum | LocalProxy) or dataclasses.is_dataclass(cls)
@@ -243,7 +243,7 @@ class Encoder:
         deeper = self._enter(depth, 1)
         try:
             plain = codec.encode(value)
-        except Exception as error:  # a function of the application, which may raise anything
+        except Exception as error:  # application code, which may raise anything
             raise InvalidValue(
                 f"is of type {codec.cls.__qualname__}, and its codec {codec.name!r} raised an error in encode()."
             ) from error
@@ -261,7 +261,7 @@ class Encoder:
 
     def _use_characters(self, characters: int) -> None:
         self._characters_left -= characters
-        if self._characters_left < 0:  # nested references to the same object can make the text endless
+        if self._characters_left < 0:  # repeated references to one object can make the output explode
             raise InvalidValue("is too large.")
 
 
@@ -302,7 +302,7 @@ def _is_intact(restored: Any, value: Any) -> bool:
 def _value_leads_back(value: Enum) -> bool:
     try:
         return type(value)(value.value) is value
-    except Exception:  # `_missing_` is a method of the application, which may raise anything
+    except Exception:  # `_missing_` is application code, which may raise anything
         return False
 
 

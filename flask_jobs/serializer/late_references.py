@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class LateReferences:
-    """`ModelReferences`, which are imported when the app has imported SQLAlchemy's mapper or a job refers to a row."""
+    """A lazy `ModelReferences`, imported only once the app has imported SQLAlchemy's ORM or a job refers to a row."""
 
     def __init__(self, registry: Registry, session: Callable[[], Session]) -> None:
         self._registry = registry
@@ -28,17 +28,17 @@ class LateReferences:
         return self._references.identify(value) if "sqlalchemy.orm" in sys.modules else None
 
     def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load all rows. `stand_ins`: return an object also for a row that is gone."""
+        """Load all rows. `stand_ins`: return a placeholder for each deleted row."""
         return self._references.load(wanted, stand_ins=stand_ins) if wanted else {}
 
     def load_remaining(
         self, wanted: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Return the rows that exist, and a detached object with only the key for each one that is gone."""
+        """Return the existing rows, and a detached, key-only object for each deleted one."""
         return self._references.load_remaining(wanted)
 
     def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
-        """Like `load`, but replace what the session has already read of these rows."""
+        """Like `load`, but refresh rows that the session has already loaded."""
         return self._references.reload(wanted) if wanted else {}
 
     @cached_property

@@ -1,8 +1,8 @@
-"""The metadata of a stored job: what its dispatch has fixed beside its fields. Earlier releases ignore unknown keys.
+"""The metadata that a dispatch stores alongside a job's fields. Earlier releases ignore unknown keys.
 
-``tags`` are the answer of `tags()`, ``title`` that of `display_name()`, and ``options`` the options that the dispatch
-named instead of the job's own. ``schedule`` is the schedule that has made the job, with the tick and its time zone.
-``carried`` are the values of `Jobs.carry`, and ``trace`` is the context of the dispatch in OpenTelemetry's form.
+``tags`` and ``title`` are the results of `tags()` and `display_name()`, and ``options`` are the dispatch's overrides of
+job options. ``schedule`` is the schedule that created the job, with the tick and its time zone. ``carried`` are the
+values of `Jobs.carry`, and ``trace`` is the OpenTelemetry context of the dispatch.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ..job import Job
 
 Metadata = Mapping[str, Any]
 
-# The last key of a body. A text within the metadata cannot contain it, because JSON escapes the quotes.
+# The last key of a body. No string in the metadata can contain it, because JSON escapes the quotes.
 _START = '"meta":'
 
 _LONGEST_TITLE = 200
@@ -30,7 +30,7 @@ _loads = json.JSONDecoder().raw_decode
 
 
 class JobTick(NamedTuple):
-    """The tick that a job was made for: the name of the schedule, the instant, and the schedule's time zone."""
+    """The tick that a job was created for: the schedule's name, the timestamp, and the schedule's time zone."""
 
     schedule: str
     at: int
@@ -51,7 +51,7 @@ def metadata_of(
     metadata: dict[str, Any] = {}
     if cls.tags is not Job.tags:
         metadata["tags"] = [redact(tag) for tag in _tags(name, job)]
-    # A field or property of this name is not the method.
+    # The job may have a field or property with this name instead of the method.
     if cls.display_name is not Job.display_name and callable(cls.display_name) and (title := _title(name, job, redact)):
         metadata["title"] = title
     if options:
@@ -66,7 +66,7 @@ def metadata_of(
 
 
 def read_metadata(body: str) -> Metadata:
-    """Read the metadata of a body without checking its signature. What cannot be read is empty."""
+    """Read a body's metadata without verifying its signature. Unreadable metadata is returned as empty."""
     found = body.rfind(_START)
     start = found + len(_START)
     if found < 0 or body.startswith("{}", start):
@@ -79,7 +79,7 @@ def read_metadata(body: str) -> Metadata:
 
 
 def display_name(envelope: Envelope) -> str | None:
-    """Return what `display_name()` of the job has returned at its dispatch."""
+    """Return what the job's `display_name()` returned at dispatch."""
     title = read_metadata(envelope.body).get("title")
     return title if type(title) is str and title.isprintable() and len(title) <= _LONGEST_TITLE else None
 
@@ -91,7 +91,7 @@ def named(envelope: Envelope) -> str:
 
 
 def options_of(envelope: Envelope) -> Mapping[str, Any]:
-    """Return the options that the dispatch named. Only for a body whose signature was checked."""
+    """Return the dispatch's option overrides. The body's signature must already have been verified."""
     if '"options":' not in envelope.body:  # as in most bodies
         return {}
     options = read_metadata(envelope.body).get("options")
@@ -99,7 +99,7 @@ def options_of(envelope: Envelope) -> Mapping[str, Any]:
 
 
 def tick_of(envelope: Envelope) -> JobTick | None:
-    """Return the tick that the job was made for, or None if no schedule has made it."""
+    """Return the tick that the job was created for, or None if no schedule created it."""
     match read_metadata(envelope.body).get("schedule"):
         case [str(schedule), int(at), str(zone), *_]:
             return JobTick(schedule, at, zone)

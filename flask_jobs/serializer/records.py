@@ -1,4 +1,4 @@
-"""The text of a job's record, and the values in it: steps, cursors and the result."""
+"""Serializes a job's record and the values in it: steps, cursors and the result."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .encoding import Encoder
 from .signing import Signing, Unsigned
 
 RECORD_FORMAT = 1
-"""The version of the text's layout."""
+"""The version of the record format."""
 
 RECORD_SALT = b"flask_jobs.record"
 
@@ -101,7 +101,7 @@ def size_of(encoded: JSON) -> int:
 class ValueSerializer:
     """Encodes single values by the rules for job arguments, and batches with `batch_codec`.
 
-    In both methods, `source` is that of `ReturnAnnotation`, and `what` names the value in error messages.
+    In both methods, `source` is passed to `ReturnAnnotation`, and `what` names the value in error messages.
     """
 
     def __init__(

@@ -18,7 +18,7 @@ from .codec import Reference
 from .keys import from_stored, to_stored
 
 VALUES = 500
-"""The largest number of key values in one query. Every database accepts this many."""
+"""The maximum number of key values in one query. Every database accepts this many."""
 
 _KEY = "flask_jobs_key"
 
@@ -59,7 +59,7 @@ class ModelReferences:
             )
         try:
             key = _convert(to_stored, identity, mapper, lambda: state.session or self._session())
-        except Exception as error:  # a column type of the application may raise anything
+        except Exception as error:  # an application's column type may raise anything
             raise UnserializableJob(
                 f"is a {mapper.class_.__qualname__} whose primary key cannot be stored. Give its column a "
                 "TypeDecorator that converts the value to a string or number."
@@ -67,14 +67,14 @@ class ModelReferences:
         return Reference(model.name, key)
 
     def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load all rows, with one query for each model, or for each `VALUES` key values.
+        """Load all rows, with one query per model and per `VALUES` key values.
 
         Each key that this query does not return in the same form is then looked up separately.
 
-        The rows are read from the primary server and belong to the session. The call ends the transaction that reads
-        them, unless the application had begun the transaction.
+        The rows are read from the primary server and belong to the session. The transaction that reads them is ended
+        afterwards, unless the application began it.
 
-        Raises `ModelNotFound` if a row is gone. With `stand_ins` it returns an object for that row, which has the key,
+        Raises `ModelNotFound` for a deleted row. With `stand_ins` it instead returns a placeholder that has the key,
         and raises `ObjectDeletedError` when another column is read.
         """
         rows, missing = self._load(wanted)
@@ -88,12 +88,12 @@ class ModelReferences:
     def load_remaining(
         self, wanted: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Return the rows that exist, and a detached object with only the key for each one that is gone."""
+        """Return the existing rows, and a detached, key-only object for each deleted one."""
         rows, missing = self._load(wanted)
         return rows, {reference: _stand_in(model, self._key_of(reference)) for reference, model in missing.items()}
 
     def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
-        """Like `load`, but replace what the session has already read of these rows. Unflushed changes are kept."""
+        """Like `load`, but refresh rows that the session has already loaded. Unflushed changes are kept."""
         session = self._session()
         is_open = session.in_transaction()
         known = {reference: row for reference in wanted if (row := self._find_in(session, reference)) is not None}
@@ -109,7 +109,7 @@ class ModelReferences:
         _expire_unchanged(session, stale.values())
         missing |= self._load(stale, is_open=is_open)[1]
         known |= stale
-        # A filter that was turned on meanwhile, such as for soft deletion, hides a row from queries but not from this.
+        # A filter enabled meanwhile, such as for soft deletion, hides a row from queries but not from `refresh`.
         for reference in [reference for reference in missing if reference in known]:
             with suppress(exc.InvalidRequestError), _reading_from_the_primary(session):
                 session.refresh(known[reference])
@@ -136,7 +136,7 @@ class ModelReferences:
             )
         try:
             return _convert(from_stored, reference.identity, mapper, self._session)
-        except Exception as error:  # a column type of the application may raise anything
+        except Exception as error:  # an application's column type may raise anything
             raise _key_mismatch(model) from error
 
     def _load(
@@ -175,10 +175,10 @@ class ModelReferences:
 
 @contextmanager
 def _reading_from_the_primary(session: Session) -> Iterator[None]:
-    """Make a session that reads from replicas read from the primary server within the block.
+    """Within the block, make a session that uses replicas read from the primary server.
 
-    A replica may lack the rows, or have them in their state before the dispatch. Such sessions choose the primary while
-    they are flushing, as in the recipe of SQLAlchemy's documentation, so the block sets this flag.
+    A replica may lack the rows, or have stale versions from before the dispatch. Such sessions choose the primary while
+    flushing, as in the recipe in SQLAlchemy's documentation, so the block sets that flag.
     """
     before, session._flushing = session._flushing, True
     try:
@@ -193,7 +193,7 @@ def _end_transaction(session: Session) -> None:
     An open transaction would last as long as the job: the server may end it for being idle, and migrations wait for it.
     """
     if session.new or session.dirty or session.deleted:
-        return  # an event listener of the application has changed rows, so the transaction belongs to the application
+        return  # an application event listener has changed rows, so the transaction belongs to the application
     before, session.expire_on_commit = session.expire_on_commit, False
     try:
         session.commit()
@@ -215,7 +215,7 @@ def _mapper_of(model: Model) -> Mapper[Any]:
 
 
 def _current_identity(state: InstanceState[Any]) -> _Key | None:
-    """Return the primary key, including one that the running flush writes: `identity` changes only after its events."""
+    """Return the primary key, even one that the current flush is writing: `identity` changes only after its events."""
     if state.session is None or not state.session._flushing:
         return state.identity
     names = [state.mapper.get_property_by_column(column).key for column in state.mapper.primary_key]

@@ -16,7 +16,7 @@ def hidden_fields(cls: type[Job], version: int, fields: Mapping[str, JSON]) -> s
     """Return the names of the stored fields that are never shown.
 
     If it is unclear which ones are meant, all are hidden: `sensitive` is a property, one of its names matches no field,
-    or the job was stored in another version, in which the fields may have had other names.
+    or the job was stored with another version, whose fields may have had different names.
     """
     names = _declared(cls, fields)
     is_unclear = isinstance(cls.sensitive, property) or (names and version != cls.version) or _unmatched(cls, fields)

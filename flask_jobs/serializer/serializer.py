@@ -27,7 +27,7 @@ from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
 
 FORMAT = 1
-"""The version of the body's layout."""
+"""The version of the body format."""
 
 _dumps = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
 
@@ -40,7 +40,7 @@ _loads = json.JSONDecoder(parse_constant=_refuse_constant).raw_decode
 
 
 class Description(TypedDict):
-    """A stored job as operators see it. `problem` says why the job cannot be read, or is None."""
+    """A stored job as operators see it. `problem` explains why the job cannot be read, or is None."""
 
     job: str
     version: int | None
@@ -79,7 +79,7 @@ class Serializer:
         self._signer = signer
         self.references = references
         self._max_payload = max_payload
-        # The limit of the values alone exceeds it, so that the message can name the true size of a slightly larger job.
+        # The encoder's limit is higher, so that the error message can give the true size of a slightly oversized job.
         self._max_values = 16 * max_payload
         self._annotations = Annotations()
 
@@ -91,10 +91,10 @@ class Serializer:
         queue: str = "",
         job_id: str = "",
     ) -> tuple[str, str]:
-        """Return the registered name and the signed body of a job. `options` are those that its dispatch names.
+        """Return the registered name and the signed body of a job. `options` are the dispatch's overrides.
 
-        `tick` is that of the schedule that has made the job. `queue` and `job_id` are for the record of its dispatch;
-        without them there is none.
+        `tick` is set if a schedule created the job. `queue` and `job_id` are used to trace the dispatch; without them
+        it is not traced.
 
         Raises `NotRegistered` or `UnserializableJob`. The message names the path to the value, never the value itself.
         """
@@ -120,7 +120,7 @@ class Serializer:
     def can_store(self, cls: type[Job], field: str, value: object) -> bool:
         """Whether this field of a job can hold values of this type.
 
-        True also for a row that has no primary key yet: `encode` raises the error for it.
+        True even for a row that has no primary key yet: `encode` raises the error for that.
         """
         encoder = Encoder(self._registry, self.references, self._annotations, self._max_values)
         try:
@@ -130,11 +130,11 @@ class Serializer:
         return True
 
     def decode(self, envelope: Envelope, load: LoadRows | None = None, *, restores: bool = False) -> Job:
-        """Rebuild the job of an envelope, and load its rows. `load` returns other objects in place of the rows.
+        """Rebuild the job in an envelope, and load its rows. `load` substitutes other objects for the rows.
 
-        `restores`: set the values that the job carries before its rows are loaded, because they may say from where.
+        `restores`: restore the job's carried values before loading its rows, because they may select the database.
 
-        Raises `MalformedEnvelope`, `UnknownJob`, `NewerVersion`, `UnrebuildableJob`, `ModelNotFound`, or an error of
+        Raises `MalformedEnvelope`, `UnknownJob`, `NewerVersion`, `UnrebuildableJob`, `ModelNotFound`, or an error from
         the database that holds the rows.
         """
         payload = self._payload(envelope)
@@ -269,7 +269,7 @@ class Serializer:
                 )
             try:
                 fields = step(fields)
-            except Exception as error:  # a function of the application, which may raise anything
+            except Exception as error:  # application code, which may raise anything
                 raise UnrebuildableJob(f"its upcaster from version {version} raised {type(error).__name__}.") from error
             if not isinstance(fields, dict) or not all(isinstance(name, str) for name in fields):
                 raise UnrebuildableJob(f"its upcaster from version {version} did not return a dict of fields.")
@@ -282,7 +282,7 @@ def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _P
 
 
 def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:
-    """Whether a job whose row is gone ends quietly; None leaves this to the model. An instance may have set it."""
+    """Whether to discard a job whose row was deleted; None defers to the model. An instance may have set it."""
     stored = None if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
     chosen: bool | None = stored if type(stored) is bool else read_or_default(cls, "delete_when_missing")
     return chosen

@@ -52,7 +52,7 @@ class Unsigned:
     """Adds and checks no signatures: every user with write access to the store can run any registered job.
 
     Signed payloads are accepted without a check, so that jobs which were queued before signing was turned off still
-    run. A `Signer` refuses unsigned payloads, because it cannot tell them from forged ones: let the queues run empty
+    run. A `Signer` rejects unsigned payloads, because it cannot tell them from forged ones: drain the queues
     before you turn signing on.
     """
 

@@ -2,10 +2,10 @@
 
 What happens when a worker process is killed:
 
-1. `Supervisor._check_process` notices: SIGCHLD wakes the supervisor, which looks at each process.
-2. `Supervisor._handle_exit` reads from the scoreboard which jobs the process held: that is a `DeadWorker`.
+1. `Supervisor._check_process` notices: SIGCHLD wakes the supervisor, which polls each process.
+2. `Supervisor._handle_exit` reads from the scoreboard which jobs the process held, as a `DeadWorker`.
 3. `Rescuer` settles them in the store: finished jobs are acknowledged, unstarted ones return to their queue, and
-   `execution.policy` decides whether a running one is tried again or has failed.
-4. `HookQueue` sends the ids of failed jobs to a living worker, which calls their `failed()`.
-5. `next_restart` decides when a new process starts in the slot of the dead one, and `WorkerStarter` starts it.
+   `execution.policy` decides whether a running one is retried or fails.
+4. `HookQueue` sends the ids of failed jobs to a live worker, which calls their `failed()`.
+5. `next_restart` decides when a new process starts in the dead worker's slot, and `WorkerStarter` starts it.
 """

@@ -1,4 +1,4 @@
-"""Lets the number of worker processes follow the load, between two limits."""
+"""Scales the number of worker processes with the load, between a minimum and a maximum."""
 
 from __future__ import annotations
 
@@ -26,23 +26,23 @@ from .slots import ProcessSlot
 logger = logging.getLogger(__name__)
 
 ENOUGH_FOR = 60
-"""For how many seconds fewer workers must have been enough before idle ones leave."""
+"""Seconds for which fewer workers must have sufficed before idle ones are stopped."""
 
-# Seconds between two looks at the backlog, while all threads are busy.
+# Seconds between backlog checks while all threads are busy.
 _LOOK_EVERY = 1.0
 
-# With a total for all hosts: seconds between reads of the heartbeats, and until the first one. By then the supervisors
-# that have started at the same time have sent theirs, too.
+# With a limit across all hosts: seconds between heartbeat reads, and before the first one. The delay gives supervisors
+# that started at the same time a chance to send theirs.
 _READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
 
 
 class Pool:
-    """Opens and rests the slots of a supervisor. A resting slot starts no process.
+    """Activates and deactivates a supervisor's slots. An inactive slot starts no process.
 
-    The scoreboards show whether a thread is idle, and then the pool is large enough. Only while all threads are busy,
-    or there is no worker, are the due jobs counted: in a thread of its own, because the store may answer slowly.
+    If the scoreboards show an idle thread, the pool is large enough. Due jobs are counted only while all threads are
+    busy or there is no worker, and in a background thread, because the store may be slow.
 
-    Pools of the same name on several hosts divide what is needed. `key` is that of this supervisor in the heartbeats.
+    Pools with the same name on several hosts share the load. `key` identifies this supervisor in the heartbeats.
     """
 
     def __init__(
@@ -59,12 +59,12 @@ class Pool:
         self._has_ended = False
         self._has_been_idle = False
         self._wanted = rules.least
-        # How many slots may be open: by this supervisor's share of the total, and by what all of them run.
+        # Limits on active slots: this supervisor's share of the total, and what the others' processes leave free.
         self._share = self._room = rules.most if rules.total is None else 0
         self._next_look, self._next_heartbeats = -math.inf, math.inf
         if rules.total is not None:
             self._next_look = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
-        # The number of processes that were needed in each of the last seconds.
+        # The number of processes needed in each recent second.
         self._needed: deque[int] = deque(maxlen=ENOUGH_FOR)
         self._next_second = 0.0
         for slot in slots[min(rules.least, self._room) :]:
@@ -75,15 +75,15 @@ class Pool:
         self._looks.start()
 
     def stop(self) -> None:
-        """Count no more."""
+        """Stop counting due jobs."""
         self._has_ended = True
 
     def note_attempts(self, message: bytes) -> None:
-        """Learn from a message of a worker how long its jobs have run."""
+        """Update the mean run times from a worker's message."""
         self._run_times.add(read_attempts(message)[1])
 
     def adjust(self) -> None:
-        """Open slots if there is more to do than the workers can, and let workers leave if there are too many."""
+        """Scale up if the workers cannot keep up, and down if there are too many."""
         now, open_slots = clock.monotonic(), self._open_slots()
         views = [view for slot in open_slots if slot.process and slot.process.is_ready for view in slot.views()]
         busy = [view for view in views if view.has_work]
@@ -121,7 +121,7 @@ class Pool:
         return BusyThread(0.0 if running is None else now - running.began, self._run_times.of_name(job.name))
 
     def _look(self, busy_threads: Sequence[BusyThread] | None, taken: Sequence[HeldEntry], *, must_wait: bool) -> None:
-        """Read what the other supervisors run. With the busy threads of this one, decide how many processes to have."""
+        """Read the other supervisors' heartbeats and, given `busy_threads`, update the desired process count."""
         began = clock.monotonic()
         try:
             with suppress(ConnectionLost, StoreRefused):  # the pool stays as it is; fetching jobs logs the error
@@ -129,14 +129,14 @@ class Pool:
                 if busy_threads is not None:
                     self._wanted = self._decide(peers, busy_threads, taken, must_wait=must_wait)
         finally:
-            # After a rest two looks may follow each other at once: the first one often meets the first of many jobs.
+            # After an idle period, allow two polls in quick succession: the first often sees only the start of a burst.
             self._next_look = max(self._next_look, began - _LOOK_EVERY) + _LOOK_EVERY
             if self._rules.total is not None:
                 self._next_heartbeats = began + _READ_HEARTBEATS_EVERY
             self._is_looking = False
 
     def _read_peers(self) -> Peers:
-        """Read the heartbeats. Pools without a name belong together if they serve the same queues."""
+        """Read the heartbeats. Unnamed pools are peers if they serve the same queues."""
         work, total = (self._settings.name, self._settings.worker.queues), self._rules.total
         others = [
             report
@@ -156,7 +156,7 @@ class Pool:
     def _decide(
         self, peers: Peers, busy_threads: Sequence[BusyThread], taken: Sequence[HeldEntry], *, must_wait: bool
     ) -> int:
-        """Count the due jobs, and return this supervisor's part of the processes that they need."""
+        """Count the due jobs, and return this supervisor's share of the processes they need."""
         most = min(peers.most_together, self._rules.total or peers.most_together)
         together = replace(self._rules, least=0, most=most)
         backlogs = self._backlogs(together, taken)
@@ -168,7 +168,7 @@ class Pool:
         return peers.share(wanted_processes(together, backlogs, busy_threads, threads=self._settings.threads))
 
     def _backlogs(self, rules: PoolRules, taken: Sequence[HeldEntry]) -> list[Backlog]:
-        """Count the due jobs of each queue, to the number for which the rules want the whole pool."""
+        """Count each queue's due jobs, up to the number that would require the whole pool."""
         driver, names = self._driver, defaultdict[str, list[str]](list)
         for job in taken:
             names[job.queue].append(job.name)
@@ -183,23 +183,23 @@ class Pool:
         return [Backlog(size.ready, seconds[queue], size.waiting, size.reserved) for queue, size in sizes.items()]
 
     def _open(self, wanted: int, open_slots: Sequence[ProcessSlot], now: float) -> None:
-        """Open or rest slots without a process, until so many are open."""
+        """Activate slots, or deactivate empty ones, until `target` are active."""
         if wanted > len(open_slots):
             self._needed.clear()
             resting = [slot for slot in self._slots if slot.is_resting and not slot.is_closed]
-            # A worker that is leaving keeps its slot a little longer.
+            # A worker that is shutting down still occupies its slot.
             resting.sort(key=lambda slot: slot.process is not None)
             for slot in resting[: wanted - len(open_slots)]:
                 slot.is_resting = False
-        # After a death a slot stays open, so that no other one starts a process before the pause is over.
+        # A slot stays active after its worker dies, so that no other slot bypasses the restart delay.
         unused = [slot for slot in reversed(open_slots) if slot.process is None and slot.not_before <= now]
         for slot in unused[: max(0, len(open_slots) - wanted)]:
             slot.is_resting = True
 
     def _let_go(self, started: int) -> None:
-        """Send workers away: idle ones if fewer have been enough for a minute, and those beyond the share of the total.
+        """Stop idle workers if fewer have sufficed for a minute, and any that exceed this supervisor's share.
 
-        The youngest go first. A worker that runs a job ends after it.
+        The newest are stopped first. A busy worker finishes its job.
         """
         is_enough_known = len(self._needed) == ENOUGH_FOR
         surplus = started - max(self._rules.least, *self._needed) if is_enough_known else 0
@@ -215,6 +215,6 @@ class Pool:
         for slot, process in leaving + others[: max(0, excess - len(leaving))]:
             log.write(logger, logging.INFO, "Worker %d is stopping: scaling down.", slot.number)
             slot.is_resting = True
-            # A job that the worker has fetched in this moment still runs to its end.
+            # A job that the worker has just fetched still runs to completion.
             process.set_flag(ControlFlag.STOP)
             process.terminate()

@@ -46,10 +46,10 @@ _MOST = 100
 # Seconds between schema checks. Redis is cheap enough to check in every round.
 _CHECK_TABLES_EVERY = 300.0
 
-# Seconds between two searches for schedules that were removed from the code.
+# Seconds between checks for schedules that were removed from the code.
 _EXPIRE_SCHEDULES_EVERY = 3_600.0
 
-# Seconds between sweeps of expired job records, and the most that one sweep may delay the other tasks.
+# Seconds between sweeps of expired job records, and the maximum duration of a sweep.
 _SWEEP_RECORDS_EVERY, _SWEEP_RECORDS_FOR = 60.0, 2.0
 
 # Seconds for which the leader serves a status in its metrics.
@@ -76,7 +76,7 @@ class LeaderElection(RunsPeriodically):
             name="leader",
             problem="Leader maintenance task failed",
             at_end=self._resign,
-            # Receivers of signals may start programs, and these would inherit blocked signals.
+            # Signal receivers may start subprocesses, which would inherit blocked signals.
             blocks_signals=False,
         )
 

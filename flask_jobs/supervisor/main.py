@@ -47,10 +47,10 @@ from .supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
 
-# Seconds between two checks for a restart request.
+# Seconds between checks for a restart request.
 _CHECK_RESTART_EVERY = 2.0
 
-# The same for a request that `flask jobs restart` of an earlier release has made.
+# The same, for requests made by an earlier release's `flask jobs restart`.
 _CHECK_OLD_RESTART_EVERY = 10.0
 
 
@@ -222,7 +222,7 @@ def _restart_request(bound: BoundConnection, every: float = _CHECK_RESTART_EVERY
             if before is None:
                 before = stopping.restart_mark(store)
             return StopReason.RESTART if stopping.is_restart_requested(store, before) else None
-        except (ConnectionLost, StoreRefused):  # fetching jobs meets the same error, and logs it
+        except (ConnectionLost, StoreRefused):  # fetching jobs hits the same error, and logs it
             return None
 
     check()  # earlier requests were for earlier workers

@@ -20,17 +20,17 @@ from .probes import Probes
 
 logger = logging.getLogger(__name__)
 
-# What a client may send and keep open, and for how many seconds.
+# Limits on request size in bytes, open connections, and seconds per connection.
 _MAX_REQUEST, _MAX_CONNECTIONS, _PATIENCE = 8_192, 50, 3.0
 
-# Seconds between two touches of the heartbeat file, and until the next one after an error, which is logged each time.
+# Seconds between touches of the heartbeat file: normally, and after an error, which is logged each time.
 _TOUCH_EVERY, _TOUCH_AGAIN_AFTER = 2.0, 30.0
 
 
 class ProbeServer:
-    """Within the block, answers HTTP requests for the paths of `pages`, in a thread of its own.
+    """Within the block, serves the paths in `pages` over HTTP from a background thread.
 
-    The pages are made in this thread, so they must not wait for anything.
+    The pages are rendered in that thread, so they must not block.
     """
 
     def __init__(self, listener: socket.socket, pages: Mapping[str, Callable[[], Answer]]) -> None:
@@ -46,7 +46,7 @@ class ProbeServer:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop has ended by an error
+        with contextlib.suppress(RuntimeError):  # the loop has already crashed
             self._loop.call_soon_threadsafe(self._ended.set)
         self._thread.join(_PATIENCE)
 
@@ -67,7 +67,7 @@ class ProbeServer:
                     writer.close()
                     await writer.wait_closed()
         except (TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            pass  # the client is too slow, sends too much, or has gone
+            pass  # the client was too slow, sent too much, or disconnected
         finally:
             self._connections -= 1
             writer.transport.abort()
@@ -90,7 +90,7 @@ class ProbeServer:
             return Answer(f"The available paths are {', '.join(self._pages)}.", HTTPStatus.NOT_FOUND)
         try:
             return page()
-        except Exception:  # a bug in one page must not end the answers of the others
+        except Exception:  # a bug in one page must not take down the others
             log.exception(logger, "The health port could not answer %s.", path)
             return Answer("Internal error. See the supervisor's log.", HTTPStatus.INTERNAL_SERVER_ERROR)
 

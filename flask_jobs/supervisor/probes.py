@@ -1,4 +1,4 @@
-"""The answers to health probes, from the memory of the supervisor: a probe sends no query to the store."""
+"""Health probe responses, computed from the supervisor's memory. A probe never queries the store."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from .slots import ProcessSlot
 from .watchdog import HealthRules, is_running_in_time
 
 LIVE_WITHIN = 10.0
-"""Seconds without a round of its loop after which a supervisor counts as hung."""
+"""Seconds without a loop iteration after which a supervisor counts as hung."""
 
 STORE_WITHIN = 30.0
-"""Seconds without an answer of the store after which a supervisor is not ready."""
+"""Seconds without a response from the store after which a supervisor is not ready."""
 
 FETCH_WITHIN = 10.0
-"""How much later than `--sleep` says a worker may fetch jobs, in seconds."""
+"""Seconds by which a worker's next fetch may exceed `--sleep`."""
 
-# Seconds between two looks at the scoreboards.
+# Seconds between reads of the scoreboards.
 _LOOK_EVERY = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class _Workers:
-    """The workers at the last look.
+    """The state of the workers at the last poll.
 
-    `active_at`: when each thread last fetched jobs, ran one within its time limit, or had a reason to do neither; by
-    the numbers of slot and thread. `pausing`: the slots of workers that fetch no jobs for now.
+    `active_at`: by slot and thread number, when each thread last fetched jobs, ran one within its time limit, or had a
+    reason to do neither. `pausing`: the slots of workers that are temporarily not fetching.
     """
 
     active_at: dict[tuple[int, int], float] = field(default_factory=dict)
@@ -41,38 +41,38 @@ class _Workers:
 
 
 class Probes:
-    """Notes what the supervisor sees of its workers and of the store, and answers probes from any thread.
+    """Records what the supervisor observes of its workers and the store, and serves probes from any thread.
 
-    `sleep`: the longest time that an idle worker waits between two fetches, in seconds.
+    `sleep`: the maximum time that an idle worker waits between fetches, in seconds.
     """
 
     def __init__(self, *, sleep: float) -> None:
         self.metrics: Callable[[], Answer] = lambda: _bad("The command is starting.")
-        """What `/metrics` answers. The supervisor's command sets it."""
+        """Returns the `/metrics` response. Set when the supervisor starts."""
         self.wanted_processes = 0
-        """How many worker processes are to run."""
+        """The target number of worker processes."""
         self._patience = sleep + FETCH_WITHIN
         self._turned_at: float | None = None
         self._looked_at = -math.inf
         self._workers = _Workers()
         self._has_started = False
-        # Of the supervisor's own questions to the store; None if it asks none.
+        # When the store last responded to the supervisor's own queries; None if it sends none.
         self._answered_at: float | None = None
         self._fetched_at = -math.inf
 
     def store_answered(self) -> None:
-        """Note that the store has answered the supervisor."""
+        """Record that the store responded to the supervisor."""
         self._answered_at = clock.monotonic()
 
     def note_round(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
-        """Note a round of the supervisor's loop, and once a second what the workers do."""
+        """Record an iteration of the supervisor's loop and, once a second, the state of the workers."""
         self._turned_at = now = clock.monotonic()
         if now >= self._looked_at + _LOOK_EVERY:
             self._looked_at = now
             self._look(slots, rules, is_stopping=is_stopping)
 
     def live(self) -> Answer:
-        """Whether the supervisor works. It may be restarted if not."""
+        """Whether the supervisor is responsive. If not, it may be restarted."""
         if self._turned_at is None:
             return Answer("The command is starting.")
         silent = clock.monotonic() - self._turned_at
@@ -81,7 +81,7 @@ class Probes:
         return Answer("The supervisor is running.")
 
     def ready(self) -> Answer:
-        """Whether a worker has started, and the store answers."""
+        """Whether a worker has started, and the store is available."""
         if not self._has_started:
             return _bad("No worker has started yet.")
         silent = clock.monotonic() - max(self._fetched_at, self._answered_at or -math.inf)
@@ -114,7 +114,7 @@ class Probes:
 
     def _look(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         self.wanted_processes = sum(not (slot.is_closed or slot.is_resting) for slot in slots)
-        # A worker that is to start now has the same time for that as one that is to fetch jobs.
+        # A worker that is due to start gets the same timeout as one that is due to fetch.
         before, now = self._workers.active_at, clock.monotonic()
         active_at: dict[tuple[int, int], float] = {}
         pausing = []

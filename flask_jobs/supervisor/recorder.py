@@ -44,7 +44,7 @@ class Recorder(RunsPeriodically):
         self.totals = Stats()
         """The stats since the start of this supervisor."""
         self._driver = driver
-        # Not the process id, which another supervisor may have had an hour ago.
+        # Not the pid, which another supervisor may have had an hour ago.
         self._source = new_id()
         self._finished = (
             FinishedNotes(self._source, host=host, keep=keep_finished, keep_fields=keep_fields)
@@ -94,12 +94,12 @@ class Recorder(RunsPeriodically):
         self._record()
 
     def _take(self) -> list[EndedAttempt]:
-        """Count the attempts that have ended since the last call, and return them."""
+        """Count and return the attempts that have finished since the last call."""
         all_attempts: list[EndedAttempt] = []
         added: defaultdict[float, Stats] = defaultdict(Stats)
         while self._messages:
             lost, attempts = read_attempts(self._messages.popleft())
-            # The attempts of a message have ended at about the same time.
+            # The attempts in one message finished at about the same time.
             last = attempts[-1]
             stats = added[(last.started + last.seconds) // MINUTE * MINUTE]
             stats.add(attempts)

@@ -58,7 +58,7 @@ class RemoteControl:
         """Poll for commands. Return False if the store is unavailable or has no notes."""
         if not isinstance(self._driver, KeepsNotes):
             return False
-        with suppress(ConnectionLost, StoreRefused):  # fetching jobs meets the same error, and logs it
+        with suppress(ConnectionLost, StoreRefused):  # fetching jobs hits the same error, and logs it
             # Measured first, so that a slow response cannot make a command from before startup look recent.
             lived = clock.monotonic() - self._started_at
             commands = read_commands(self._driver)
@@ -91,7 +91,7 @@ class RemoteControl:
         return self._paused_workers.get(process.pid, self.is_paused)
 
     def stop_jobs(self, process: WorkerProcess, *, grace: float) -> bool:
-        """Have the worker interrupt the jobs that operators have stopped. Return whether one has outlived the grace."""
+        """Tell the worker to interrupt jobs that operators have stopped. Return whether any has exceeded `grace`."""
         stops, is_late = self._answer[0].stops, False
         # A prefetched job returns to its queue without a history, so no worker would check it.
         process.announce_stops(stops)
@@ -128,5 +128,5 @@ def _line(command: ReceivedCommand) -> str:
 
 
 def _has_returned(view: ThreadView, job: HeldEntry) -> bool:
-    """Whether `handle()` and the middleware of the job have returned, so that only its outcome is missing."""
+    """Whether the job's `handle()` and middleware have returned, so that only its outcome is missing."""
     return view.running_job is job and view.running is not None and view.running.limit == TIMER_STOPPED

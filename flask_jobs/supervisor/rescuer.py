@@ -1,9 +1,9 @@
-"""Returns the jobs of dead worker processes to their queues, or records how the jobs ended.
+"""Requeues the jobs of dead worker processes, or records their outcomes.
 
-The scoreboard says how far the worker had come with each job, and the store which jobs it still holds for the worker.
-A finished job is acknowledged. An unstarted job returns to its queue as if it had not been popped. For a running job
-`policy.decide` chooses, as in a worker, between another attempt and failure. `HookQueue` has living workers call the
-`failed()` of jobs that have failed for good.
+The scoreboard shows how far the worker got with each job, and the store shows which jobs are still reserved for it. A
+finished job is acknowledged. An unstarted job is requeued as if it had never been popped. For a running job,
+`policy.decide` chooses between retry and failure, as in a worker. `HookQueue` asks live workers to call `failed()` for
+jobs that failed permanently.
 """
 
 from __future__ import annotations
@@ -45,12 +45,11 @@ logger = logging.getLogger(__name__)
 
 
 class Rescuer:
-    """Rescues the jobs of dead workers, one worker after the other, in a thread that waits while the store is away.
+    """Rescues the jobs of dead workers, one worker at a time, in a thread that waits out store outages.
 
-    `request_hook` is called with the id of each job that has failed for good, so that a living worker calls its
-    `failed()`. That includes jobs whose failure the dead worker has stored itself without calling `failed()`.
-    `reports` sends the signals about the jobs: a receiver that never returns must not delay the next rescue.
-    `attempt_log` records how the attempts have ended.
+    `request_hook` receives the id of each permanently failed job, so that a live worker calls its `failed()`. That
+    includes failures that the dead worker stored itself without calling `failed()`. `reports` sends the job signals, so
+    that a hung receiver cannot delay the next rescue. `attempt_log` records the outcomes.
     """
 
     def __init__(
@@ -66,14 +65,14 @@ class Rescuer:
         self._driver = driver
         self._defaults = defaults
         self._request_hook = request_hook
-        # The ids of jobs of the current dead worker for which `request_hook` was called.
+        # The current dead worker's job ids that were already passed to `request_hook`.
         self._requested_hooks: set[str] = set()
         self._reporter = OutcomeReporter(events, lambda attempt, fail, error: None)
         self._reports = reports
         self._attempt_log = attempt_log
         self._queue: queue.SimpleQueue[DeadWorker] = queue.SimpleQueue()
         self._dead_workers: list[DeadWorker] = []
-        # By thread of the current dead worker. A settlement whose answer was lost is repeated unchanged, then reported.
+        # By thread of the current dead worker. A settlement whose reply was lost is resent unchanged, then reported.
         self._decisions: dict[int, list[AttemptAndSettlement]] = {}
         self._unanswered_pops = UnansweredPops()
         self._outage = Outage()
@@ -92,7 +91,7 @@ class Rescuer:
 
     @property
     def dead_workers(self) -> Sequence[DeadWorker]:
-        """The workers whose jobs are not all rescued yet."""
+        """The workers that still have jobs to rescue."""
         return list(self._dead_workers)
 
     def give_up(self) -> None:
@@ -112,7 +111,7 @@ class Rescuer:
             self._dead_workers.remove(dead_worker)
 
     def _next_dead_worker(self) -> DeadWorker | None:
-        """Wait for a dead worker. None: it is time to recover the jobs of unanswered pops."""
+        """Wait for a dead worker. Return None when it is time to recover the jobs of unanswered pops."""
         due = self._unanswered_pops.next_due
         try:
             return self._queue.get(timeout=None if due is None else max(0.0, due - clock.monotonic()))
@@ -131,14 +130,14 @@ class Rescuer:
                 )
 
     def _run_until_stored(self, step: Callable[[], object]) -> None:
-        """Run a step, again and again while the store is away. After any other error the next step follows."""
+        """Run a step, retrying while the store is unavailable. Any other error skips the step."""
         while not self._has_given_up:
             try:
                 step()
             except (ConnectionLost, StoreRefused) as error:
                 self._outage.note_failure(error)
                 sleep(self._outage.next_pause(), until=lambda: self._has_given_up)
-            except Exception:  # a bug of a driver
+            except Exception:  # a driver bug
                 log.exception(
                     logger, "Could not settle jobs of a dead worker; they become available when their leases expire."
                 )
@@ -148,11 +147,11 @@ class Rescuer:
                 return
 
     def _steps(self, dead_worker: DeadWorker) -> Iterator[Callable[[], object]]:
-        """Return all that must be done for a dead worker, in order."""
+        """Yield the steps that rescue a dead worker's jobs, in order."""
         views = [view for view in dead_worker.threads if view.unsettled]
         for view in views:
             yield partial(self._settle_thread, dead_worker, view)
-        # Only when the jobs of all threads are settled, because one pop may have brought jobs for several threads.
+        # Only after every thread's jobs are settled, because one pop may have reserved jobs for several threads.
         started = [job.id for view in views for job in view.unsettled if dead_worker.outcome_of(view, job) is not None]
         for token in dict.fromkeys(view.token for view in views):
             yield partial(self._driver.recover, token, started)
@@ -164,7 +163,7 @@ class Rescuer:
             yield partial(self._request_missed_hook, job)
 
     def _settle_thread(self, dead_worker: DeadWorker, view: ThreadView) -> None:
-        """Settle the jobs that one thread of the dead worker had finished or begun."""
+        """Settle the jobs that one thread of the dead worker had started or finished."""
         if view.number not in self._decisions:
             self._decisions[view.number] = self._decide(dead_worker, view)
         decisions = self._decisions[view.number]
@@ -180,15 +179,15 @@ class Rescuer:
         self._reports.call(partial(self._reporter.report_all, decisions, settled))
 
     def _decide(self, dead_worker: DeadWorker, view: ThreadView) -> list[AttemptAndSettlement]:
-        """Decide what becomes of each job that the thread had finished or begun."""
+        """Decide the settlement of each job that the thread had started or finished."""
         still_held = {reservation.envelope.id: reservation for reservation in self._driver.held(view.token)}
         decisions: list[AttemptAndSettlement] = []
         for job in view.unsettled:
             outcome = dead_worker.outcome_of(view, job)
             if outcome is None:
                 continue
-            # A finished job that the store no longer holds for this worker was settled just before the worker died, or
-            # belongs to another worker by now. The store says which when it is asked to settle the job again.
+            # A finished job that is no longer reserved for this worker was either settled just before the worker died,
+            # or now belongs to another worker. Settling it again reveals which.
             if job.id in still_held or isinstance(outcome, Done | Skipped):
                 reservation = still_held.get(job.id, reservation_of(job))
                 decisions.append(self._decide_job(dead_worker, view, job, reservation, outcome))
@@ -230,7 +229,7 @@ class Rescuer:
 
     def _recover_pending_pop(self, token: str, keep: Collection[str]) -> None:
         self._driver.recover(token, keep)
-        # The server may still carry out a pop whose client is dead, so the same is done again later.
+        # The server may still execute a pop whose client is dead, so the recovery is repeated later.
         self._unanswered_pops.add(token)
 
     def _request_missed_hook(self, job: HeldEntry) -> None:
@@ -242,23 +241,23 @@ class Rescuer:
         self._request_hook(job_id)
 
     def _is_hook_pending(self, job: HeldEntry) -> bool:
-        """Whether this attempt has failed for good, and `failed()` was not called."""
+        """Whether this attempt failed permanently, and `failed()` has not been called."""
         if not isinstance(self._driver, StoresFailedJobs):
             return False
         failed_job = self._driver.find_failed(job.id)
         if failed_job is None or failed_job.hook is not Hook.PENDING:
             return False
-        # After a later attempt, `failed()` is the business of the worker that made it, and perhaps running.
+        # After a later attempt, that attempt's worker is responsible for `failed()`, and may be running it now.
         return failed_job.counters.attempts <= job.attempt
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadWorker:
-    """What a dead worker process has left on its scoreboard, and how it died.
+    """The final scoreboard state of a dead worker process, and its cause of death.
 
-    `cause` ends the sentence "The worker process …". `was_killed`: by the supervisor; `has_lost_lease`: because a lease
-    could not be renewed. `timed_out`: the numbers of the threads whose job was past its time limit. `stopped`: by
-    receipt, the jobs that operators had stopped, with who has done that. `died_at` is on the monotonic clock.
+    `cause` completes the sentence "The worker process …". `was_killed`: by the supervisor; `has_lost_lease`: because a
+    lease could not be renewed. `timed_out`: the threads whose job exceeded its time limit. `stopped` maps the receipts
+    of stopped jobs to the operators who stopped them. `died_at` is on the monotonic clock.
     """
 
     threads: tuple[ThreadView, ...]
@@ -271,7 +270,7 @@ class DeadWorker:
 
     @property
     def held_nothing(self) -> bool:
-        """Whether the worker held no unsettled job, and waited for no answer to a pop."""
+        """Whether the worker had no unsettled job and no pop in flight."""
         return all(view.pending_token is None and not view.unsettled for view in self.threads)
 
     @property
@@ -280,7 +279,7 @@ class DeadWorker:
         return [job for view in self.threads for job in view.held if _may_miss_hook(view, job)]
 
     def outcome_of(self, view: ThreadView, job: HeldEntry) -> Outcome | None:
-        """Return how the attempt at this job ended; None if the worker had not begun it."""
+        """Return the outcome of the job's attempt, or None if the worker had not started it."""
         match job.stage:
             case JobStage.DONE:
                 return Done()
@@ -306,7 +305,7 @@ class DeadWorker:
         return self.threads
 
     def note_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
-        """Do nothing: the store refuses the settlement of a job whose lease is lost."""
+        """Do nothing: the store rejects the settlement of a job whose lease is lost."""
 
 
 def _may_miss_hook(view: ThreadView, job: HeldEntry) -> bool:
@@ -331,7 +330,7 @@ class HookQueue:
         return len(self._job_ids)
 
     def add(self, *job_ids: str) -> None:
-        """Have `failed()` called for these jobs."""
+        """Queue `failed()` calls for these jobs."""
         self._job_ids.extend(job_ids)
 
     def send_to(self, process: WorkerProcess) -> None:
@@ -342,7 +341,7 @@ class HookQueue:
     def send_to_one_of(self, processes: Iterable[WorkerProcess]) -> None:
         """Send ids to an idle worker, or after a second to the busy one that is likely to call `failed()` soonest."""
         processes = list(processes)
-        # A starting process is idle soon, and the time for a start is limited.
+        # A starting process will be idle soon, and its startup time is limited.
         if not self._job_ids or not all(process.has_been_ready for process in processes):
             self._waiting_since = clock.monotonic()
         if not self._job_ids:
@@ -356,5 +355,5 @@ class HookQueue:
         idle = next((process for process in ready if process.is_free), None)
         if idle is not None or clock.monotonic() - self._waiting_since <= _IDLE_WORKER_SECONDS:
             return idle
-        # The worker that has begun its job last is the most likely to finish soon.
+        # The worker that started its job most recently is the most likely to finish soon.
         return min(ready, key=lambda process: process.unchanged_for(process.scoreboard.view(0)), default=None)

@@ -1,7 +1,4 @@
-"""Decides how many worker processes a pool needs, and divides them between the supervisors of several hosts.
-
-Pure functions of the due jobs, and of what the workers run.
-"""
+"""Pure functions that compute a pool's process count, and divide it between the supervisors of several hosts."""
 
 from __future__ import annotations
 
@@ -15,23 +12,23 @@ from ..operations.notes.heartbeats import SupervisorReport
 from ..worker.settings import PoolRules
 
 UNKNOWN_SECONDS = 1.0
-"""How long a job is expected to run whose queue or name has not run yet."""
+"""The assumed run time of a job whose queue or name has no recorded runs."""
 
-# The weight of the latest run in a mean.
+# The weight of the latest run in the moving average.
 _LATEST = 0.05
 
-# The least part of a thread that a job is expected to need.
+# The minimum fraction of a thread that a job is assumed to need.
 _LEAST = 1e-6
 
-# After so many other runs of its queue, a run hardly counts in the mean any more.
+# After this many later runs in its queue, a run barely affects the average.
 _FORGOTTEN_AFTER = 100
 
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """The due jobs of one queue, and how long one of them runs on average, in seconds.
+    """The number of due jobs in one queue, and their mean run time in seconds.
 
-    `waiting` jobs are behind others of their partitions, and `reserved` ones are held by workers.
+    `waiting` jobs are blocked behind others in their partitions, and `reserved` ones are held by workers.
     """
 
     jobs: int
@@ -47,7 +44,7 @@ class Backlog:
 
 @dataclass(frozen=True, slots=True)
 class BusyThread:
-    """A thread that runs a job: for how many seconds it has run, and how long jobs of its name usually run."""
+    """A thread that is running a job: the elapsed seconds, and the usual run time of jobs with that name."""
 
     seconds: float
     usual: float = UNKNOWN_SECONDS
@@ -56,35 +53,35 @@ class BusyThread:
 def wanted_processes(
     rules: PoolRules, backlogs: Sequence[Backlog], busy: Iterable[BusyThread] = (), *, threads: int = 1
 ) -> int:
-    """Return how many processes of so many threads the pool needs."""
+    """Return the target process count, given `threads` threads per process."""
     load = sum(backlog.jobs * _threads_each(rules, backlog.seconds) for backlog in backlogs)
-    # These threads start no other job in time.
+    # These threads will not be free in time to start another job.
     long = sum(max(thread.seconds, thread.usual) > rules.clear_in for thread in busy)
     with_waiting = sum(
         min((backlog.jobs + backlog.waiting) * _threads_each(rules, backlog.seconds), backlog.max_concurrency)
         for backlog in backlogs
     )
-    # Limited again, because the thread of a long job is also the one that its partition can use.
+    # Capped again, because a long job already occupies the one thread that its partition can use.
     usable = min(with_waiting + long, sum(backlog.max_concurrency for backlog in backlogs))
-    # Rounded, because sums of fractions can exceed a whole number by a trace.
+    # Rounded first, because floating-point error can push a sum just past a whole number.
     needed = math.ceil(round(max(load + long, usable) / threads, 6))
     return max(rules.least, min(rules.most, needed))
 
 
 def enough_jobs(rules: PoolRules, seconds: float, *, threads: int = 1) -> int:
-    """Return how many due jobs of so many seconds need the whole pool: more of them need not be counted."""
+    """Return how many due jobs of this duration require the whole pool. Counting can stop there."""
     return math.ceil(rules.most * threads / max(_LEAST, _threads_each(rules, seconds)))
 
 
 def _threads_each(rules: PoolRules, seconds: float) -> float:
-    """Return what part of a thread a due job of so many seconds needs."""
+    """Return the fraction of a thread that a due job of this duration needs."""
     return min(1.0, seconds / rules.clear_in) if rules.jobs_each is None else 1 / rules.jobs_each
 
 
 def share(total: int, mosts: Mapping[str, int]) -> dict[str, int]:
-    """Divide processes between supervisors, each of which may run at most so many.
+    """Divide `total` processes evenly between supervisors, up to each one's limit.
 
-    The shares are even; what cannot be divided goes to the first. All supervisors come to the same answer.
+    The remainder goes to the first in key order, so all supervisors compute the same result.
     """
     shares = dict.fromkeys(sorted(mosts), 0)
     while total > 0 and (able := [key for key in shares if shares[key] < mosts[key]]):
@@ -98,9 +95,9 @@ def share(total: int, mosts: Mapping[str, int]) -> dict[str, int]:
 
 @dataclass(frozen=True, slots=True)
 class Peers:
-    """This supervisor, which may run `most` processes, and the living ones whose pools have the same work.
+    """This supervisor and its process limit, with the live supervisors whose pools serve the same work.
 
-    `own` is the key of this one in the heartbeats, and `others` are the reports of the others there.
+    `own` is this supervisor's heartbeat key, and `others` are the other supervisors' reports.
     """
 
     own: str
@@ -109,24 +106,24 @@ class Peers:
 
     @property
     def most_together(self) -> int:
-        """How many processes all of them may run."""
+        """The sum of all their process limits."""
         return self.most + sum(report.most_workers or 0 for report in self.others)
 
     @property
     def busy_threads(self) -> list[BusyThread]:
-        """The jobs that the others run."""
+        """The other supervisors' busy threads."""
         jobs = [(job, report.seconds_ago) for report in self.others for worker in report.workers for job in worker.jobs]
         return [BusyThread(job.seconds + ago) for job, ago in jobs]
 
     def share(self, total: int) -> int:
-        """Return this supervisor's part of so many processes."""
+        """Return this supervisor's share of `total` processes."""
         return share(total, self._mosts)[self.own]
 
     def share_of_free(self, total: int, *, running: int) -> int:
-        """Return how many processes this supervisor may start now, while it runs so many.
+        """Return how many more processes this supervisor may start now, given that it has `running`.
 
-        A worker that ends after its job still counts. What is free is divided between those that run less than their
-        share, so that two of them do not take the same place.
+        A worker that is finishing its last job still counts. Free capacity is divided between the supervisors that are
+        below their share, so that two of them never claim the same slot.
         """
         runs = {report.key: len(report.workers) for report in self.others} | {self.own: running}
         missing = {key: max(0, part - runs[key]) for key, part in share(total, self._mosts).items()}
@@ -138,17 +135,17 @@ class Peers:
 
 
 class MeanRunTimes:
-    """How long jobs usually run, by queue and by name: moving means of the attempts that have ended."""
+    """Moving averages of the run times of finished attempts, by queue and by job name."""
 
     def __init__(self) -> None:
         self._queues: dict[str, float] = {}
         self._names: dict[str, float] = {}
         self._runs: Counter[str] = Counter()
-        # By queue and name, which run of the queue was the latest one of this name.
+        # By queue and name: the queue's run count when that name last ran.
         self._latest_runs: dict[tuple[str, str], int] = {}
 
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
-        """Note attempts that have ended."""
+        """Record finished attempts."""
         for attempt in attempts:
             self._runs[attempt.queue] += 1
             self._latest_runs[attempt.queue, attempt.name] = self._runs[attempt.queue]
@@ -157,10 +154,10 @@ class MeanRunTimes:
                 means[key] = before + _LATEST * (attempt.seconds - before)
 
     def of_queue(self, queue: str, names: Collection[str] = ()) -> float:
-        """Return how long a waiting job of this queue is expected to run, in seconds.
+        """Return the expected run time of a job waiting in this queue, in seconds.
 
-        `names` are those of the jobs that workers have taken from the queue last. The mean says nothing about names
-        that have not run lately: the jobs behind them are likely to be new, too, and count as a second.
+        `names` are the jobs most recently fetched from the queue. The mean does not cover names that have not run
+        recently; the jobs behind those are probably new too, and are assumed to take a second.
         """
         mean = self._queues.get(queue, UNKNOWN_SECONDS)
         if not names or mean >= UNKNOWN_SECONDS:

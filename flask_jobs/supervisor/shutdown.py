@@ -1,4 +1,4 @@
-"""Ends the workers of a command: they finish their jobs, then interrupt them, and are killed if that does not help."""
+"""Shuts workers down in stages: let them finish their jobs, then interrupt the jobs, then kill the workers."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ LAST_RESCUE_SECONDS = 10.0
 
 
 class Shutdown:
-    """The end of the command: its reason, how far it is, and the exit code.
+    """The reason, progress and exit code of the command's shutdown.
 
-    `processes` returns the workers that run now. `grace` is the number of seconds that a stop signal gives their jobs.
+    `processes` returns the running workers. `grace` is how many seconds their jobs get after a stop signal.
     """
 
     def __init__(
         self, processes: Callable[[], Sequence[WorkerProcess]], systemd: SystemdNotifier, *, grace: float
     ) -> None:
         self.reason: StopReason | None = None
-        """Why the workers are to stop; None while they are to go on."""
+        """Why the workers must stop; None until the shutdown begins."""
         self.is_immediate = False
         """Whether the workers were told to interrupt their jobs."""
         self.exit_code = 0
@@ -48,10 +48,10 @@ class Shutdown:
         running, self.reason = len(running_jobs(self._processes())), reason
         self._interrupt_at = float("inf") if grace is None else clock.monotonic() + grace
         if grace is not None:
-            # A stop without a limit is not announced, because systemd kills a service that takes too long to stop.
+            # A shutdown without a deadline is not announced, because systemd kills a service that is slow to stop.
             self._systemd.notify_stopping(within=grace + _INTERRUPT_SECONDS + LAST_RESCUE_SECONDS)
         for process in self._processes():
-            # Also by flags, because a job may have blocked the signal, and no worker may take another job after it.
+            # Set flags too, because a job may have blocked the signal, and its worker must not fetch another job.
             process.set_flag(ControlFlag.RESTART, wanted=reason is StopReason.RESTART)
             process.set_flag(ControlFlag.TIME_IS_UP, wanted=reason is StopReason.MAX_TIME)
             process.set_flag(ControlFlag.STOP)
@@ -62,7 +62,7 @@ class Shutdown:
             log.write(logger, logging.INFO, stop_message(running, grace=grace, why=why, again=by_signal))
 
     def advance(self, *, is_urgent: bool) -> None:
-        """Interrupt the jobs if `is_urgent` or the grace time is over, and later kill the workers that are left."""
+        """Interrupt the jobs if `is_urgent` or the grace period has expired, and later kill any remaining workers."""
         now = clock.monotonic()
         is_grace_over = now >= self._interrupt_at
         if not self.is_immediate and (is_urgent or is_grace_over):
@@ -75,7 +75,7 @@ class Shutdown:
                 process.kill(KillReason.STOP)
 
     def note_exit(self, process: WorkerProcess) -> None:
-        """Note how a worker has ended: that may end the command, and decide its exit code."""
+        """Handle a worker's exit, which may start the shutdown and determine the exit code."""
         if process.stop_reason is StopReason.STORE_AWAY:
             self.exit_code = StopReason.STORE_AWAY.exit_code
             if self.reason is None:

@@ -1,4 +1,4 @@
-"""Starts worker processes, and decides when a new one follows a process that has ended."""
+"""Starts worker processes, and decides when to replace one that has exited."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from .worker_process import WorkerProcess
 
 logger = logging.getLogger(__name__)
 
-# The delay before a restart, in seconds: doubled with each one in a row.
+# The restart delay in seconds, which doubles with each consecutive restart.
 _FIRST_DELAY, _LONGEST_DELAY = 0.5, 30.0
 
-# From here on the delay is the longest.
+# By this count, the delay has reached its maximum.
 _MOST_DELAYED_RESTARTS = 10
 
-# A process that dies sooner than this after its start, without a job to blame, may well die again.
+# A process that dies within this many seconds of starting, with no job to blame, is likely to die again.
 _SHORT_LIFE = 2.0
 
-# The command gives up after so many failed starts in a row.
+# The command gives up after this many consecutive failed starts.
 _MAX_FAILED_STARTS = 5
 
 
@@ -39,16 +39,16 @@ class Restart(Enum):
 
     AT_ONCE = auto()
     LATER = auto()
-    """After a delay, which grows each time."""
+    """After a delay, with exponential backoff."""
     NEVER = auto()
 
 
 @dataclass(slots=True)
 class ProcessSlot:
-    """The place of one worker process and of those that replace it.
+    """The slot occupied by one worker process and its successive replacements.
 
-    `not_before`: when the next process may start, on the monotonic clock. `is_closed`: no process is to follow.
-    `is_resting`: none is needed for now. `draining`: replaced processes that still finish their jobs.
+    `not_before`: when the next process may start, on the monotonic clock. `is_closed`: no further process will start.
+    `is_resting`: none is needed for now. `draining`: replaced processes that are still finishing their jobs.
     """
 
     number: int
@@ -86,11 +86,11 @@ class ProcessSlot:
 
 
 def next_restart(*, stop_reason: StopReason | None, was_ready: bool, lived: float, had_work: bool) -> Restart:
-    """Decide what follows a process that lived for so many seconds. `stop_reason` is None if the worker wrote none."""
+    """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if it recorded none."""
     if stop_reason is None:
         is_worth_it = was_ready and (had_work or lived >= _SHORT_LIFE)
         return Restart.AT_ONCE if is_worth_it else Restart.LATER
-    # The supervisor is alive. A worker that believes it gone has lost the pipe, which a job has closed.
+    # The supervisor is alive, so a worker only considers itself orphaned if a job has closed its pipe.
     has_lost_pipe = stop_reason is StopReason.ORPHANED
     if has_lost_pipe or stop_reason.needs_new_process or stop_reason in (StopReason.SIGNAL, StopReason.INTERRUPTED):
         return Restart.AT_ONCE
@@ -98,7 +98,7 @@ def next_restart(*, stop_reason: StopReason | None, was_ready: bool, lived: floa
 
 
 class WorkerStarter:
-    """Starts the processes of the slots, and ends the command if its workers cannot start."""
+    """Starts a process in each slot, and stops the command if workers cannot start."""
 
     def __init__(
         self,
@@ -119,23 +119,23 @@ class WorkerStarter:
         self._hook_queue = hook_queue
         self._shutdown = shutdown
         self._files = ImportedFiles(with_neighbours=True) if settings.reload else None
-        # More processes than cores would only slow down each other's start.
+        # Starting more processes at a time than there are cores would only slow them all down.
         self._max_starting = usable_cores()
         self._failed_starts = 0
         self._last_failed_start = float("-inf")
-        # Per slot: how often creating a process has raised since a process was last created.
+        # Per slot: the number of spawn errors since a process was last created.
         self._spawn_errors: Counter[int] = Counter()
 
     def start_if_due(self, slot: ProcessSlot) -> None:
-        """Start a process in this empty slot, if one is needed and it is time for that."""
+        """Start a process in this empty slot, if one is needed and its restart delay has passed."""
         needs_no_worker = self._shutdown.reason is not None or slot.is_closed or slot.is_resting
-        # Then a process still starts to call the `failed()` hooks that wait.
+        # Even if no worker is needed, one is started to call pending `failed()` hooks.
         if needs_no_worker and (not self._hook_queue or self._shutdown.is_immediate):
             return
         processes = [other.process for other in self._slots if other.process is not None]
         if slot.is_resting and processes:
             return
-        # The first process starts alone, so that an error at the start is logged once.
+        # The first process starts alone, so that a startup error is logged once.
         if clock.monotonic() < slot.not_before or (slot.number > 1 and not self.has_been_ready):
             return
         is_forked = self._fork_server is not None and self._fork_server.is_ready
@@ -147,20 +147,20 @@ class WorkerStarter:
             slot.process.set_flag(ControlFlag.STOP)
 
     def note_ready(self) -> None:
-        """Note that a worker is ready, or that none is needed for now."""
+        """Record that a worker is ready, or that none is needed for now."""
         self.has_been_ready, self._failed_starts = True, 0
 
     def retry_after_change(self) -> None:
-        """Start workers at once if an imported file has changed: its error may have kept them from starting."""
+        """Start workers immediately if an imported file has changed, since that may have fixed a startup error."""
         waiting = [slot for slot in self._slots if slot.process is None and slot.not_before > clock.monotonic()]
         if self._files is not None and waiting and self._files.find_change() is not None:
             for slot in waiting:
                 slot.schedule(Restart.AT_ONCE, clock.monotonic())
 
     def count_failed_start(self, process: WorkerProcess, *, has_exited: bool) -> None:
-        """Stop the command if starting again is no use: the first worker exited by itself, or too many starts failed.
+        """Stop the command if retrying is pointless: the first worker exited by itself, or too many starts failed.
 
-        A process that was killed by a signal (not `has_exited`) may start well the next time.
+        A process that was killed by a signal (not `has_exited`) may start successfully next time.
         """
         # Processes that started at the same time and died together count once.
         if process.started_at < self._last_failed_start:
@@ -184,7 +184,9 @@ class WorkerStarter:
 
     def _handle_spawn_error(self, slot: ProcessSlot, error: Exception) -> None:
         """Log the first error of a series. Stop the command if no worker is left and retrying does not help."""
-        is_system_error = isinstance(error, OSError | MemoryError)  # out of memory, processes or files, which may pass
+        is_system_error = isinstance(
+            error, OSError | MemoryError
+        )  # out of memory, processes or files; may be temporary
         if not self._spawn_errors:
             traceback = None if is_system_error else error
             log.write(logger, logging.WARNING, "Could not start a worker process: %s", error, error=traceback)
@@ -209,5 +211,5 @@ class WorkerStarter:
             self._handle_spawn_error(slot, error)
         else:
             self._spawn_errors.clear()
-            # Before the process reads its pipe for the first time, so that it does not stop for lack of work.
+            # Before the process first reads its pipe, so that it does not exit for lack of work.
             self._hook_queue.send_to(slot.process)

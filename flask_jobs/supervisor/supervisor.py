@@ -39,38 +39,37 @@ from .worker_process import ProcessExit, WorkerProcess, running_jobs
 logger = logging.getLogger(__name__)
 
 
-# Stops for which a job may take as long as it needs, and None for no stop.
+# Stop reasons that wait indefinitely for running jobs. None means that no shutdown has begun.
 _WITHOUT_GRACE = (None, StopReason.RESTART, StopReason.MAX_TIME, StopReason.LEAVE)
 
-# Reasons for an end that says nothing about the worker; None if the supervisor has not killed it.
+# Kill reasons that do not indicate an unhealthy worker. None means that the supervisor did not kill it.
 _WANTED_ENDS = (None, KillReason.STOP, KillReason.STOPPED_JOB)
 
-# Not MEMORY: a second process would need even more of it.
+# Not MEMORY: a second process would use even more.
 _REPLACED_WHILE_DRAINING = (StopReason.TIMED_OUT, StopReason.RECYCLED, StopReason.CODE_CHANGED, StopReason.SIGNAL)
 
 # Exit codes of a process that was asked to stop before it had installed its signal handlers.
 _STOPPED_BY_SIGNAL = tuple(-number for number in STOP_SIGNALS)
 
-# Seconds between two checks of all processes.
+# Seconds between checks of all processes.
 _CHECK_EVERY = 0.1
 
-# Seconds between two questions whether to stop, which may have to be asked of the store.
+# Seconds between polls for stop requests, which may query the store.
 ASK_EVERY = 2.0
 
 # How long the supervisor waits, in seconds, for rescued jobs and `failed()` hooks when no worker is left.
 RESCUE_SECONDS = 30.0
 
-# How long the rescuer gets at the end if the store was waited for already: one more try, as the store may be back.
+# Seconds for the rescuer's final try if the store was already waited for, in case it has recovered.
 _LAST_TRY_SECONDS = 1.0
 
 
 class Supervisor:
-    """Runs worker processes, and no job itself.
+    """Manages worker processes, and runs no jobs itself.
 
-    `command` starts a worker process, unless there is a `fork_server`. `stop_reason` is called every two
-    seconds in a thread; it may ask the store. `probes` are told in each round how the workers are. `record` takes the
-    messages that say how attempts have ended (see `AttemptLog`). `cancel_statements` takes the database backends that
-    a dead worker was using.
+    `command` starts a worker process, unless there is a `fork_server`. `stop_reason` is polled every two seconds in a
+    thread, and may query the store. `probes` are updated with the workers' state in each iteration. `record` receives
+    the workers' `AttemptLog` messages. `cancel_statements` receives the database backends that a dead worker was using.
     """
 
     def __init__(
@@ -99,12 +98,12 @@ class Supervisor:
         )
         self._ask_to_stop = stop_reason
         self._requested_stop: StopReason | None = None
-        # In a thread of its own, because the store may answer slowly.
+        # In a separate thread, because the store may be slow.
         self._asking = PeriodicThread(
             self._ask, every=ASK_EVERY, name="restart-watcher", problem="Could not check for a restart request"
         )
         self._hook_queue = HookQueue()
-        # Receivers of signals are the application's code, which may take long and may start programs.
+        # Signal receivers are application code, which may be slow and may start subprocesses.
         self._reports = CallThread("reports")
         self._connection_events = events.of_connection
         self._record = record
@@ -145,7 +144,7 @@ class Supervisor:
         self._is_paused_by_signal = False
         self._orders = RemoteControl(driver)
         self._started_at = clock.monotonic()
-        # When and why workers have died unexpectedly, the latest ones.
+        # The time and cause of the most recent unexpected worker deaths.
         self._deaths: deque[tuple[float, str]] = deque(maxlen=10)
         self._without_workers_since = float("inf")
 
@@ -227,7 +226,7 @@ class Supervisor:
         if slot.process is not None:
             slot.process.scoreboard.hold_back(len(slot.draining_threads()))
             self._replace_if_draining(slot, slot.process)
-        # In the same round: the job of a dead worker may wait for this new process.
+        # In the same iteration: a dead worker's job may be waiting for the new process.
         if slot.process is None:
             self._starter.start_if_due(slot)
 
@@ -245,13 +244,13 @@ class Supervisor:
             self._fork_server.discard()
 
     def _check_process(self, slot: ProcessSlot, process: WorkerProcess) -> None:
-        """Handle the exit of the process if it has ended, or kill the process if one of its threads is unhealthy."""
+        """Handle the process's exit, or kill it if one of its threads is unhealthy."""
         exited = process.poll()
         for message in process.read_messages():
             self._record(message)
             if self._pool is not None:
                 self._pool.note_attempts(message)
-        # Also if the process became ready and died since the last check.
+        # Even if the process became ready and died since the last check.
         if process.has_been_ready:
             self._note_ready()
         if exited is not None:
@@ -267,7 +266,7 @@ class Supervisor:
             process.kill(KillReason.STOPPED_JOB)
 
     def _handle_exit(self, slot: ProcessSlot, process: WorkerProcess, exited: ProcessExit) -> None:
-        """Have the jobs of the dead process rescued, log why it died, and decide when the next process starts."""
+        """Rescue the dead process's jobs, log why it died, and schedule its replacement."""
         if was_replaced := process in slot.draining:
             slot.draining.remove(process)
         else:
@@ -278,7 +277,7 @@ class Supervisor:
             self._cancellations.call(partial(self._cancel_statements, backends))
         self._hook_queue.add(*process.pending_hooks)
         has_died = process.stop_reason is None and process.kill_reason is None
-        # A stop may reach a process that has no signal handlers yet, or none any more.
+        # A stop signal may arrive before the process installs its handlers, or after it removes them.
         is_stopped = exited.code in _STOPPED_BY_SIGNAL and (not process.has_been_ready or dead_worker.held_nothing)
         if (has_died and not is_stopped) or process.kill_reason not in _WANTED_ENDS:
             self._deaths.append((dead_worker.died_at, dead_worker.cause))
@@ -298,7 +297,7 @@ class Supervisor:
             lived=dead_worker.died_at - process.started_at,
             had_work=not dead_worker.held_nothing or process.kill_reason is not None,
         )
-        # The process has left `failed()` hooks uncalled, and the next one might do so, too.
+        # The process exited with `failed()` hooks pending, and its replacement might do the same.
         if restart is Restart.AT_ONCE and process.pending_hooks:
             restart = Restart.LATER
         slot.schedule(restart, dead_worker.died_at)
@@ -344,9 +343,9 @@ class Supervisor:
         self._starter.note_ready()
 
     def _stop_if_asked(self) -> None:
-        """Stop the workers if a signal, the store or a time limit asks for that, and continue a stop that has begun."""
+        """Begin a shutdown on a signal, a stored request or a time limit, and advance one that is in progress."""
         now, max_time = clock.monotonic(), self._settings.worker.max_time
-        # A signal also limits the stops that wait for running jobs without a limit.
+        # A signal also puts a deadline on a shutdown that was waiting indefinitely for running jobs.
         if self._signals.stops and self._shutdown.reason in _WITHOUT_GRACE:
             self._report_stop_signal()
             self._shutdown.begin(StopReason.SIGNAL, grace=self._settings.grace)
@@ -360,14 +359,14 @@ class Supervisor:
         self._shutdown.advance(is_urgent=self._signals.stops > 1)
 
     def _pause_if_asked(self) -> None:
-        """Let workers pause or continue, as signals and operators ask for."""
+        """Pause or resume workers as requested by signals and operators."""
         if self._signals.is_paused != self._is_paused_by_signal:
             self._is_paused_by_signal = self._signals.is_paused
             self._orders.pause(self._is_paused_by_signal)
             log.write(logger, logging.INFO, pause_message(self._is_paused_by_signal))
             self._report_pause(PAUSE_SIGNAL)
         for by in self._orders.follow(self._processes()):
-            # So that the next signal changes something.
+            # Keep the signal state in sync, so that the next signal takes effect.
             self._signals.is_paused = self._is_paused_by_signal = self._orders.is_paused
             self._report_pause(f"{by} paused them")
         for process in self._processes():
@@ -386,23 +385,23 @@ class Supervisor:
             self._reports.call(lambda: self._connection_events.workers_resumed(queues))
 
     def _is_finished(self) -> bool:
-        """Whether no worker runs or is to start, and the dead ones are rescued or were waited for long enough."""
+        """Whether no worker is running or due to start, and the rescue of dead ones has finished or timed out."""
         if self._processes() or not (self._shutdown.reason is not None or self._needs_no_more_workers):
             return False
         self._without_workers_since = min(self._without_workers_since, clock.monotonic())
         has_waited = clock.monotonic() - self._without_workers_since > RESCUE_SECONDS
-        # The workers have waited for the store already, for as long as --give-up-after says.
+        # The workers have already waited --give-up-after seconds for the store.
         has_waited = has_waited or self._shutdown.reason is StopReason.STORE_AWAY
         return self._shutdown.is_immediate or has_waited or not (self._hook_queue or self._rescuer.dead_workers)
 
     @property
     def _needs_no_more_workers(self) -> bool:
-        """Whether no worker is to follow those that have ended."""
+        """Whether none of the exited workers will be replaced."""
         is_any_closed = any(slot.is_closed for slot in self._slots)
         return is_any_closed and all(slot.is_closed or slot.is_resting for slot in self._slots)
 
     def _finish_rescue(self) -> None:
-        # Only after an immediate stop has the supervisor not yet waited for the store.
+        # The supervisor has already waited for the store, unless the stop was immediate.
         must_wait = self._shutdown.is_immediate and self._shutdown.reason is not StopReason.STORE_AWAY
         sleep(LAST_RESCUE_SECONDS if must_wait else _LAST_TRY_SECONDS, until=lambda: not self._rescuer.dead_workers)
         if self._rescuer.dead_workers:
@@ -419,7 +418,7 @@ class Supervisor:
             _warn("failed() was not called for %d failed job(s): no workers remained.", len(self._hook_queue))
 
     def _lease_holders(self) -> list[LeaseHolder]:
-        """Return the workers, living and dead, whose leases are renewed. A suspended process must not keep its jobs."""
+        """Return the live and dead workers whose leases are renewed. A suspended process must not keep its jobs."""
         return [*(process for process in self._processes() if not process.is_suspended), *self._rescuer.dead_workers]
 
 

@@ -1,4 +1,4 @@
-"""The supervisor and its system: signals, systemd, the limits of the kernel, and processes without a parent."""
+"""The supervisor's interface to the operating system: signals, systemd, kernel limits and orphaned processes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from ..worker.subprocesses import THIS_THREAD_ONLY, list_processes
 
 
 class SupervisorSignals:
-    """Counts requests to stop, and notes whether the workers are to pause (SIGUSR2) or to continue (SIGCONT)."""
+    """Counts stop signals, and tracks whether the workers should pause (SIGUSR2) or resume (SIGCONT)."""
 
     def __init__(self) -> None:
         self.stops = 0
         self.first_stop = 0
-        """The number of the first stop signal; 0 before it."""
+        """The number of the first stop signal, or 0 if none has arrived."""
         self.is_paused = False
         self._previous: dict[int, Any] = {}
         self._reading, self._writing = -1, -1
@@ -48,7 +48,7 @@ class SupervisorSignals:
         os.close(self._writing)
 
     def wait(self, seconds: float) -> None:
-        """Wait for a signal, for at most so many seconds. The end of a child process is one (SIGCHLD)."""
+        """Wait up to `seconds` for a signal, including the SIGCHLD of an exiting child."""
         if select.select([self._reading], [], [], seconds)[0]:
             os.read(self._reading, 4_096)
 
@@ -64,16 +64,16 @@ class SupervisorSignals:
 
 
 SYSTEMD_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
-"""systemd watches the supervisor; no worker may send notifications in its place."""
+"""systemd watches the supervisor, so workers must not send it notifications."""
 
-# While the service starts, its notifier asks systemd every 10 s for 60 s more.
+# During startup, ask systemd every 10 s to extend the timeout by 60 s.
 _START_EXTENSION, _EXTEND_EVERY = 60.0, 10.0
 
 
 class SystemdNotifier:
-    """Tells systemd how the service is doing. Does nothing if systemd has not started this process.
+    """Reports the service's state to systemd. Does nothing unless systemd started this process.
 
-    `watchdog`: systemd restarts a service that has sent no heartbeat for so many seconds.
+    `watchdog`: seconds without a heartbeat after which systemd restarts the service.
     """
 
     def __init__(self, address: str | None = None, *, watchdog: float | None = None) -> None:
@@ -85,23 +85,23 @@ class SystemdNotifier:
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str] = os.environ) -> SystemdNotifier:
-        """Return the notifier for the systemd that has started this process, as its variables say."""
+        """Return a notifier configured from systemd's environment variables."""
         span = environment.get("WATCHDOG_USEC", "")
         is_for_us = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         watchdog = int(span) / 1_000_000 if span.isdigit() and is_for_us else None
         return cls(environment.get("NOTIFY_SOCKET"), watchdog=watchdog)
 
     def notify_ready(self) -> None:
-        """Say that the service has started."""
+        """Report that the service has started."""
         self._send(b"READY=1")
 
     def notify_stopping(self, *, within: float) -> None:
-        """Say that the service is stopping, and will have ended within so many seconds."""
+        """Report that the service is stopping, and will exit in at most `within` seconds."""
         self._send(b"STOPPING=1")
         self._extend_time_limit(within)
 
     def send_heartbeat(self, *, is_starting: bool = False) -> None:
-        """Say that the service is alive, if that is due. While it starts, also ask for more time to start."""
+        """Send a watchdog heartbeat if one is due. During startup, also extend the start timeout."""
         if is_starting and clock.monotonic() >= self._last_extension + _EXTEND_EVERY:
             self._last_extension = clock.monotonic()
             self._extend_time_limit(_START_EXTENSION)
@@ -115,17 +115,14 @@ class SystemdNotifier:
     def _send(self, message: bytes) -> None:
         if not self._address:
             return
-        # A name in the abstract namespace is written with an @.
+        # A leading @ denotes the abstract namespace.
         address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.sendto(message, address)
 
 
 class OomKillCounter:
-    """Counts how often the kernel has killed a process of this control group because memory ran out.
-
-    Always 0 without a control group of version 2.
-    """
+    """Counts the kernel's out-of-memory kills in this control group. Always 0 without cgroup v2."""
 
     def __init__(self) -> None:
         self._count = self._read()
@@ -141,19 +138,19 @@ class OomKillCounter:
 
 
 def usable_cores() -> int:
-    """Return how many processor cores this process may use at a time."""
+    """Return the number of CPU cores available to this process."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     quota, _, period = read_control_group("cpu.max").partition(" ")
     return min(cores, math.ceil(int(quota) / int(period))) if quota.isdigit() else cores
 
 
 class AdoptedProcesses:
-    """Reaps processes whose parent has ended, if this process has adopted them.
+    """Reaps orphaned processes that were reparented to this one.
 
-    That is the first process of a container, and a supervisor with a fork server.
+    This applies to PID 1 in a container, and to a supervisor with a fork server.
 
-    Only the main thread adopts processes. A process that this program has started itself, in any thread, is left alone:
-    the code that started it waits for its exit code. `adopted` are the processes that were adopted before.
+    Only the main thread adopts processes. A process that this program started itself, in any thread, is left alone: the
+    code that started it waits for its exit code. `adopted` are the processes that were already adopted.
     """
 
     def __init__(self, *, has_fork_server: bool = False, adopted: Collection[int] = ()) -> None:
@@ -161,7 +158,7 @@ class AdoptedProcesses:
         self._own = _child_pids().difference(adopted) if self._adopts else set()
 
     def reap(self, workers: Collection[int]) -> None:
-        """Remove ended processes from the kernel's process table. Called in the main thread."""
+        """Reap adopted processes that have exited. Call this in the main thread."""
         if not self._adopts or not _has_ended(os.P_ALL, 0, os.WNOWAIT):
             return
         children = _child_pids()

@@ -22,7 +22,7 @@ class KillReason(Enum):
     STOPPED_JOB = "a job did not end when an operator stopped it"
 
 
-# What code around a job gets beyond a time limit, in seconds: if the code has a limit itself, that one comes first.
+# Extra seconds for code that runs around a job, so that any time limit of the code's own expires first.
 _EXTRA_SECONDS = 5.0
 
 
@@ -30,9 +30,9 @@ _EXTRA_SECONDS = 5.0
 class HealthRules:
     """Time limits for worker processes, all in seconds.
 
-    `retry_after`: how long a lease lasts. `timeout`: the time limit of jobs that set none; `timeouts` has those of the
-    others, by job name; 0 is no limit. `overtime`: what a job gets beyond its time limit before its process is killed.
-    `start_timeout`: how long a process may take to be ready.
+    `retry_after`: the lease duration. `timeout`: the default job time limit; `timeouts` overrides it by job name; 0
+    means no limit. `overtime`: how long a job may exceed its limit before its process is killed. `start_timeout`: how
+    long a process may take to become ready.
     """
 
     retry_after: float
@@ -43,22 +43,22 @@ class HealthRules:
 
     @property
     def margin(self) -> float:
-        """How long before the end of a lease its worker is killed, so that no second attempt overlaps the first."""
+        """How long before a lease expires its worker is killed, so that no second attempt overlaps the first."""
         return safety_margin(self.retry_after)
 
     def limit_around(self, job: HeldEntry | None) -> float:
-        """Return how long code around the job may take, such as loading it: longer than any time limit of a job."""
+        """Return the time limit for code around the job, such as loading it. It exceeds the job's own limit."""
         limits = [self.timeout, self.timeout if job is None else self.timeouts.get(job.name, self.timeout)]
         return max(limits) + _EXTRA_SECONDS if all(limits) else math.inf
 
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What the supervisor knows of one worker thread at the instant `now` of the monotonic clock.
+    """What the supervisor knows about one worker thread at monotonic time `now`.
 
-    `lease_began`: when the leases of its jobs were last given or renewed. `unchanged_for`: for how many seconds the
-    scoreboard has shown the same. `has_lost_lease`: the store has said that the worker no longer holds the current job.
-    `is_suspended`: the process was stopped by SIGSTOP.
+    `lease_began`: when its leases were last granted or renewed. `unchanged_for`: seconds since its scoreboard entry
+    changed. `has_lost_lease`: the store reported that the worker no longer holds the current job. `is_suspended`: the
+    process was stopped by SIGSTOP.
     """
 
     view: ThreadView
@@ -70,9 +70,9 @@ class Observation:
 
 
 def reason_to_kill(seen: Observation, rules: HealthRules) -> KillReason | None:
-    """Return why the process must be killed for what this thread does, or None if the process may continue."""
+    """Return why this thread's state requires killing the process, or None if the process may continue."""
     view, now = seen.view, seen.now
-    # A worker that is not suspended settles its finished jobs itself, and knows when a settlement comes too late.
+    # Unless it is suspended, a worker settles its finished jobs itself, and detects when a settlement is too late.
     needs_lease = bool(view.unsettled) if seen.is_suspended else view.is_busy and view.current_job is not None
     if needs_lease and (seen.has_lost_lease or now >= seen.lease_began + rules.retry_after - rules.margin):
         return KillReason.LEASE
@@ -84,7 +84,7 @@ def reason_to_kill(seen: Observation, rules: HealthRules) -> KillReason | None:
 
 
 def has_timed_out(view: ThreadView, rules: HealthRules, *, now: float) -> bool:
-    """Whether the job of this thread is past its time limit and has not ended."""
+    """Whether this thread's job is still running past its time limit."""
     job = view.running_job
     return job is not None and job.stage in (JobStage.ENTERED, JobStage.STARTED) and _is_past_limit(view, rules, now)
 

@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 
 class StartedProcess(Protocol):
-    """A child process. `poll` removes it from the process table once it has ended."""
+    """A child process. `poll` reaps it once it has exited."""
 
     @property
     def pid(self) -> int:
@@ -46,7 +46,7 @@ class StartedProcess(Protocol):
 class WorkerProcess:
     """A worker process with its scoreboard, and the pipe through which it receives requests to call `failed()`.
 
-    The process leads a process group. When it has ended, everything left in the group is killed.
+    The process leads a process group. When it exits, everything left in the group is killed.
     """
 
     def __init__(self, slot: int, process: StartedProcess, scoreboard: Scoreboard, pipe: int) -> None:
@@ -66,7 +66,7 @@ class WorkerProcess:
         self._hook_calls = 0
         self._announced_stops: set[str] = set()
         self.stopped: dict[str, str] = {}
-        """By receipt, the jobs that the worker was asked to stop, and who has asked for that."""
+        """Maps the receipts of jobs that the worker was asked to stop to the operators who asked."""
 
     @classmethod
     def start(
@@ -78,13 +78,13 @@ class WorkerProcess:
         fork_server: ForkServer | None = None,
         held_back: int = 0,
     ) -> WorkerProcess:
-        """Fork a worker process from the fork server if it is ready, or start the command as one."""
+        """Fork a worker process from the fork server if that is ready, and otherwise run `command`."""
         scoreboard, memory = Scoreboard.create(threads)
         scoreboard.hold_back(held_back)
         reading, writing = os.pipe()
         handle = SupervisorHandle(slot, memory, reading, threads)
         try:
-            # A worker may stop reading, for a job can close the pipe: a full pipe must not block the supervisor.
+            # A worker may stop reading, since a job can close the pipe. A full pipe must not block the supervisor.
             os.set_blocking(writing, False)
             forked = fork_server.fork(handle) if fork_server is not None and fork_server.is_ready else None
             process = forked or _start_command(command, handle, fork_server)
@@ -104,22 +104,22 @@ class WorkerProcess:
 
     @property
     def has_been_ready(self) -> bool:
-        """Whether the worker has ever looked for jobs."""
+        """Whether the worker has finished starting up."""
         return self.scoreboard.status is not ProcessStatus.STARTING
 
     @property
     def is_ready(self) -> bool:
-        """Whether the worker looks for jobs, and is not stopping."""
+        """Whether the worker is polling for jobs, and not stopping."""
         return self.scoreboard.status is ProcessStatus.READY
 
     @property
     def is_free(self) -> bool:
-        """Whether the worker would call a `failed()` hook at once: its first thread, which does that, is idle."""
+        """Whether the worker could call a `failed()` hook immediately: its first thread, which runs hooks, is idle."""
         return self.is_ready and not self.is_suspended and not self.scoreboard.view(0).is_busy
 
     @property
     def stop_reason(self) -> StopReason | None:
-        """Why the worker has stopped, as it wrote itself; None if it wrote nothing, or was killed by the supervisor."""
+        """The stop reason that the worker recorded; None if it recorded none, or the supervisor killed it."""
         if self.kill_reason is not None or self.scoreboard.status is not ProcessStatus.LEAVING:
             return None
         return list(StopReason)[self.scoreboard.stop_reason]
@@ -131,12 +131,12 @@ class WorkerProcess:
         return None if position is None else dict(enumerate(StopReason)).get(position)
 
     def poll(self) -> ProcessExit | None:
-        """Return how the process ended, or None while it runs."""
+        """Return how the process exited, or None while it is running."""
         if hasattr(os, "waitid"):
             self._update_suspended()
             code = None
             with contextlib.suppress(ChildProcessError):
-                # The process stays in the process table, so that the number of its group is not free for another one.
+                # Leave the process unreaped for now, so that its process group id cannot be reused.
                 end = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
                 if end is None:
                     return None
@@ -154,16 +154,16 @@ class WorkerProcess:
         """Ask the process to stop."""
         with contextlib.suppress(ProcessLookupError):
             os.kill(self.pid, signal.SIGTERM)
-            # A suspended process does not handle SIGTERM before it continues.
+            # A suspended process does not handle SIGTERM until it is resumed.
             os.kill(self.pid, signal.SIGCONT)
 
     def kill(self, reason: KillReason) -> None:
-        """Kill the process and its group at once; the process also if a job has moved it to another group."""
+        """Kill the process and its group immediately, even if a job has moved the process to another group."""
         if self.kill_reason is None:
             message = "Worker %d (pid %d) is being killed: %s%s."
             log.write(logger, logging.WARNING, message, self.slot, self.pid, reason.value, self.running_jobs_text)
             self.kill_reason = reason
-        # The running jobs may have started subprocesses in sessions of their own.
+        # The running jobs may have started subprocesses in separate sessions.
         starts = [view.running.began for view in self.views() if view.is_busy and view.running is not None]
         trees = find_process_trees(self.pid, since=min(starts)) if starts else {}
         self._kill_group()
@@ -172,12 +172,12 @@ class WorkerProcess:
         kill_processes(process for tree in trees.values() for process in tree)
 
     def close(self) -> None:
-        """Close the pipe of an ended process. The rescuer may still read the scoreboard."""
+        """Close the pipe of an exited process. The rescuer may still read the scoreboard."""
         with contextlib.suppress(OSError):
             os.close(self._pipe)
 
     def set_flag(self, flag: ControlFlag, *, wanted: bool = True) -> None:
-        """Set a flag on the scoreboard for the worker to read, or clear the flag."""
+        """Set or clear a control flag on the worker's scoreboard."""
         self.scoreboard.set_flag(flag, wanted=wanted)
 
     def views(self) -> list[ThreadView]:
@@ -185,7 +185,7 @@ class WorkerProcess:
         return self.scoreboard.views()
 
     def read_messages(self) -> list[bytes]:
-        """Take the messages in which the worker says how attempts have ended. They outlive the process."""
+        """Consume the worker's `AttemptLog` messages. They outlive the process."""
         ring = self.scoreboard.messages
         if ring is None:
             return []
@@ -200,7 +200,7 @@ class WorkerProcess:
 
     @property
     def running_jobs_text(self) -> str:
-        """The running jobs as the end of a log line; empty if there are none."""
+        """The running jobs as a suffix for a log line; empty if there are none."""
         jobs = self.running_jobs
         return f"; it was running {names_of(jobs)}" if jobs else ""
 
@@ -216,7 +216,7 @@ class WorkerProcess:
         )
 
     def request_hook(self, job_id: str) -> bool:
-        """Ask the worker to call the `failed()` of this job. False: the pipe is full, or the worker is gone."""
+        """Ask the worker to call this job's `failed()`. Return False if the pipe is full or the worker has exited."""
         try:
             os.write(self._pipe, job_id.encode() + b"\n")
         except OSError:
@@ -225,13 +225,13 @@ class WorkerProcess:
         return True
 
     def stop_job(self, job: HeldEntry, by: str) -> None:
-        """Ask the worker to interrupt this job. If the pipe is full or closed, the job ends with its process."""
+        """Ask the worker to interrupt this job. If the pipe is full or closed, only killing the process stops it."""
         self.stopped[job.receipt] = by
         with contextlib.suppress(OSError):
             os.write(self._pipe, stop_request(job.receipt, by))
 
     def announce_stops(self, job_ids: Iterable[str]) -> None:
-        """Have the worker check for a stop request before it starts these jobs. A full pipe delays the rest."""
+        """Tell the worker to check for a stop request before starting these jobs. A full pipe delays the rest."""
         with contextlib.suppress(OSError):
             for job_id in set(job_ids) - self._announced_stops:
                 os.write(self._pipe, stop_request(job_id, ""))
@@ -246,7 +246,7 @@ class WorkerProcess:
         return self._requested_hooks
 
     def note_renewal(self, view: ThreadView, sent: float, lost: Iterable[HeldEntry]) -> None:
-        """Note that the store has renewed the leases of this thread, except for the `lost` ones."""
+        """Record that the store has renewed this thread's leases, except for the `lost` ones."""
         self._lost_leases.update((job.id, job.receipt) for job in lost)
         self._renewals[view.number] = view.serial, sent
         self.scoreboard.note_renewal(view, sent)
@@ -258,11 +258,11 @@ class WorkerProcess:
         return max(view.fetched_at, view.renewed_at, sent if serial == view.serial else 0.0)
 
     def has_lost_lease(self, job: HeldEntry) -> bool:
-        """Whether the store has said that this worker no longer holds the job."""
+        """Whether the store has reported that this worker no longer holds the job."""
         return (job.id, job.receipt) in self._lost_leases
 
     def unchanged_for(self, view: ThreadView) -> float:
-        """Return for how many seconds this thread has shown the same."""
+        """Return the seconds since this thread's scoreboard entry last changed."""
         now = clock.monotonic()
         before, since = self._last_views.get(view.number, (None, now))
         if before != view:
@@ -271,7 +271,7 @@ class WorkerProcess:
         return now - since
 
     def _update_suspended(self) -> None:
-        with contextlib.suppress(ChildProcessError):  # the process has ended, and `poll` finds out how
+        with contextlib.suppress(ChildProcessError):  # the process has exited, which `poll` handles
             change = os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG)
             if change is not None:
                 self.is_suspended = change.si_code == os.CLD_STOPPED
@@ -282,7 +282,7 @@ class WorkerProcess:
 
 
 def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server: ForkServer | None) -> StartedProcess:
-    """Start the command as a worker process, which leaves a fork server behind if there is none."""
+    """Run the command as a worker process. It also starts a fork server if there is none yet."""
     if (early := take_early_worker()) is not None and (process := early.begin(handle)) is not None:
         return process
     environment = {name: value for name, value in initial_environment().items() if name not in SYSTEMD_VARIABLES}
@@ -320,9 +320,9 @@ def names_of(jobs: Iterable[HeldEntry]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ProcessExit:
-    """How a process ended: its exit code, or the negative number of the signal that ended it.
+    """How a process exited: its exit code, or the negated number of the signal that killed it.
 
-    The code is None if other code in the supervisor's process has taken it, by an `os.wait()` for any child.
+    The code is None if other code in the supervisor's process consumed it with `os.wait()`.
     """
 
     code: int | None

@@ -1,1 +1,1 @@
-"""The worker: fetches jobs, runs them, and reports how they ended."""
+"""The worker: fetches jobs, runs them, and reports their outcomes."""

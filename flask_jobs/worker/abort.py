@@ -1,4 +1,4 @@
-"""Ends the SQL statements and subprocesses of a job that timed out, was stopped or was interrupted."""
+"""Aborts the SQL statements and subprocesses of a job that timed out, was stopped or was interrupted."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ class AbortingTimer:
             raise
 
     def watch_this_thread(self) -> None:
-        """Note that the calling thread runs the jobs."""
+        """Register the calling thread as the one that runs the jobs."""
         self._thread, self._native_id = threading.get_ident(), threading.get_native_id()
         self._statements.track_this_thread(self._connections)
 
     def _on_interrupt(self) -> None:
-        # Now, because `subprocess.run` kills only its direct child on an error, which orphans the rest of the tree.
+        # Collect them now: on an error `subprocess.run` kills only its direct child, orphaning the rest of the tree.
         self._subprocesses = []
         pids = {*find_children_of_thread(self._native_id), *find_pids_on_stack(self._position()[0])}
         self._collect_subprocesses(pids.__contains__)
@@ -81,6 +81,6 @@ class AbortingTimer:
                 self._subprocesses += tree
 
     def _abort(self) -> None:
-        # Statements first: once its subprocess has ended, the job may send new ones.
+        # Statements first: once its subprocess has exited, the job may send new ones.
         self._statements.cancel_held(self._connections)
         kill_processes(self._subprocesses)

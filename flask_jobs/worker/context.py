@@ -1,4 +1,4 @@
-"""What a worker shares with its process: the budget of jobs, requests to pause or to stop, and the scoreboard."""
+"""What a worker shares with its process: the job budget, pause and stop requests, and the scoreboard."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ class JobBudget:
 
     @property
     def is_spent(self) -> bool:
-        """Whether no job is left. A worker may still give some back."""
+        """Whether the budget is exhausted. A worker may still return unused jobs to it."""
         return self._left <= 0
 
     def take(self, wanted: int) -> int:
-        """Take up to `wanted` jobs from the budget, and return how many."""
+        """Take up to `limit` jobs from the budget, and return how many were granted."""
         if self._left == math.inf:
             return wanted
         with self._lock:
@@ -46,7 +46,7 @@ class JobBudget:
             return taken
 
     def give_back(self, unused: int) -> None:
-        """Give back jobs that the worker has not run."""
+        """Return unused jobs to the budget."""
         with self._lock:
             self._left += unused
 
@@ -57,14 +57,14 @@ class JobBudget:
 
 
 class WorkerContext:
-    """What a worker asks of its process: whether to pause or to stop, and what a stop signal means.
+    """Tells a worker whether to pause or stop, and how to handle a stop signal.
 
-    This class is for workers without a supervisor. `stop_reason` and `is_paused` are questions about the process, such
-    as whether it uses too much memory. `on_stop_signal` is called by the signal handler with each stop signal.
+    This class is for workers without a supervisor. `stop_reason` and `is_paused` check the process, for example its
+    memory use. The signal handler calls `on_stop_signal` for each stop signal.
 
-    `scoreboard` is where the worker notes its jobs. `hook_requests` are ids of failed jobs whose `failed()` the worker
-    must call. `stop_requests` has by receipt the jobs to stop, and who has asked for that. `attempt_log` is where the
-    worker tells how attempts have ended, if anything reads that.
+    The worker records its jobs on `scoreboard`, and their outcomes in `attempt_log`, if there is one. `hook_requests`
+    are ids of failed jobs whose `failed()` it must call. `stop_requests` maps the receipts of jobs to stop to the
+    operators who asked.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class WorkerContext:
         return self._is_paused is not None and self._is_paused()
 
     def stop_reason(self) -> StopReason | None:
-        """Why the worker must stop after its current job; None if it may go on."""
+        """Why the worker must stop after its current job; None if it may continue."""
         return None if self._stop_reason is None else self._stop_reason()
 
     def signal_reason(self) -> StopReason:
@@ -97,7 +97,7 @@ class WorkerContext:
         return StopReason.SIGNAL
 
     def must_not_start(self) -> bool:
-        """Whether a pause or a stop is so urgent that no prefetched job may start."""
+        """Whether a pause or stop also prevents prefetched jobs from starting."""
         return False
 
     def must_interrupt(self, is_first_signal: bool) -> bool:

@@ -1,14 +1,14 @@
-"""Fetches jobs: settles what is finished and reserves new jobs, in one round trip to the store.
+"""Fetches jobs: settles finished jobs and reserves new jobs, in one round trip to the store.
 
-The threads of a process share a `Fetcher`. If no fetch is under way, a thread fetches at once. Requests that arrive
-meanwhile are gathered, and the first of them carries all of them out in the next fetch.
+The threads of a process share a `Fetcher`. If no fetch is in flight, a thread fetches immediately. Requests that arrive
+meanwhile are batched, and the first waiting thread sends them all in the next fetch.
 
-All requests of a shared fetch have the same pop token, and each thread notes the token on the scoreboard before the pop
-is sent. So the token alone does not say which thread holds a job, and the jobs of a pop are returned with care:
+All requests in a shared fetch have the same pop token, and each thread writes it to the scoreboard before the pop
+is sent. So the token alone does not identify which thread holds a job, and requeueing a pop's jobs takes care:
 
-- A thread that returns its share keeps the jobs of the other threads (`FetchResult.other_ids`).
-- If the reply is lost, no thread has got a job, and each of them may return all jobs.
-- If the process dies, the supervisor first settles what all its threads had started, and only then returns the rest:
+- A thread that requeues its share leaves the other threads' jobs reserved (`FetchResult.other_ids`).
+- If the reply is lost, no thread has received a job, and any of them may requeue all the jobs.
+- If the process dies, the supervisor first settles what all its threads had started, and only then requeues the rest:
   one thread may have started a job while another has not seen the reply yet.
 """
 
@@ -27,15 +27,15 @@ from ..driver import Driver
 from ..driver.envelope import Exchange, Popped, Reservation, Room, Settled, Settlement
 
 MAX_PREFETCH = 50
-"""How many jobs one pop reserves at most."""
+"""The maximum number of jobs that one pop reserves."""
 
-# While one thread watches the store, the other threads check so often, in seconds, whether they must stop waiting.
+# While one thread watches the store, the others check at this interval, in seconds, whether to stop waiting.
 _CHECK_EVERY = 0.5
 
 
 @dataclass(slots=True)
 class FetchRequest:
-    """A request of one worker: confirm these settlements, and reserve up to `limit` jobs.
+    """One worker's request to confirm these settlements and reserve up to `limit` jobs.
 
     `announce` is called with the pop's token before the pop is sent. `alone` keeps the request out of shared fetches:
     after a failed fetch, this request may be the cause.
@@ -46,7 +46,7 @@ class FetchRequest:
     announce: Callable[[str], None]
     alone: bool = False
     token: str = ""
-    # None tells this worker to carry out the next shared fetch.
+    # None tells this worker to send the next shared fetch.
     reply: SimpleQueue[FetchResult | BaseException | None] = field(default_factory=SimpleQueue)
 
 
@@ -67,7 +67,7 @@ class FetchResult:
 class Fetcher:
     """Fetches jobs for the workers of one process, one fetch at a time, and waits for work.
 
-    `run_times` decides how many jobs one pop may reserve. `shares` are those of `WorkerSettings`.
+    `run_times` decides how many jobs one pop may reserve. See `WorkerSettings` for `shares`.
     """
 
     def __init__(self, driver: Driver, queues: Sequence[str], shares: Sequence[int] = ()) -> None:
@@ -81,7 +81,7 @@ class Fetcher:
         self._watching = threading.Lock()
 
     def fetch(self, request: FetchRequest) -> FetchResult:
-        """Settle and reserve jobs. An error of the driver is raised for each worker of the shared fetch."""
+        """Settle and reserve jobs. A driver error is raised in every worker that shares the fetch."""
         if request.alone:
             shared = _SharedFetch()
             shared.join(request)
@@ -98,8 +98,8 @@ class Fetcher:
     def wait(self, *, timeout: float, stopping: Callable[[], bool]) -> None:
         """Return when there may be work, after `timeout` seconds, or soon after `stopping()`.
 
-        One thread watches the store for all. When it returns, the next thread begins to watch and sees at once whether
-        there is more work. So one new job wakes few threads, and many jobs wake one thread after the other.
+        Only one thread watches the store. When it returns, the next takes over and immediately sees whether there is
+        more work. So a single new job wakes few threads, and a burst wakes them one by one.
         """
         ends = clock.monotonic() + timeout
         while not stopping() and (left := ends - clock.monotonic()) > 0:
@@ -111,7 +111,7 @@ class Fetcher:
                 return
 
     def _fetch_for_all(self) -> FetchResult:
-        """Carry out the next shared fetch, hand each worker its result, and return the first one."""
+        """Send the next shared fetch, pass each worker its result, and return the first one."""
         with self._lock:
             shared, self._next = self._next, _SharedFetch()
         others: Sequence[FetchResult | BaseException] = ()
@@ -146,7 +146,7 @@ class Fetcher:
         return self._split(requests, answer)
 
     def _split(self, requests: Sequence[FetchRequest], answer: Exchange) -> list[FetchResult]:
-        """Divide the store's answer into one result for each request."""
+        """Split the store's reply into one result per request."""
         all_ids = {reservation.envelope.id for reservation in answer.popped.reservations}
         stale = {_key(settlement): settlement for settlement in answer.stale}
         # Followed and reclaimed jobs belong to no request. The first worker reports them.
@@ -186,10 +186,10 @@ class _SharedFetch:
 
 
 class QueueOrder:
-    """The order in which each fetch looks through the queues.
+    """The order in which each fetch polls the queues.
 
-    With shares, another queue than the first one begins from time to time, and the rest keep their order. So a queue
-    gets its share of the fetches while all queues have jobs, and no fetch is lost on an empty queue.
+    With shares, the queues take turns at being first, and the rest keep their order. So each queue gets its share of
+    the fetches while all have jobs, and no fetch is wasted on an empty queue.
     """
 
     def __init__(self, queues: Sequence[str], shares: Sequence[int] = ()) -> None:
@@ -212,19 +212,19 @@ def _key(settlement: Settlement) -> tuple[str, str]:
     return settlement.reservation.envelope.id, settlement.reservation.receipt
 
 
-# The weight of the latest run in the running mean.
+# The weight of the latest run in the moving average.
 _WEIGHT = 0.25
 
-# Sums of means are inexact. A job that fills the limit exactly must count as too much.
+# Sums of means are inexact. A job that exactly fills the limit must count as exceeding it.
 _SLACK = 1e-9
 
 _ALONE = Room(limit=1)
 
 
 class RunTimes:
-    """The mean run time of each job name, and the prefetch limit that follows from it. Threads may share one object.
+    """The mean run time of each job name, and the resulting prefetch limit. Thread-safe.
 
-    `most` is how many jobs one pop may reserve.
+    `max_jobs` is how many jobs one pop may reserve.
     """
 
     def __init__(self, most: int = MAX_PREFETCH) -> None:
@@ -239,7 +239,7 @@ class RunTimes:
         return self._short
 
     def note(self, run_times: Sequence[tuple[str, float]]) -> None:
-        """Add the names and run times, in seconds, of jobs that have ended."""
+        """Record the names and run times, in seconds, of finished jobs."""
         with self._lock:
             for name, seconds in run_times:
                 before = self._all.get(name, seconds)
@@ -251,14 +251,14 @@ class RunTimes:
                     self._short.pop(name, None)
 
     def expected(self, name: str) -> float:
-        """Return the expected run time in seconds. A job of unknown name is taken for a long one."""
+        """Return the expected run time in seconds. An unknown job is assumed to be long."""
         return self._short.get(name, _ALONE.box)
 
     def room(self, wanted: int, *, workers: int = 1) -> Room:
-        """Return the prefetch limit of the next pop: at most `wanted` jobs, and no more than the quickest would allow.
+        """Return the next pop's prefetch limit: at most `max_jobs`, and no more than the fastest job would allow.
 
-        The limit is kept low because a pop briefly locks the jobs that it looks at, and other workers would pass over
-        them to a queue of lower priority. A pop for several workers may reserve one long job for each of them.
+        The limit is kept low because a pop briefly locks the jobs that it examines, and other workers would skip them
+        for a lower-priority queue. A pop for several workers may reserve one long job for each of them.
         """
         with self._lock:
             means = dict(self._short) if workers == 1 else {name: self.expected(name) for name in self._all}

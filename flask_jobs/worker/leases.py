@@ -1,6 +1,6 @@
-"""Renews the leases of running jobs: a worker those of its own jobs, a supervisor those of all its workers.
+"""Renews the leases of running jobs. A worker renews its own, and a supervisor those of all its workers.
 
-The supervisor's renewals also keep the lease of a job that never yields, and those of jobs whose worker has just died.
+The supervisor's renewals also cover jobs that never yield, and jobs whose worker has just died.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from ..scoreboard.layout import HeldEntry, ThreadView
 logger = logging.getLogger(__name__)
 
 
-# A supervised worker renews a lease itself when less than this share of the lease is left. The supervisor renews three
-# times within a lease, so it has missed a renewal by then.
+# A supervised worker renews a lease itself when less than this fraction of it is left. The supervisor renews three
+# times per lease, so by then it has missed a renewal.
 _OVERDUE = 0.45
 
 
 class LeaseRenewer:
-    """Renews the leases of the worker's jobs from a background thread, if `is_wanted` and the driver can renew.
+    """Renews the leases of the worker's jobs from a background thread, if `is_enabled` and the driver can renew.
 
     A job that has lost its lease is logged once and not renewed again.
 
     Under a supervisor (`is_supervised`) this class renews a lease only if the supervisor's renewal is overdue, or after
-    `take_over_leases`. `supervisor_renewed_at` returns when the supervisor renewed last, on the monotonic clock.
-    `on_renewed` is called with the time of each own renewal that the store has confirmed.
+    `take_over_leases`. `supervisor_renewed_at` returns the monotonic time of the supervisor's last renewal.
+    `on_renewed` is called with the time of each of this class's renewals that the store confirms.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class LeaseRenewer:
             self._start(self._driver, at_once=True)
 
     def _start(self, driver: Renewable, *, at_once: bool = False) -> None:
-        # A supervised worker looks twice as often as the supervisor renews, to notice an overdue renewal in time.
+        # A supervised worker checks twice as often as the supervisor renews, to notice an overdue renewal in time.
         lease = self._retry_after / 2 if self._is_supervised else self._retry_after
         self._thread = _renewal_thread(partial(self._renew, driver), lease=lease, at_once=at_once)
         self._thread.start()
@@ -89,7 +89,7 @@ class LeaseRenewer:
         return held
 
     def _renew(self, driver: Renewable) -> None:
-        # The time is taken before the jobs are listed: a job that is added meanwhile does not count as renewed.
+        # Read the time before listing the jobs, so that a job added in between does not count as renewed.
         sent = clock.monotonic()
         held = [held_job for held_job in self._held if held_job.is_held and self._must_renew(held_job)]
         if not held:
@@ -112,7 +112,7 @@ class LeaseRenewer:
 
 
 def _log_lost(reservation: Reservation) -> None:
-    # Only info: the refused settlement will be logged as a warning, and one warning is enough.
+    # Only INFO: the rejected settlement will be logged as a warning, and one warning is enough.
     envelope = reservation.envelope
     log.write(
         logger,
@@ -124,18 +124,18 @@ def _log_lost(reservation: Reservation) -> None:
     )
 
 
-# Renewals within one lease, so that a single failed renewal does no harm.
+# Renewals per lease, so that a single failed renewal does no harm.
 _RENEWALS = 3
 
-# After a failed renewal, the next try comes after this fraction of the normal interval.
+# After a failed renewal, the normal interval is divided by this.
 _RETRY_SHARE = 10
 
-# How long the end of a renewal thread waits for the renewal that is under way, in seconds: the store may never answer.
+# Seconds that stopping the thread waits for a renewal in flight, since the store may never respond.
 _RENEWAL_PATIENCE = 5.0
 
 
 def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = False) -> PeriodicThread:
-    """Return a thread that calls `renew` three times within each `lease` (seconds), and sooner after an error."""
+    """Return a thread that calls `renew` three times every `lease` seconds, and sooner after an error."""
     every = lease / _RENEWALS
     return PeriodicThread(
         renew,
@@ -154,16 +154,16 @@ class LeaseHolder(Protocol):
         """Return what each thread holds."""
 
     def note_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
-        """Note that the store has renewed the leases of this thread, except for the `lost` ones.
+        """Record that the store has renewed this thread's leases, except for the `lost` ones.
 
         `sent`: when the renewal was sent, on the monotonic clock.
         """
 
 
 class ProcessLeaseRenewer(RunsPeriodically):
-    """Renews, in a thread of its own, the leases of all jobs that the holders have not settled.
+    """Renews the leases of the holders' unsettled jobs from a background thread.
 
-    `holders` is called before each renewal, and leaves out holders whose leases are to run out.
+    `holders` is called before each renewal, and omits holders whose leases should expire.
     """
 
     _patience = _RENEWAL_PATIENCE
@@ -185,6 +185,6 @@ class ProcessLeaseRenewer(RunsPeriodically):
 
 
 def reservation_of(job: HeldEntry) -> Reservation:
-    """Return what names the reservation to a driver, without the body of the job."""
+    """Return a reservation that identifies the job to a driver, without the job's body."""
     envelope = Envelope(job.id, job.name, job.queue, body="")
     return Reservation(envelope, Counters(attempts=job.attempt), job.receipt, now=0.0, pushed_at=0.0)

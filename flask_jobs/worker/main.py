@@ -28,9 +28,9 @@ from .worker import build_worker
 logger = logging.getLogger(__name__)
 
 WORKER_NAME, SUPERVISOR_NAME = "worker", "supervisor"
-"""The names of processes without a `--name`. Workers of a supervisor have a number as well."""
+"""Default process names when there is no `--name`. Supervised workers also get a number."""
 
-# Seconds between two checks for maintenance.
+# Seconds between checks for maintenance mode.
 _CHECK_MAINTENANCE_EVERY = 1.0
 
 _MAINTENANCE_BEGINS = "The app is in maintenance mode (JOBS_MAINTENANCE): workers fetch no jobs until it ends."
@@ -123,7 +123,7 @@ def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callabl
         nonlocal has_answered, was_on
         try:
             is_on, has_answered = bool(is_in_maintenance()), True
-        except Exception as error:  # the application's own function: better no job than one during a maintenance
+        except Exception as error:  # application code; running no jobs is safer than running one during maintenance
             if has_answered:  # logged once, not every second
                 log.write(
                     logger,

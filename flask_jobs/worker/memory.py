@@ -1,4 +1,4 @@
-"""The memory of a worker process and of its control group, and when a fresh process must take over."""
+"""Measures the memory of a worker process and its control group, and decides when to replace the process."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from .stopping import StopReason
 
 _MEGABYTE = 1_048_576
 
-# Seconds between two measurements of the process, and of its control group. One takes some microseconds.
+# Seconds between measurements of the process, and of its control group. Each takes a few microseconds.
 _MEASURE_EVERY, _MEASURE_GROUP_EVERY = 0.2, 1.0
 
 
 def over_memory_limit(megabytes: float) -> Callable[[], StopReason | None]:
-    """Return a function that returns `StopReason.MEMORY` while the process uses more memory than that."""
+    """Return a function that returns `StopReason.MEMORY` while the process uses more than `megabytes`."""
     limit = megabytes * _MEGABYTE
     return clock.cached_for(lambda: StopReason.MEMORY if memory_used() > limit else None, every=_MEASURE_EVERY)
 
 
-# A control group that uses more than this share of its limit may soon run out of memory.
+# A control group that uses more than this fraction of its limit may soon run out of memory.
 _NEARLY_FULL = 0.9
 
-# How long a process lives at least, in seconds. Otherwise a group that is always nearly full would only start workers.
+# A process's minimum lifetime in seconds. Without it, a group that is always nearly full would keep restarting workers.
 _KEPT_FOR = 60.0
 
 
 def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
-    """Return a function that returns `StopReason.MEMORY` if the kernel may soon kill a process, best replaced before.
+    """Return a function that returns `StopReason.MEMORY` if the process should be replaced to avoid an OOM kill.
 
-    That is while the control group (a container, or a service with `MemoryMax`) has used nearly all of its memory, and
-    this process more than an equal share of it. `processes` is the number of worker processes.
+    That is the case while the control group (a container, or a service with `MemoryMax`) is nearly out of memory, and
+    this process uses more than an equal share of it. `processes` is the number of worker processes.
     """
     started_at = clock.monotonic()
 
@@ -50,14 +50,14 @@ def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
 
 
 def memory_used() -> int:
-    """Return the resident memory of this process in bytes, or its peak where the system tells only that."""
+    """Return the resident memory of this process in bytes, or its peak if the system reports only that."""
     if (resident := memory_of("self")) is not None:
         return resident
     return read_peak_memory() or 0
 
 
 def memory_of(pid: int | str) -> int | None:
-    """Return the resident memory of a process in bytes; None if it has ended, or the system does not tell."""
+    """Return the resident memory of a process in bytes; None if it has exited, or the system does not report it."""
     try:
         with open(f"/proc/{pid}/statm", "rb") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -66,9 +66,9 @@ def memory_of(pid: int | str) -> int | None:
 
 
 def memory_share() -> int:
-    """Return the resident memory of this process in bytes. Pages that several processes share count for each in part.
+    """Return this process's memory in bytes, with shared pages counted proportionally.
 
-    Forked workers share most of their memory. Where the system does not tell the parts, each page counts whole.
+    Uses PSS, so that forked workers are not each charged for shared pages. Falls back to RSS.
     """
     with contextlib.suppress(OSError, StopIteration):
         lines = Path("/proc/self/smaps_rollup").read_text().splitlines()
@@ -77,9 +77,8 @@ def memory_share() -> int:
 
 
 def _nearly_reached_limit() -> int | None:
-    """Return the memory limit in bytes that a control group of this process has nearly reached; None if there is none.
-
-    Needs control groups of version 2.
+    """Return the limit in bytes that one of this process's control groups has nearly reached, if any. Needs cgroup
+    v2.
     """
     for group in _control_groups():
         limits = [int(text) for text in (_read(group, "memory.max"), _read(group, "memory.high")) if text.isdecimal()]
@@ -89,23 +88,23 @@ def _nearly_reached_limit() -> int | None:
 
 
 def _unreclaimable_memory(group: Path) -> int:
-    """Return what the group uses without the cached files, which the kernel drops when it needs the memory."""
+    """Return the group's usage excluding the page cache, which the kernel drops under memory pressure."""
     used = int(_read(group, "memory.current") or 0)
     lines = [line.split() for line in _read(group, "memory.stat").splitlines()]
     return used - sum(int(line[1]) for line in lines if line[0] in ("active_file", "inactive_file"))
 
 
 CONTROL_GROUPS = Path("/sys/fs/cgroup")
-"""Where Linux shows control groups."""
+"""The cgroup mount point on Linux."""
 
 
 def read_control_group(name: str) -> str:
-    """Return a file of this process's control group, without the line end; empty if it does not exist."""
+    """Return the stripped contents of a file in this process's control group; empty if it does not exist."""
     return next((_read(group, name) for group in _control_groups()), "")
 
 
 def _control_groups() -> Iterator[Path]:
-    """Return the control group of this process, and then those that contain it."""
+    """Yield this process's control group, then its ancestors."""
     with contextlib.suppress(OSError, IndexError):
         name = Path("/proc/self/cgroup").read_text().splitlines()[-1].rpartition(":")[2]
         group = CONTROL_GROUPS / name.lstrip("/")

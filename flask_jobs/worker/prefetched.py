@@ -39,15 +39,15 @@ class PrefetchBuffer:
         self._watchdog = BufferWatchdog(self._free_unstarted)
         self._token = ""
         self._jobs: deque[HeldJob] = deque()
-        # Jobs of this pop that must not be returned: this worker has started them, or another worker has them.
+        # Jobs of this pop that must not be requeued: this worker has started them, or another worker has them.
         self._kept: set[str] = set()
-        # The token of a pop whose jobs must be returned, and the jobs to keep; None if the reply to the pop was lost.
+        # The token of a pop whose jobs must be requeued, and the ids to exclude (None if the pop's reply was lost).
         self._lost: tuple[str, set[str] | None] | None = None
         self._unanswered = UnansweredPops()
         self._is_job_running = False
 
     def add(self, token: str, jobs: Sequence[HeldJob], *, others: Collection[str] = ()) -> None:
-        """Take the jobs of the pop with this token. `others` are ids of its jobs that went to other workers."""
+        """Buffer the jobs of the pop with this token. `others` are the ids of its jobs that went to other workers."""
         self._token, self._kept = token, set(others)
         self._jobs.extend(jobs)
         if len(jobs) > 1:
@@ -64,17 +64,17 @@ class PrefetchBuffer:
             return held_job
 
     def note_job_ended(self) -> None:
-        """Note that the job which `next` returned has ended. The worker settles it."""
+        """Record that the job returned by `next` has finished. The worker settles it."""
         with self._watchdog.lock:
             self._is_job_running = False
 
     def discard_unstarted(self) -> None:
-        """Give up the jobs that have not started. The next `return_jobs` returns them to the queue."""
+        """Discard the jobs that have not started. The next `return_jobs` requeues them."""
         self._watchdog.rest()
         self._discard()
 
     def return_later(self, token: str, *, keep: Collection[str] | None = None) -> None:
-        """Let `return_jobs` return the jobs of this pop, except `keep`. None: the reply to the pop was lost."""
+        """Mark this pop's jobs, except `keep`, for `return_jobs`. `keep` is None if the pop's reply was lost."""
         self._lost = token, None if keep is None else set(keep)
 
     def return_jobs(self) -> None:
@@ -90,13 +90,13 @@ class PrefetchBuffer:
             self._unanswered.add(token)
 
     def end(self) -> None:
-        """End the watchdog thread, because no more jobs are fetched."""
+        """Stop the watchdog thread once the worker has stopped fetching."""
         self._watchdog.end()
 
     def _discard(self) -> list[HeldJob]:
         discarded = list(self._jobs)
         if discarded:
-            # The worker must not run these jobs any more: the store may return them even if its reply is lost.
+            # The worker must no longer run these jobs: the store may requeue them even if its reply is lost.
             self._lost = self._token, self._kept
             self._jobs.clear()
             for held_job in discarded:
@@ -105,7 +105,7 @@ class PrefetchBuffer:
         return discarded
 
     def _free_unstarted(self) -> None:
-        """Settle finished jobs and return unstarted ones, while the running job takes too long."""
+        """Settle finished jobs and requeue unstarted ones, because the running job is taking too long."""
         if self._is_job_running:
             self._settler.settle_during_job()
         discarded = self._discard()
@@ -114,7 +114,7 @@ class PrefetchBuffer:
             self._scoreboard.job_settled(held_job.position)
 
 
-# Seconds until the next try after the store did not answer.
+# Seconds before retrying when the store is unavailable.
 _PAUSE_AFTER_ERROR = 1.0
 
 # Seconds that the thread keeps polling after its last use: waking a sleeping thread costs more than a few polls.
@@ -137,7 +137,7 @@ class BufferWatchdog:
         self._thread: threading.Thread | None = None
 
     def expect(self, seconds: float) -> None:
-        """Call `free` after so many seconds, unless `rest` is called before."""
+        """Call `free` after `seconds`, unless `rest` is called first."""
         self._due = clock.monotonic() + seconds
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="prefetch", daemon=True)
@@ -146,12 +146,12 @@ class BufferWatchdog:
             self._wake.set()
 
     def rest(self) -> None:
-        """Do not call `free`, because the buffer is empty."""
+        """Cancel the call to `free`, because the buffer is empty."""
         with self.lock:
             self._due = math.inf
 
     def end(self) -> None:
-        """End the thread."""
+        """Stop the thread."""
         with self.lock:
             self._due = math.inf
         self._has_ended = True
@@ -174,7 +174,7 @@ class BufferWatchdog:
             self._wake.clear()
             return
         self._is_resting = True
-        # Look at `_due` again: `expect` may have set it before it could see that this thread is resting.
+        # Check `_due` again: `expect` may have set it before it could see that this thread is asleep.
         if self._due == math.inf and not self._has_ended:
             self._wake.wait()
         self._is_resting = False
@@ -191,7 +191,7 @@ class BufferWatchdog:
         return True
 
 
-# Seconds after the first `recover` of an unanswered pop until the next ones.
+# Seconds from the first `recover` of an unanswered pop to each repeat.
 _RECOVER_AGAIN = (1.0, 10.0)
 
 
@@ -210,7 +210,7 @@ class UnansweredPops:
         return min((at for at, _ in self._due), default=None)
 
     def add(self, token: str) -> None:
-        """Remember a pop whose jobs were returned just now."""
+        """Remember a pop whose jobs were just requeued."""
         self._due += [(clock.monotonic() + seconds, token) for seconds in _RECOVER_AGAIN]
 
     def take_due(self) -> list[str]:

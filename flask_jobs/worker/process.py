@@ -1,4 +1,4 @@
-"""A worker process under a supervisor: what it gets from the supervisor, what it is told, and what it reports."""
+"""A supervised worker process, and its communication with the supervisor."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ VARIABLE = "_SUPERVISED_BY_FLASK_JOBS"
 The name has no `JOBS_` or `FLASK_` prefix, because applications read such variables into their configuration.
 """
 
-# How long an orphaned worker may take to stop at once, in seconds. Then it kills its process group.
+# Seconds that an orphaned worker gets for an immediate stop before it kills its process group.
 _LAST_PATIENCE = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class SupervisorHandle:
-    """What a worker process gets from its supervisor: the number of its slot (from 1), two open files, and its threads.
+    """What a worker inherits from its supervisor: its slot number (from 1), two open files, and its thread count.
 
     `scoreboard` and `pipe` are file descriptors.
     """
@@ -62,7 +62,7 @@ class SupervisorHandle:
 
     @classmethod
     def parse(cls, text: str) -> SupervisorHandle:
-        """Return the handle whose text this is."""
+        """Parse the output of `str(handle)`."""
         return cls(*map(int, text.split(":")))
 
     @property
@@ -71,7 +71,7 @@ class SupervisorHandle:
         return self.scoreboard, self.pipe
 
     def with_descriptors(self, descriptors: Sequence[int]) -> SupervisorHandle:
-        """Return the handle with the numbers that the files have in another process."""
+        """Return a copy with the descriptor numbers that the files have in another process."""
         scoreboard, pipe = descriptors
         return replace(self, scoreboard=scoreboard, pipe=pipe)
 
@@ -93,10 +93,10 @@ def stop_request(receipt: str, by: str) -> bytes:
 
 
 class SupervisorPipe:
-    """Reads what the supervisor requests, and notices when the supervisor is gone.
+    """Reads the supervisor's requests, and detects when the supervisor has exited.
 
-    `hook_requests` are ids of jobs whose `failed()` is to be called. `stop_requests` has by receipt the jobs to
-    stop, and who has asked for that. It also has the ids of jobs that must not start, each with an empty name.
+    `hook_requests` are ids of jobs whose `failed()` must be called. `stop_requests` maps the receipts of jobs to stop
+    to the operators who asked. It also maps the ids of jobs that must not start to an empty name.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -125,7 +125,7 @@ class SupervisorPipe:
         start_with_signals_blocked(threading.Thread(target=read, name="supervisor-pipe", daemon=True))
 
     def _read_available(self) -> None:
-        """Read what was sent before this process started: a worker without other work must not stop before that."""
+        """Read requests sent before this process started, so that an idle worker does not exit without seeing them."""
         os.set_blocking(self._descriptor, False)
         with contextlib.suppress(BlockingIOError):
             while self._read():
@@ -137,7 +137,7 @@ class SupervisorPipe:
             data = os.read(self._descriptor, 4_096)
         except BlockingIOError:
             raise
-        except OSError:  # a job has closed the pipe, so this process can no longer tell whether the supervisor lives
+        except OSError:  # a job has closed the pipe, so this process can no longer tell if the supervisor is alive
             return False
         *lines, self._buffer = (self._buffer + data).split(b"\n")
         self.hook_requests.extend(line.decode() for line in lines if not line.startswith(_STOP_REQUEST))
@@ -151,7 +151,7 @@ class SupervisorPipe:
 class SupervisedContext(WorkerContext):
     """The context of one worker thread under a supervisor, which sends control flags and `failed()` requests.
 
-    `stop_reason` and `is_paused` are the questions of the command, as in `WorkerContext`.
+    See `WorkerContext` for `stop_reason` and `is_paused`.
     """
 
     def __init__(
@@ -178,7 +178,7 @@ class SupervisedContext(WorkerContext):
         return board.has_flag(ControlFlag.PAUSE) or board.is_held_back(self._number) or super().is_paused()
 
     def stop_reason(self) -> StopReason | None:
-        """Why the worker must stop after its current job; None if it may go on."""
+        """Why the worker must stop after its current job; None if it may continue."""
         if self._pipe.is_closed:
             return StopReason.ORPHANED
         return self.signal_reason() if self._board.has_flag(ControlFlag.STOP) else super().stop_reason()
@@ -190,7 +190,7 @@ class SupervisedContext(WorkerContext):
         return StopReason.RESTART if self._board.has_flag(ControlFlag.RESTART) else StopReason.SIGNAL
 
     def must_not_start(self) -> bool:
-        """Whether a pause or a stop is so urgent that no prefetched job may start."""
+        """Whether a pause or stop also prevents prefetched jobs from starting."""
         return self._board.has_any_flag()
 
     def must_interrupt(self, is_first_signal: bool) -> bool:
@@ -206,7 +206,7 @@ class SupervisedContext(WorkerContext):
 
 
 class SupervisedProcess:
-    """A worker process under a supervisor: tells it when it is ready and why it ends, and survives it briefly.
+    """A supervised worker process. Reports its readiness and stop reason, and briefly outlives a dead supervisor.
 
     `grace` is how many seconds a running job may take after the supervisor is gone.
     """
@@ -224,7 +224,7 @@ class SupervisedProcess:
         is_paused: Callable[[], bool],
         keep_fields: bool = False,
     ) -> Sequence[WorkerContext]:
-        """Return one context for each worker thread. `keep_fields`: tell the supervisor the bodies of ended jobs."""
+        """Return one context per worker thread. `keep_fields`: send the bodies of finished jobs to the supervisor."""
         ring = self._scoreboard.messages
         attempt_log = None if ring is None else AttemptLog(ring.write, keep_fields=keep_fields)
         return [
@@ -240,7 +240,7 @@ class SupervisedProcess:
         ]
 
     def run(self, workers: WorkerThreads, name: str) -> StopReason:
-        """Run the workers, and note on the scoreboard when they are ready and why they stopped."""
+        """Run the workers, and record on the scoreboard when they are ready and why they stopped."""
         self._pipe.on_stop_request = workers.look_for_stop_requests
         workers.on_draining = lambda reason: self._scoreboard.draining(list(StopReason).index(reason))
         self._pipe.watch(lambda: self._outlive_supervisor(workers))
@@ -250,12 +250,12 @@ class SupervisedProcess:
         return reason
 
     def end(self) -> None:
-        """If the supervisor is gone, kill the processes that jobs have left behind, and this process with them."""
+        """If the supervisor is gone, kill this process together with any subprocesses that jobs left behind."""
         if self._pipe.is_closed:
             _kill_process_group()
 
     def _outlive_supervisor(self, workers: WorkerThreads) -> None:
-        """Let running jobs end within the grace, with leases renewed by this process. Then stop at once."""
+        """Give running jobs the grace period to finish, renewing their leases here. Then interrupt them and exit."""
         log.write(logger, logging.WARNING, "The supervisor has exited; this worker will stop after its current job.")
         for worker in workers.workers:
             worker.take_over_leases()

@@ -123,7 +123,7 @@ class StatementCanceller:
             held.remove(entry)
 
     def _on_invalidate(self, connection: Any, entry: ConnectionPoolEntry, error: BaseException | None) -> None:
-        # SQLAlchemy discards a connection whose statement was interrupted by `JobTimeout` or its like.
+        # SQLAlchemy discards a connection whose statement was interrupted by `JobTimeout` or a similar exception.
         if entry in self._holders and error is not None and not isinstance(error, Exception):
             self._cancel(connection, entry.info.get(_BACKEND, ""))
 
@@ -158,7 +158,7 @@ class StatementCanceller:
 
 
 def _identify(connection: Any, key: str, dialect: str) -> str:
-    """Ask the server for the backend of a connection that has just left the pool."""
+    """Query the server for the backend of a connection that was just checked out."""
     if dialect not in _IDENTIFY:
         return ""
     # Whatever the driver raises, the job's own statement reports a broken connection.
@@ -170,7 +170,7 @@ def _identify(connection: Any, key: str, dialect: str) -> str:
                 number, fingerprint = cursor.fetchone()
         finally:
             connection.commit()  # a rollback would undo the settings of the app's `connect` listeners
-        # A connection pooler announces an id of its own, and lends the backend to other clients.
+        # A connection pooler announces its own id, and shares the backend with other clients.
         if number == announced and fingerprint:
             return f"{key}:{number}:{fingerprint}"
     return ""

@@ -1,4 +1,4 @@
-"""The settings of `flask jobs work` and of its workers, and the check that time limits fit them."""
+"""The settings of `flask jobs work` and its workers, and the validation of time limits against them."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from ..registry.registry import Registry
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """How a worker fetches jobs, when it stops, and the defaults of options that a job does not set.
+    """How a worker fetches jobs, when it stops, and the defaults for options that a job does not set.
 
     - `queues`: in order of priority.
     - `sleep`: the longest wait for work, in seconds.
     - `once`: fetch once, run what was found, and stop.
     - `stop_when_empty`: stop when no job is due. Delayed jobs do not count.
-    - `max_jobs`, `max_time`: stop after so many jobs or seconds.
-    - `recycle_after`: stop after so many jobs, so that a fresh process takes over.
-    - `give_up_after`: stop when the store has been unavailable for so many seconds without a break.
+    - `max_jobs`, `max_time`: stop after this many jobs or seconds.
+    - `recycle_after`: stop after this many jobs, so that a fresh process takes over.
+    - `give_up_after`: stop when the store has been continuously unavailable for this many seconds.
     - `renew`: renew the leases of running jobs.
-    - `retry_after`: seconds of a lease, if the driver does not say.
-    - `prefetch`: how many short jobs one pop may reserve. None: as many as are useful.
-    - `shares`: for each queue, how many fetches begin with it, in relation to the others. Empty: all with the first.
+    - `retry_after`: the lease duration in seconds, unless the driver specifies one.
+    - `prefetch`: how many short jobs one pop may reserve. None: automatic.
+    - `shares`: each queue's relative weight for being polled first. Empty: strict priority order.
     """
 
     queues: tuple[str, ...]
@@ -44,10 +44,10 @@ class WorkerSettings:
 
 @dataclass(frozen=True, slots=True)
 class PoolRules:
-    """How many worker processes there are: between `least` and `most`, as many as the due jobs need.
+    """Autoscaling rules: run as many worker processes as the due jobs need, between `least` and `most`.
 
-    They are to start all due jobs within `clear_in` seconds. With `jobs_each` there is one thread for so many due jobs.
-    All hosts together run no more than `total`.
+    The goal is to start all due jobs within `clear_in` seconds or, with `jobs_each`, to run one thread per that many
+    due jobs. `total` caps the processes across all hosts.
     """
 
     least: int
@@ -59,12 +59,12 @@ class PoolRules:
 
 @dataclass(frozen=True, slots=True)
 class WorkSettings:
-    """The options of `flask jobs work`: `worker` has those of each worker, the other fields concern their processes.
+    """The options of `flask jobs work`. `worker` applies to each worker, and the other fields to their processes.
 
-    `grace` and `start_timeout` are seconds, `memory` is megabytes; 0 is no limit for the last two. With `memory` None a
-    worker is replaced before its control group runs out of memory. `force`: run jobs also while the app is in
-    maintenance. `reload`: replace workers whose code has changed. `job_timeouts`: the time limits of job classes that
-    set one, by job name; 0 is no limit. With a `pool` there are at most so many `processes`.
+    `grace` and `start_timeout` are seconds, `memory` is megabytes; 0 means no limit for the last two. If `memory` is
+    None, a worker is replaced before its control group runs out of memory. `force`: run jobs even in maintenance mode.
+    `reload`: replace workers whose code has changed. `job_timeouts`: the time limits of job classes that set one, by
+    job name; 0 means no limit. With a `pool`, `processes` is the maximum.
     """
 
     worker: WorkerSettings
@@ -81,16 +81,16 @@ class WorkSettings:
 
 
 def safety_margin(retry_after: float) -> float:
-    """Return how many seconds before the end of a lease its job must have ended, so that two starts never overlap."""
+    """Return how many seconds before its lease expires a job must finish, so that two attempts never overlap."""
     return min(2.0, max(0.3, retry_after / 10))
 
 
 @dataclass(frozen=True, slots=True)
 class TimeoutFinding:
-    """A time limit that does not fit the other settings of the workers.
+    """A time limit that conflicts with the other worker settings.
 
-    `setting` is the option to change, and `job` the registered name of the job that it belongs to; None for an option
-    of `flask jobs work`. With `is_error` a worker refuses to start. `str()` gives problem and advice together.
+    `setting` is the option to change, and `job` the registered name of its job, or None for an option of `flask jobs
+    work`. With `is_error` a worker refuses to start. `str()` joins the problem and the advice.
     """
 
     setting: str
@@ -117,11 +117,11 @@ def check_timeouts(
     renew: bool,
     grace: float | None = None,
 ) -> list[TimeoutFinding]:
-    """Return the time limits that do not fit: errors first, and nothing if all is well.
+    """Return the time limits that conflict with other settings, errors first.
 
-    `default` is ``--timeout``, `jobs` has the limits of jobs that set one, by name; 0 and None are no limit. If leases
-    are not renewed, a job that could outlive its lease is an error, because it would start a second time. If `grace`
-    is given, a job that may run for longer than a stop waits is a warning.
+    `default` is ``--timeout``, and `jobs` has the limits of jobs that set one, by name; 0 and None mean no limit. If
+    leases are not renewed, a job that could outlive its lease is an error, because it would start a second time. If
+    `grace` is given, a job that may outlast that grace period is a warning.
     """
     findings = []
     limits = [("--timeout", None, default), *(("timeout", name, limit) for name, limit in jobs.items())]
@@ -131,7 +131,7 @@ def check_timeouts(
             problem = _outlives_lease(job or setting, limit, retry_after)
             advice = "Lower the timeout, raise retry_after, or turn renew on."
             findings.append(TimeoutFinding(setting, job, problem, advice))
-    # Only jobs that set a limit are known to take long. One finding is enough: its advice serves all of them.
+    # Only jobs that set a limit are known to be slow. One finding is enough: its advice covers all of them.
     name, limit = max(jobs.items(), key=lambda job: job[1] or 0.0, default=("", 0.0))
     if grace is not None and limit and limit > grace:
         findings.append(_outlives_grace(name, limit, grace))

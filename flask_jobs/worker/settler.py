@@ -1,4 +1,4 @@
-"""Settles finished jobs: tells the store their outcomes, then calls `failed()`, signals and log."""
+"""Settles finished jobs: stores their outcomes, then calls `failed()`, sends signals and logs."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ logger = logging.getLogger(__name__)
 
 
 class Settler:
-    """Keeps finished jobs until the store has confirmed their settlements, and reports each outcome after that.
+    """Holds finished jobs until the store has confirmed their settlements, then reports each outcome.
 
-    A job whose lease has expired is given up, because another worker may hold it. `is_interrupted` says whether the
-    worker must end at once. `attempt_log` tells the supervisor what the store has confirmed.
+    A job whose lease has expired is abandoned, because another worker may hold it. `is_interrupted` returns whether the
+    worker must exit immediately. `attempt_log` passes confirmed outcomes to the supervisor.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class Settler:
         self._unreported: list[tuple[Sequence[AttemptAndSettlement], Settled]] = []
         self.was_cut_short = False
         self.report_seconds = 0.0
-        """How long the last report took for each job, in seconds."""
+        """The duration of the last report, in seconds per job."""
 
     @property
     def settlements(self) -> Sequence[Settlement]:
@@ -68,7 +68,7 @@ class Settler:
         return bool(self._left_to_supervisor)
 
     def add(self, finished: FinishedJob) -> None:
-        """Take a finished job. It is settled by the next fetch or the next `settle`."""
+        """Add a finished job. It is settled by the next fetch or the next `settle`."""
         self._finished.append(finished)
 
     def settle(self) -> None:
@@ -87,7 +87,7 @@ class Settler:
         self._report_unreported()
 
     def settle_once(self) -> None:
-        """Try once to settle all finished jobs: a store without room for new reservations may still accept that."""
+        """Try once to settle all finished jobs: a store too full for new reservations may still accept settlements."""
         if self._finished:
             with suppress(ConnectionLost, StoreRefused):
                 self.mark_settled(self._driver.settle(self.settlements))
@@ -103,18 +103,18 @@ class Settler:
             self._finished = []
 
     def mark_settled(self, settled: Settled, *, is_noted: bool = False) -> None:
-        """The store has answered for all finished jobs: report them. `is_noted`: the scoreboard is up to date."""
+        """Report all finished jobs after the store's reply. `is_recorded`: the scoreboard is already up to date."""
         finished, self._finished = self._finished, []
         if finished and not is_noted:
             self._note_settled(finished)
         ended = _ended_attempts(finished)
         self._log_attempts(ended, settled)
-        # Reports come after the settlement: a signal receiver that ends the process must not change its outcome.
+        # Report only after settling: a signal receiver that exits the process must not change the outcome.
         self._report_unreported()
         self._report(ended, settled)
 
     def give_up_expired(self) -> None:
-        """Give up jobs whose leases have expired, or all jobs if the worker must end at once."""
+        """Abandon jobs whose leases have expired, or all jobs if the worker must exit immediately."""
         kept = []
         for finished in self._finished:
             has_expired = finished.held_job.has_expired
@@ -143,7 +143,7 @@ class Settler:
             self._report(*self._unreported.pop(0))
 
     def _report(self, ended: Sequence[AttemptAndSettlement], settled: Settled) -> None:
-        """Call `failed()`, the signal receivers and the log for these jobs."""
+        """Call `failed()`, send signals and log the outcome for these jobs."""
         if not ended:
             return
         began = clock.monotonic()
@@ -152,7 +152,7 @@ class Settler:
             self._reporter.report_all(ended, settled)
         finally:
             self._scoreboard.idle()
-        # The time of a `failed()` says nothing about other jobs.
+        # The duration of a `failed()` hook is not representative of other jobs.
         if all(isinstance(settlement, Ack) for _, settlement in ended):
             self.report_seconds = (clock.monotonic() - began) / len(ended)
 

@@ -20,11 +20,11 @@ logger = logging.getLogger(__name__)
 
 
 STOP_SIGNALS = find_signals("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP")
-"""The signals that ask for a stop, as far as the platform has them."""
+"""The stop signals that this platform supports."""
 
 
 def handled_stop_signals() -> list[int]:
-    """Return the stop signals to handle: all but SIGHUP under `nohup`, which lets processes ignore SIGHUP."""
+    """Return the stop signals to handle. SIGHUP is left out if it is ignored, as under `nohup`."""
     return [number for number in STOP_SIGNALS if not (is_hangup(number) and signal.getsignal(number) == signal.SIG_IGN)]
 
 
@@ -34,11 +34,10 @@ def is_hangup(number: int) -> bool:
 
 
 class StopSignals:
-    """Calls `stop` with the number of each stop signal, and `stop_now` as well if the signal interrupts running jobs.
+    """Calls `stop` with the number of each stop signal, and also `stop_now` if the signal interrupts running jobs.
 
-    `must_interrupt` decides that; its argument says whether this is the first stop signal. All three are called within
-    a signal handler, so they must not take a lock. Outside the main thread Python allows no handler, and none is
-    installed.
+    `must_interrupt` decides that, given whether this is the first stop signal. All three are called from a signal
+    handler, so they must not take a lock. Outside the main thread, where Python allows no handlers, none is installed.
     """
 
     def __init__(
@@ -48,7 +47,7 @@ class StopSignals:
         self._stop_now = stop_now
         self._must_interrupt = must_interrupt
         self._has_received = False
-        # One object for all comparisons: each access to a method makes a new one.
+        # Bound once for identity comparisons: each attribute access creates a new method object.
         self._handler = self._receive
         self._previous: dict[int, Any] = {}
         self._blocked: set[int] = set()
@@ -81,9 +80,9 @@ class StopSignals:
 
 
 class PauseSignals:
-    """Pauses the worker at SIGUSR2, until SIGCONT. The signal handler calls `on_change` at each change.
+    """Pauses the worker on SIGUSR2 until SIGCONT. The signal handler calls `on_change` on each change.
 
-    A supervisor handles these signals itself. In its workers, this class only keeps them from ending the process.
+    A supervisor handles these signals itself. In its workers, this class only keeps them from killing the process.
     """
 
     def __init__(self, on_change: Callable[[bool], None] = lambda is_paused: None) -> None:
@@ -112,7 +111,7 @@ class PauseSignals:
 
 
 def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again: bool = True) -> str:
-    """Return the log line of a stop that waits for `jobs` jobs. `again`: a second signal interrupts them."""
+    """Return the log line for a shutdown that waits for `jobs` jobs. `again`: a second signal interrupts them."""
     patience = "" if grace is None else f"up to {grace:g} s "
     what, them = ("1 running job", "it") if jobs == 1 else (f"{jobs} running jobs", "them")
     hint = f"; a second signal interrupts {them}" if again else ""
@@ -120,37 +119,37 @@ def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again:
 
 
 PAUSE_SIGNAL = "SIGUSR2"
-"""The reason of a pause by signal, for receivers of `worker_paused`."""
+"""The reason passed to `worker_paused` receivers when a signal caused the pause."""
 
 
 def pause_message(is_paused: bool) -> str:
-    """Return the log line of a pause by signal, or of its end."""
+    """Return the log line for pausing or resuming by signal."""
     return "Workers paused until SIGCONT." if is_paused else "Workers resumed."
 
 
 class BusyFlag(NullWriter):
-    """The scoreboard entry of a worker without a supervisor: notes only whether a job is running."""
+    """The scoreboard entry of a worker without a supervisor. Records only whether a job is running."""
 
     is_busy = False
 
     def job_entered(self, position: int) -> None:
-        """The worker begins with a job."""
+        """The worker starts a job."""
         self.is_busy = True
 
     def idle(self) -> None:
-        """The worker runs no code of the application any more."""
+        """The worker is no longer running application code."""
         self.is_busy = False
 
 
 REPORT_SECONDS = 2.0
-"""How long the end of the command waits for receivers of signals, in seconds."""
+"""How long shutdown waits for signal receivers, in seconds."""
 
 
 class SignalReporter:
-    """Reports stop and pause signals of the process to the log and to receivers of `worker_interrupted` and its like.
+    """Logs the process's stop and pause signals, and sends `worker_interrupted` and related signals.
 
-    `running` returns how many jobs run. The reports come from a background thread, because the job that a signal
-    interrupts may hold a lock of the logging, and because a receiver may take long.
+    `running` returns the number of running jobs. Reporting happens in a background thread, because the interrupted job
+    may hold a logging lock, and because a receiver may be slow.
     """
 
     def __init__(self, events: ConnectionEvents, queues: Sequence[str], running: Callable[[], int]) -> None:
@@ -168,11 +167,11 @@ class SignalReporter:
             self._thread.call(partial(self._report_stop, number, self._running()))
 
     def report_pause(self, is_paused: bool) -> None:
-        """Report that the workers pause or continue. Safe to call from a signal handler."""
+        """Report that the workers have paused or resumed. Safe to call from a signal handler."""
         self._thread.call(partial(self._report_pause, is_paused))
 
     def close(self) -> None:
-        """Wait until the reports are made, for a limited time, and end the thread."""
+        """Wait a limited time for pending reports, and stop the thread."""
         self._thread.stop(REPORT_SECONDS)
 
     def _report_stop(self, number: int, jobs: int) -> None:

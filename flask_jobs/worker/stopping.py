@@ -1,4 +1,4 @@
-"""Why a worker stops: the reasons, the decision, and what may ask for it: restart requests and changed files."""
+"""Decides when and why a worker stops, including on restart requests and changed source files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 class StopReason(Enum):
-    """Why a worker stopped. A worker process notes the position of its reason here, so the order must not change."""
+    """Why a worker stopped. The scoreboard stores a reason by its index, so the order must not change."""
 
     SIGNAL = "it was told to stop"
     INTERRUPTED = "it had to stop before its job was done, and interrupted it"
@@ -81,11 +81,11 @@ _DESCRIPTIONS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerState:
-    """What decides whether a worker stops.
+    """The inputs that decide whether a worker stops.
 
-    `signal` is the reason to report after a stop signal, and `request` one that comes from its process or supervisor.
-    `jobs`: how many jobs its process has run. `age` and `outage`: for how many seconds the worker has run, and the
-    store has been away. `needs_new_process`: a job was interrupted at its time limit or by an operator.
+    `signal` is the reason to report after a stop signal, and `request` a reason from the process or supervisor. `jobs`:
+    how many jobs its process has run. `age`: seconds since the worker started. `outage`: seconds since the store became
+    unavailable. `needs_new_process`: a job was interrupted at its time limit or by an operator.
     """
 
     signal: StopReason | None = None
@@ -99,7 +99,7 @@ class WorkerState:
 
 
 def reason_to_stop(state: WorkerState, settings: WorkerSettings) -> StopReason | None:
-    """Return why the worker must stop after its current job, or None if it may go on."""
+    """Return why the worker must stop after its current job, or None if it may continue."""
     # A process that exceeds its memory limit from the start would otherwise never run a job.
     is_too_early = state.request is StopReason.MEMORY and not state.jobs
     is_finished = settings.once and state.has_fetched
@@ -132,7 +132,7 @@ _STEPS = 1 << 31
 
 def request_restart(store: Store) -> None:
     """Ask all workers that are running now to restart. Workers that start later ignore the request."""
-    # The step is random, so that a mark made after the last one has expired differs from it.
+    # The increment is random, so that a new mark differs from one that has expired.
     store.tally(RESTART_KEY, 1 + secrets.randbelow(_STEPS), seconds=_KEPT_FOR)
 
 
@@ -142,18 +142,18 @@ def restart_mark(store: Store) -> int:
 
 
 def is_restart_requested(store: Store, since: int) -> bool:
-    """Whether a restart was requested after the mark was `since`. An expired mark is no request."""
+    """Whether a restart was requested since the mark had the value `since`. An expired mark does not count."""
     return restart_mark(store) not in (0, since)
 
 
-# Seconds between two looks at the imported files. One takes some milliseconds.
+# Seconds between checks of the imported files. Each takes a few milliseconds.
 _LOOK_EVERY = 1.0
 
 
 class ImportedFiles:
-    """The files of the modules that this process has imported, and when they were last changed.
+    """Tracks the modification times of the modules that this process has imported.
 
-    `with_neighbours`: also other modules of the application beside them, which only another process may have imported.
+    `with_neighbours`: include application modules in the same directories, which another process may have imported.
     """
 
     def __init__(self, *, with_neighbours: bool = False) -> None:
@@ -166,10 +166,11 @@ class ImportedFiles:
         if self._with_neighbours:
             files |= _neighbours(files)
         for path in files:
-            with suppress(OSError, ValueError):  # an editor may just be replacing the file
+            with suppress(OSError, ValueError):  # an editor may be replacing the file right now
                 changed_at = os.stat(path).st_mtime
-                now = clock.now()  # after reading the date, which may be of this moment
-                # A file may have been saved again before the first look at it. Some files have a date in the future.
+                now = clock.now()  # read after the mtime, which may be this very moment
+                # A file may have changed between its import and the first check. Some files have an mtime in the
+                # future.
                 before = self._changed_at.get(path, changed_at if not clock.IMPORTED_AT < changed_at <= now else 0.0)
                 self._changed_at[path] = changed_at
                 found = found if before == changed_at else path
@@ -191,7 +192,7 @@ def code_changed() -> Callable[[], StopReason | None]:
 
 
 def _neighbours(files: Iterable[str]) -> set[str]:
-    """Return the modules in the folders of these files, but for the folders of installed packages."""
+    """Return the modules in the same directories as these files, excluding installed packages."""
     installed = tuple(sysconfig.get_paths().values())
     folders = {os.path.dirname(path) for path in files if not path.startswith(installed)}
     return {str(path) for folder in folders for path in Path(folder).glob("*.py")}

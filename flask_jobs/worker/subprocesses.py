@@ -80,7 +80,7 @@ def find_pids_on_stack(frame: FrameType | None) -> Iterator[int]:
 
 
 def _read(pid: int) -> Process | None:
-    with suppress(OSError, IndexError):  # the process has just ended
+    with suppress(OSError, IndexError):  # the process has just exited
         # The name of the program comes first, in parentheses, and may contain any character.
         fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
         return Process(pid, int(fields[1]), int(fields[19]))

@@ -25,8 +25,8 @@ class WorkerThreads:
     A single worker runs in the main thread, if SIGALRM can enforce its time limits. Several workers run in threads.
     `make(context=…, timer=…)` creates a worker.
 
-    If one worker stops for a reason that concerns the whole process (memory, a job that timed out, a restart), the
-    other workers stop after their current jobs. `on_draining` is told the reason, repeatedly, while they do.
+    If one worker stops for a reason that affects the whole process (memory, a job that timed out, a restart), the
+    others stop after their current jobs. Meanwhile, `on_draining` is called repeatedly with the reason.
     """
 
     def __init__(self, make: Callable[..., Worker], contexts: Sequence[WorkerContext]) -> None:
@@ -47,7 +47,7 @@ class WorkerThreads:
         return [thread.worker for thread in self._threads] if self._single is None else [self._single]
 
     def run(self, name: str) -> StopReason:
-        """Run all workers until they stop, and return the reason. `name` begins the names of the threads."""
+        """Run all workers until they stop, and return the reason. `name` is the prefix of the thread names."""
         if self._single is not None:
             return self._single.run()
         signals = StopSignals(self._on_stop_signal, self._stop_now, self._context.must_interrupt)
@@ -63,8 +63,8 @@ class WorkerThreads:
         return self._result()
 
     def look_for_stop_requests(self) -> None:
-        """Have the running job stopped if a request names it. Safe to call from any thread."""
-        if self._single is not None:  # several threads are looked at in each tick
+        """Stop the running job if there is a stop request for it. Safe to call from any thread."""
+        if self._single is not None:  # multiple threads are checked on every tick anyway
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)
 
     def _on_stop_signal(self, number: int) -> None:
@@ -83,7 +83,7 @@ class WorkerThreads:
             thread.worker.stop_now()
 
     def _check_threads(self) -> None:
-        """Stop all workers if one has failed, or has stopped for a reason that concerns the whole process."""
+        """Stop all workers if one has crashed, or has stopped for a reason that affects the whole process."""
         if any(thread.error is not None for thread in self._threads):
             self._stop()
         reasons = [thread.reason for thread in self._threads if thread.reason is not None]
@@ -102,7 +102,7 @@ class WorkerThreads:
         return next(reason for reason in _BY_IMPORTANCE if reason in reasons)
 
 
-# The reasons that decide about the exit code come first.
+# The reasons that determine the exit code come first.
 _FIRST = (StopReason.INTERRUPTED, StopReason.STORE_AWAY, StopReason.SIGNAL)
 
 _BY_IMPORTANCE: tuple[StopReason, ...] = (*_FIRST, *(reason for reason in StopReason if reason not in _FIRST))
@@ -110,7 +110,7 @@ _BY_IMPORTANCE: tuple[StopReason, ...] = (*_FIRST, *(reason for reason in StopRe
 
 @dataclass(slots=True)
 class _WorkerThread:
-    """A worker in a thread of its own, and why it stopped."""
+    """A worker, its thread, and why it stopped."""
 
     worker: Worker
     timer: ThreadTimer

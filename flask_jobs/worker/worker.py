@@ -1,6 +1,6 @@
-"""The worker loop: fetch jobs, run them one after the other, and settle them.
+"""The worker loop: fetch jobs, run them one at a time, and settle them.
 
-`Worker._run_once` is one round of the loop. `build_worker` creates a worker with all its parts.
+`Worker._run_once` is one iteration of the loop. `build_worker` assembles a worker from its components.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from .stopping import StopReason, WorkerState, reason_to_stop
 
 logger = logging.getLogger(__name__)
 
-# The shortest wait for work, in seconds: a driver may say that a job is due now and then return none.
+# The minimum wait for work, in seconds: a driver may report a job as due and then return none.
 _SHORTEST_WAIT = 0.005
 
 
@@ -48,9 +48,9 @@ class Worker:
     - The buffer holds the reserved jobs that have not started, and returns them to the queue if they cannot start.
     - The runner runs one job and decides its settlement.
     - The settler keeps settlements until the store has confirmed them.
-    - The lease renewer keeps the reservations alive, in a thread of its own.
+    - The lease renewer keeps the reservations alive from a background thread.
 
-    In the main thread the worker handles SIGTERM, SIGINT, SIGQUIT and SIGHUP. An unavailable store does not end the
+    In the main thread the worker handles SIGTERM, SIGINT, SIGQUIT and SIGHUP. An unavailable store does not stop the
     worker, unless `give_up_after` is set.
     """
 
@@ -107,7 +107,7 @@ class Worker:
         self.is_stopping = True
 
     def leave(self, reason: StopReason) -> None:
-        """Stop after the jobs that are fetched already, for this reason. Safe to call from any thread."""
+        """Stop with this reason after running the jobs already fetched. Safe to call from any thread."""
         self._request = reason
 
     def stop_now(self) -> None:
@@ -143,7 +143,7 @@ class Worker:
         self._signals.reinstall()
         self._timer.reinstall()
         try:
-            # This comes first, because a pause or a `failed()` may take long.
+            # Do this first, because a pause or a `failed()` hook may take a long time.
             self._buffer.return_jobs()
             if self._context.hook_requests:
                 self._settler.settle()
@@ -162,7 +162,7 @@ class Worker:
         except (ConnectionLost, StoreRefused) as error:
             self._outage.note_failure(error)
             sleep(self._outage.next_pause(), until=lambda: self.is_stopping or self._has_given_up)
-        except Exception:  # a bug in a driver or in this package must not end a worker that may work in the next round
+        except Exception:  # a bug in a driver or in this package must not kill a worker that may recover
             log.exception(logger, "The worker loop failed; trying again.")
             sleep(self._outage.next_pause(), until=lambda: self.is_stopping)
         finally:
@@ -171,7 +171,7 @@ class Worker:
     # Fetch
 
     def _fetch(self, limit: int) -> FetchResult:
-        """Settle finished jobs and reserve up to `limit` new ones, in one round trip. The buffer takes the new jobs."""
+        """Settle finished jobs and reserve up to `limit` new ones into the buffer, in one round trip."""
         self._fetcher.run_times.note(self._run_times)
         self._run_times = []
         count, sent = 0, clock.monotonic()
@@ -194,7 +194,7 @@ class Worker:
         self._last_fetch_failed = True
         try:
             result = self._fetcher.fetch(request)
-        except Exception as error:  # after any error, jobs that the pop may have reserved must not wait for their lease
+        except Exception as error:  # after any error, requeue what the pop may have reserved before its lease expires
             if isinstance(error, StoreRefused):
                 self._settler.settle_once()
             else:
@@ -205,12 +205,12 @@ class Worker:
         return result
 
     def _hold(self, token: str, result: FetchResult, sent: float) -> list[HeldJob]:
-        """Note the reserved jobs on the scoreboard, and renew their leases from now on."""
+        """Record the reserved jobs on the scoreboard, and start renewing their leases."""
         reservations = result.popped.reservations
         try:
             self._scoreboard.fetched(token, reservations)
             return self._leases.hold(reservations, sent=sent)
-        except Exception:  # after any error, jobs that this worker does not hold must not wait for their lease
+        except Exception:  # after any error, requeue the jobs instead of waiting for their leases to expire
             self._buffer.return_later(token, keep=result.other_ids)
             raise
 
@@ -222,11 +222,11 @@ class Worker:
             self._run_job(held_job)
 
     def _must_not_start(self) -> bool:
-        """Whether no other prefetched job may start. Other reasons to stop wait until the buffer is empty."""
+        """Whether prefetched jobs must not start. Other stop reasons wait until the buffer is empty."""
         return self.is_stopping or self._needs_new_process or self._context.must_not_start()
 
     def _run_job(self, held_job: HeldJob) -> None:
-        """Run one job. A success is settled with the next fetch, any other outcome at once."""
+        """Run one job. A success is settled with the next fetch, any other outcome immediately."""
         self._scoreboard.job_entered(held_job.position)
         self._running_receipt = held_job.reservation.receipt
         self._budget.count_run()  # at the start, so that other threads do not wait for a long job to reach --recycle
@@ -234,7 +234,7 @@ class Worker:
             finished = self._runner.run(held_job)
         finally:
             self._running_receipt = None
-            # Also after a bug: if the lease were renewed for ever, no worker could run the job.
+            # Even after a bug: if the lease were renewed forever, no worker could run the job.
             held_job.is_held = False
             self._scoreboard.idle()
             self._buffer.note_job_ended()
@@ -253,7 +253,7 @@ class Worker:
             self._settler.settle()
 
     def _stopped_by(self) -> str | None:
-        """Return who has asked to stop the running job."""
+        """Return who asked to stop the running job, if anyone."""
         receipt = self._running_receipt
         return None if receipt is None else self._context.stop_requests.get(receipt)
 
@@ -323,7 +323,7 @@ class Worker:
         except (ConnectionLost, StoreRefused) as error:
             message = "Could not return reserved jobs; they become available when their leases expire: %s"
             log.write(logger, logging.WARNING, message, error)
-        except Exception:  # any error of a driver: the leases expire all the same
+        except Exception:  # any driver error: the leases will still expire
             log.exception(logger, "Could not return reserved jobs; they become available when their leases expire.")
 
 
