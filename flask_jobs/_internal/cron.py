@@ -47,7 +47,7 @@ class Timing(ABC):
     zone: str
 
     @abstractmethod
-    def after(self, instant: float) -> int:
+    def after(self, timestamp: float) -> int:
         """Return the first tick after this timestamp."""
 
     @property
@@ -92,9 +92,9 @@ class Interval(Timing):
     seconds: int
     zone: str = UTC
 
-    def after(self, instant: float) -> int:
+    def after(self, timestamp: float) -> int:
         """Return the first tick after this timestamp."""
-        return int((instant - _FIRST_MONDAY) // self.seconds + 1) * self.seconds + _FIRST_MONDAY
+        return int((timestamp - _FIRST_MONDAY) // self.seconds + 1) * self.seconds + _FIRST_MONDAY
 
     @property
     def in_words(self) -> str:
@@ -122,9 +122,9 @@ class Cron(Timing):
     text: str
     zone: str = UTC
 
-    def after(self, instant: float) -> int:
+    def after(self, timestamp: float) -> int:
         """Return the first tick after this timestamp."""
-        return self._after_by_the_clock(instant) if self._follows_clock else self._after_by_times(instant)
+        return self._after_by_wall_clock(timestamp) if self._follows_clock else self._after_by_fixed_times(timestamp)
 
     @property
     def in_words(self) -> str:
@@ -139,20 +139,20 @@ class Cron(Timing):
         hours = CronSim(self.text, dt.datetime(2000, 1, 1)).hours
         return self.text.startswith("*") or len(hours) == 24
 
-    def _after_by_times(self, instant: float) -> int:
-        local = self.local(instant).replace(tzinfo=None)
-        return next(tick for time in CronSim(self.text, local) if (tick := self._instant_of(time)) > instant)
+    def _after_by_fixed_times(self, timestamp: float) -> int:
+        local = self.local(timestamp).replace(tzinfo=None)
+        return next(tick for time in CronSim(self.text, local) if (tick := self._timestamp_of(time)) > timestamp)
 
-    def _instant_of(self, time: dt.datetime) -> int:
+    def _timestamp_of(self, time: dt.datetime) -> int:
         """Return the timestamp of this local time's first occurrence, or the end of the DST gap that skips it."""
         first = time.replace(tzinfo=time_zone(self.zone))
         # For a time in a gap, the two folds are reversed: one lies before the gap and one after it.
         begin, end = int(first.replace(fold=1).timestamp()), int(first.timestamp())
-        return self._change(begin, end) if begin < end else end
+        return self._find_transition(begin, end) if begin < end else end
 
-    def _after_by_the_clock(self, instant: float) -> int:
+    def _after_by_wall_clock(self, timestamp: float) -> int:
         """Find the next match assuming a constant UTC offset. If the offset changes first, search again from there."""
-        start = int(instant // 1) + 1
+        start = int(timestamp // 1) + 1
         while True:
             offset = self._offset(start)
             before = dt.datetime.fromtimestamp(start + offset - 1, dt.UTC).replace(tzinfo=None)
@@ -161,9 +161,9 @@ class Cron(Timing):
             changed = next((day for day in days if self._offset(min(day + _DAY, tick)) != offset), None)
             if changed is None:
                 return tick
-            start = self._change(changed, min(changed + _DAY, tick))
+            start = self._find_transition(changed, min(changed + _DAY, tick))
 
-    def _change(self, before: int, after: int) -> int:
+    def _find_transition(self, before: int, after: int) -> int:
         """Return the timestamp between these two at which the UTC offset changes."""
         offset = self._offset(before)
         while after - before > 1:
@@ -171,8 +171,8 @@ class Cron(Timing):
             before, after = (middle, after) if self._offset(middle) == offset else (before, middle)
         return after
 
-    def _offset(self, instant: int) -> int:
-        offset = self.local(instant).utcoffset()
+    def _offset(self, timestamp: int) -> int:
+        offset = self.local(timestamp).utcoffset()
         assert offset is not None
         return int(offset.total_seconds())
 
@@ -192,10 +192,10 @@ def _similar_zone(name: object) -> str:
     zones = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
     if not zones:
         return " This system has no time zones at all: pip install tzdata."
-    wanted = str(name).lower().replace(" ", "_")
+    normalized = str(name).lower().replace(" ", "_")
     cities = {zone.rpartition("/")[2]: zone for zone in sorted(zones)}
-    city = next(iter(get_close_matches(wanted.rpartition("/")[2], cities, n=1, cutoff=0.75)), "")
-    near = next(iter(get_close_matches(wanted, zones, n=1, cutoff=0.8)), cities.get(city))
+    city = next(iter(get_close_matches(normalized.rpartition("/")[2], cities, n=1, cutoff=0.75)), "")
+    near = next(iter(get_close_matches(normalized, zones, n=1, cutoff=0.8)), cities.get(city))
     return " Use a name such as 'Europe/Berlin'." if near is None else f" Did you mean {zones[near]!r}?"
 
 
@@ -212,12 +212,12 @@ def cron_text(text: str) -> str:
     if len(parts) == 1 and (macro := get_close_matches(f"@{parts[0].lstrip('@')}", _MACROS, n=1)):
         raise InvalidArgument(f"{text!r} is not a valid cron expression. Did you mean {macro[0]!r}?")
     if len(parts) != 5:
-        raise InvalidArgument(f"{text!r} is not a valid cron expression: {_on_the_number_of_fields(parts)}")
+        raise InvalidArgument(f"{text!r} is not a valid cron expression: {_explain_field_count(parts)}")
     # A range that ends on Sunday is stored with 7, which cronsim accepts, so earlier releases can read it too.
     parts[4] = re.sub(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(?:sun|0)\b", r"\1-7", parts[4])
-    wrong = next((place for place, part in enumerate(parts) if not _is_field(place, part)), None)
+    wrong = next((index for index, part in enumerate(parts) if not _is_field(index, part)), None)
     if wrong is not None:
-        near = [_nearest(place, part) for place, part in enumerate(parts)]
+        near = [_nearest(index, part) for index, part in enumerate(parts)]
         hint = f" Did you mean {' '.join(near)!r}?" if all(_is_field(*each) for each in enumerate(near)) else ""
         raise InvalidArgument(
             f"{text!r} is not a valid cron expression: {parts[wrong]!r} is not a valid {_FIELDS[wrong]} "
@@ -242,15 +242,15 @@ def oversized_steps(cron: str) -> Iterator[tuple[str, str, str]]:
                 yield term, field, period
 
 
-def _on_the_number_of_fields(parts: list[str]) -> str:
+def _explain_field_count(parts: list[str]) -> str:
     if len(parts) == 6:
         return "it has six fields, and seconds are not supported. Remove the first field, or use every=timedelta(...)."
     return f"it has {len(parts)} of the five fields minute, hour, day, month, weekday, as in '0 7 * * mon-fri'."
 
 
-def _is_field(place: int, part: str) -> bool:
+def _is_field(index: int, part: str) -> bool:
     parts = ["*"] * 5
-    parts[place] = part
+    parts[index] = part
     try:
         CronSim(" ".join(parts), dt.datetime(2000, 1, 1))
     except (CronSimError, ValueError):  # a number of thousands of digits is a ValueError
@@ -258,26 +258,26 @@ def _is_field(place: int, part: str) -> bool:
     return True
 
 
-def _nearest(place: int, part: str) -> str:
+def _nearest(index: int, part: str) -> str:
     """Return the valid field that was probably meant. A range such as ``fri-mon`` becomes two."""
-    if _is_field(place, part):
+    if _is_field(index, part):
         return part
-    values = re.sub(r"\d+|[a-z]+", lambda found: _nearest_value(place, found[0]), part.replace("*/0", "*"))
-    return ",".join(_nearest_range(place, term) for term in values.split(","))
+    values = re.sub(r"\d+|[a-z]+", lambda found: _nearest_value(index, found[0]), part.replace("*/0", "*"))
+    return ",".join(_nearest_range(index, term) for term in values.split(","))
 
 
-def _nearest_value(place: int, value: str) -> str:
+def _nearest_value(index: int, value: str) -> str:
     if value.isdecimal():
         number = int(value[:9])
         # Minute 60 and hour 24 wrap around to 0.
-        return "0" if (place, number) in ((0, 60), (1, 24)) else str(max(_LOWEST[place], min(number, _HIGHEST[place])))
-    names = {3: _MONTHS, 4: _DAYS}.get(place, ())
+        return "0" if (index, number) in ((0, 60), (1, 24)) else str(max(_LOWEST[index], min(number, _HIGHEST[index])))
+    names = {3: _MONTHS, 4: _DAYS}.get(index, ())
     return next((name for name in names if value.startswith(name)), next(iter(get_close_matches(value, names)), value))
 
 
-def _nearest_range(place: int, term: str) -> str:
-    if _is_field(place, term) or not re.fullmatch(r"\w+-\w+", term):
+def _nearest_range(index: int, term: str) -> str:
+    if _is_field(index, term) or not re.fullmatch(r"\w+-\w+", term):
         return term
     first, last = term.split("-")
-    end, start = (_DAYS[-1], _DAYS[0]) if place == 4 and first.isalpha() else (_HIGHEST[place], _LOWEST[place])
+    end, start = (_DAYS[-1], _DAYS[0]) if index == 4 and first.isalpha() else (_HIGHEST[index], _LOWEST[index])
     return ",".join(low if low == high else f"{low}-{high}" for low, high in ((first, f"{end}"), (f"{start}", last)))

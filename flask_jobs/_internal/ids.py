@@ -14,7 +14,7 @@ import uuid
 from .. import clock
 
 # If the clock goes back by more milliseconds than this, ids follow it. Below that, they keep increasing.
-_SET_BACK = 10_000
+_MAX_CLOCK_SETBACK = 10_000
 
 _COUNTER_BITS = 12
 
@@ -24,8 +24,10 @@ _last = 0
 
 def new_id() -> str:
     """Return a new job id, larger than every id that this process has created before."""
-    chance = int.from_bytes(os.urandom(8)) >> 2 | 1 << 63  # starts with the two variant bits, 10
-    text = (_tick() << 64 | chance).to_bytes(16).hex()  # starts with a zero: the version is not inserted yet
+    random_bits = int.from_bytes(os.urandom(8)) >> 2 | 1 << 63  # starts with the two variant bits, 10
+    text = (
+        (_next_sequence() << 64 | random_bits).to_bytes(16).hex()
+    )  # starts with a zero: the version is not inserted yet
     return f"{text[1:9]}-{text[9:13]}-7{text[13:16]}-{text[16:20]}-{text[20:]}"
 
 
@@ -39,15 +41,15 @@ def derived_id(text: str, *, milliseconds: int) -> str:
     return str(uuid.UUID(int=number & ~(0b11 << 62) | 0b10 << 62))
 
 
-def _tick() -> int:
+def _next_sequence() -> int:
     """Return the milliseconds followed by the counter, as one increasing number.
 
     The counter overflows into the next millisecond. The number decreases only if the clock was set back by more than
-    `_SET_BACK`.
+    `_MAX_CLOCK_SETBACK`.
     """
     global _last
     with _lock:
-        present = int(clock.now() * 1000) << _COUNTER_BITS
-        is_later = present > _last or present < _last - (_SET_BACK << _COUNTER_BITS)
-        _last = present if is_later else _last + 1
+        now = int(clock.now() * 1000) << _COUNTER_BITS
+        is_later = now > _last or now < _last - (_MAX_CLOCK_SETBACK << _COUNTER_BITS)
+        _last = now if is_later else _last + 1
         return _last

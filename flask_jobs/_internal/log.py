@@ -39,8 +39,8 @@ def exception(
         if is_enabled(logger, level):
             error = sys.exception()
             shown = None if error is None else redact_error(error)
-            about = None if shown is None else (type(shown), shown, shown.__traceback__)
-            logger.log(level, message, *args, extra=fields, exc_info=about, stacklevel=2)
+            exc_info = None if shown is None else (type(shown), shown, shown.__traceback__)
+            logger.log(level, message, *args, extra=fields, exc_info=exc_info, stacklevel=2)
     except Exception:  # the application's own handlers and filters may raise anything
         # A job may have closed stderr.
         with contextlib.suppress(Exception):
@@ -60,13 +60,13 @@ def write(
 
     The traceback starts in application code, like the stored one, so use this for application errors.
     """
-    about = None
+    exc_info = None
     if error is not None:
         error = redact_error(error)
-        about = type(error), error, application_frames(error.__traceback__) or error.__traceback__
+        exc_info = type(error), error, application_frames(error.__traceback__) or error.__traceback__
     try:
         if is_enabled(logger, level):
-            logger.log(level, message, *args, extra=fields, exc_info=about, stacklevel=2)
+            logger.log(level, message, *args, extra=fields, exc_info=exc_info, stacklevel=2)
     except Exception:  # as above
         exception(logger, "A log handler raised.")
 

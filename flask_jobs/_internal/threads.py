@@ -35,7 +35,7 @@ def start_with_signals_blocked(thread: threading.Thread) -> None:
 
 
 # The longest wait that Python accepts, in seconds.
-_LONGEST = min(1e9, threading.TIMEOUT_MAX)
+_MAX_WAIT = min(1e9, threading.TIMEOUT_MAX)
 
 
 class PeriodicThread:
@@ -62,13 +62,13 @@ class PeriodicThread:
         self._call = call
         self._blocks_signals = blocks_signals
         self._at_end = at_end
-        self._every = min(every, _LONGEST)
-        self._pause_after_error = self._every if pause_after_error is None else min(pause_after_error, _LONGEST)
+        self._every = min(every, _MAX_WAIT)
+        self._pause_after_error = self._every if pause_after_error is None else min(pause_after_error, _MAX_WAIT)
         self._first = 0.0 if at_once else self._every
         self._problem = problem
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._is_store_away = False
+        self._is_store_unavailable = False
 
     def start(self) -> None:
         """Start the thread."""
@@ -77,32 +77,32 @@ class PeriodicThread:
         else:
             self._thread.start()
 
-    def stop(self, *, patience: float = 0.0) -> None:
+    def stop(self, *, timeout: float = 0.0) -> None:
         """Make no further calls, and wait up to `timeout` seconds for the thread to exit."""
         self._ended.set()
-        self._thread.join(patience)
+        self._thread.join(timeout)
 
     def _run(self) -> None:
         wait = self._first
         while not self._ended.wait(wait):
-            wait = self._make(self._call)
+            wait = self._invoke(self._call)
         if self._at_end is not None:
-            self._make(self._at_end)
+            self._invoke(self._at_end)
 
-    def _make(self, call: Callable[[], object]) -> float:
+    def _invoke(self, call: Callable[[], object]) -> float:
         """Call the function, and return the seconds until the next call."""
         try:
-            answer = call()
+            result = call()
         except (ConnectionLost, StoreRefused) as error:
-            if not self._is_store_away:
+            if not self._is_store_unavailable:
                 log.write(logger, logging.WARNING, "%s; trying again: %s", self._problem, error)
-            self._is_store_away = True
+            self._is_store_unavailable = True
             return self._pause_after_error
         except Exception:  # a driver bug must not kill a thread that the workers depend on
             log.exception(logger, "%s; trying again.", self._problem)
             return self._pause_after_error
-        self._is_store_away = False
-        return answer if isinstance(answer, float) else self._every
+        self._is_store_unavailable = False
+        return result if isinstance(result, float) else self._every
 
 
 class RunsPeriodically:
@@ -112,14 +112,14 @@ class RunsPeriodically:
     """
 
     _thread: PeriodicThread
-    _patience = 1.0
+    _stop_timeout = 1.0
 
     def __enter__(self) -> Self:
         self._thread.start()
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._thread.stop(patience=self._patience)
+        self._thread.stop(timeout=self._stop_timeout)
 
 
 class CallThread:

@@ -178,19 +178,19 @@ class Config:
 
     def connection(self, name: str | None) -> ConnectionSettings:
         """Return the settings of the named connection, or of the default one."""
-        wanted = self.default if name is None else name
+        key = self.default if name is None else name
         try:
-            return self.connections[wanted]
+            return self.connections[key]
         except (KeyError, TypeError):
             raise InvalidArgument(
-                f"There is no connection {masked_repr(wanted)}; the choices are {_listed(self.connections)}."
+                f"There is no connection {masked_repr(key)}; the choices are {_listed(self.connections)}."
             ) from None
 
 
 def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
     """Read the settings of an app. `driver_keys` returns the names of a driver's own settings, or raises."""
     source = normalize(source, DEFAULT_CONNECTIONS, driver_keys)
-    _refuse_misspelled(source)
+    _reject_misspelled(source)
     connections = _connections(source.get("JOBS_CONNECTIONS", {}), driver_keys)
     default = source.get("JOBS_DEFAULT", "database")
     if default not in connections:
@@ -232,7 +232,7 @@ def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:
     connections = source.get("JOBS_CONNECTIONS", {}).values()
     for key, value in source.items():
         name = key.removeprefix("JOBS_").removeprefix("DEFAULT_")
-        used = (given.get(name.lower(), given.get("url")) for given in connections)
+        used = (configured.get(name.lower(), configured.get("url")) for configured in connections)
         if name in advice and value not in (None, default, *used):
             yield f"{key} is not a setting of flask_jobs. {advice[name]}"
 
@@ -247,7 +247,7 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
     )
 
 
-def _refuse_misspelled(source: Mapping[str, Any]) -> None:
+def _reject_misspelled(source: Mapping[str, Any]) -> None:
     """Raise for near misses only: other `JOBS_…` keys are the app's own, or command options from the environment."""
     for key in source:
         if key not in KEYS and (meant := next((known for known in KEYS if _is_misspelling(key, known)), None)):
@@ -262,30 +262,35 @@ def _is_misspelling(key: str, known: str) -> bool:
     return sorted(key) == sorted(known) or SequenceMatcher(None, key, known).ratio() >= 0.85
 
 
-def _connections(given: object, driver_keys: DriverKeys) -> dict[str, ConnectionSettings]:
-    if not isinstance(given, Mapping):
-        raise ConfigurationError(f"JOBS_CONNECTIONS must be a dict of connections, not {type(given).__name__}.")
-    names = [*DEFAULT_CONNECTIONS, *(name for name in given if name not in DEFAULT_CONNECTIONS)]
-    stores = [settings["store"] for settings in given.values() if isinstance(settings, Mapping) and "store" in settings]
+def _connections(configured: object, driver_keys: DriverKeys) -> dict[str, ConnectionSettings]:
+    if not isinstance(configured, Mapping):
+        raise ConfigurationError(f"JOBS_CONNECTIONS must be a dict of connections, not {type(configured).__name__}.")
+    names = [*DEFAULT_CONNECTIONS, *(name for name in configured if name not in DEFAULT_CONNECTIONS)]
+    stores = [
+        settings["store"] for settings in configured.values() if isinstance(settings, Mapping) and "store" in settings
+    ]
     return {
-        name: _connection(name, given.get(name, {}), driver_keys, is_behind_broker=name in stores) for name in names
+        name: _connection(name, configured.get(name, {}), driver_keys, is_behind_broker=name in stores)
+        for name in names
     }
 
 
-def _connection(name: object, given: object, driver_keys: DriverKeys, *, is_behind_broker: bool) -> ConnectionSettings:
+def _connection(
+    name: object, configured: object, driver_keys: DriverKeys, *, is_behind_broker: bool
+) -> ConnectionSettings:
     if not isinstance(name, str) or "\0" in name:
         raise ConfigurationError(
             f"JOBS_CONNECTIONS has the name {name!r}, which cannot be passed to --connection. "
             "Use a string without NUL characters."
         )
     where = f"JOBS_CONNECTIONS[{name!r}]"
-    if not isinstance(given, Mapping):
-        raise ConfigurationError(f"{where} must be a dict of settings, not {type(given).__name__}.")
+    if not isinstance(configured, Mapping):
+        raise ConfigurationError(f"{where} must be a dict of settings, not {type(configured).__name__}.")
     default = DEFAULT_CONNECTIONS.get(name, {})
-    if given.get("driver", default.get("driver")) != default.get("driver"):
+    if configured.get("driver", default.get("driver")) != default.get("driver"):
         default = {}  # a built-in name with a different driver: the built-in defaults do not apply
-    of_broker = BEHIND_BROKER if is_behind_broker or "store" in given else {}
-    merged = {**COMMON, **of_broker, **default, **given}
+    of_broker = BEHIND_BROKER if is_behind_broker or "store" in configured else {}
+    merged = {**COMMON, **of_broker, **default, **configured}
     if not isinstance(merged.get("driver"), str):
         raise ConfigurationError(
             f'{where} needs a "driver", such as "database".{did_you_mean(name, DEFAULT_CONNECTIONS)}'
@@ -401,7 +406,7 @@ def _trace_url(value: object) -> str | None:
 def _maintenance(value: object) -> Callable[[], bool]:
     if isinstance(value, bool):
         return _always if value else _never
-    if callable(value) and not inspect.iscoroutinefunction(value) and _takes_nothing(value):
+    if callable(value) and not inspect.iscoroutinefunction(value) and _takes_no_arguments(value):
         return value
     raise ConfigurationError(
         "JOBS_MAINTENANCE must be True, False, or a plain function without arguments that returns a boolean, not "
@@ -414,7 +419,7 @@ def _timezone(value: Any) -> str:
     return str(value)
 
 
-def _takes_nothing(function: Callable[..., object]) -> bool:
+def _takes_no_arguments(function: Callable[..., object]) -> bool:
     try:
         signature_of(function).bind()
     except TypeError:

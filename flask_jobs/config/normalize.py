@@ -29,11 +29,11 @@ def normalize(
     source: Mapping[str, Any], defaults: Mapping[str, Mapping[str, object]], driver_keys: DriverKeys
 ) -> dict[str, Any]:
     """Return the `JOBS_…` settings in canonical form, without the unset ones. `defaults` are connections."""
-    given = {
+    raw = {
         key if key.upper() in source else key.upper(): value for key, value in source.items() if key.startswith("JOBS_")
     }
-    settings = _convert(given, _SETTINGS)
-    if given.get("JOBS_TRACE", "") is None:
+    settings = _convert(raw, _SETTINGS)
+    if raw.get("JOBS_TRACE", "") is None:
         settings["JOBS_TRACE"] = False
     if not isinstance(connections := settings.get("JOBS_CONNECTIONS", {}), Mapping):
         return settings
@@ -49,14 +49,14 @@ def normalize(
     return {**_convert(settings, references), "JOBS_CONNECTIONS": connections}
 
 
-def _merge_connections(given: Mapping[Any, Any], defaults: Collection[str]) -> dict[Any, Any]:
+def _merge_connections(raw: Mapping[Any, Any], defaults: Collection[str]) -> dict[Any, Any]:
     """Merge entries such as ``DATABASE`` into the connection that they refer to.
 
     An entry with the key ``driver``, in lower case, keeps its exact name: Redis stores jobs under that name.
     """
-    declared = [name for name, options in given.items() if isinstance(options, Mapping) and "driver" in options]
+    declared = [name for name, options in raw.items() if isinstance(options, Mapping) and "driver" in options]
     merged: dict[Any, Any] = {}
-    for name, options in given.items():
+    for name, options in raw.items():
         if isinstance(name, str) and name not in declared:
             name = _match(name.lower() if name.isupper() else name, [*defaults, *declared, *merged])
         if isinstance(options, Mapping) and isinstance(merged.get(name), Mapping):
@@ -67,12 +67,12 @@ def _merge_connections(given: Mapping[Any, Any], defaults: Collection[str]) -> d
 
 
 def _normalize_options(
-    given: Mapping[Any, Any], default_driver: object, connections: Collection[str], driver_keys: DriverKeys
+    raw: Mapping[Any, Any], default_driver: object, connections: Collection[str], driver_keys: DriverKeys
 ) -> dict[str, Any]:
-    drivers = [value for key, value in given.items() if _word(key) == "driver" and _text(value) is not None]
+    drivers = [value for key, value in raw.items() if _word(key) == "driver" and _text(value) is not None]
     driver, own = _find_driver(drivers[-1] if drivers else default_driver, driver_keys)
     options: dict[str, Any] = {}
-    for key, value in given.items():
+    for key, value in raw.items():
         key = _match(key, ["driver", *_COMMON_OPTIONS, *own])
         if key not in options or _text(value) is not None:
             options[key] = value

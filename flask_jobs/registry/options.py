@@ -250,8 +250,8 @@ def options_of_dispatch(
         return {}
     if callable(backoff):
         raise InvalidArgument("backoff of a dispatch must be seconds, or a list of them: a function cannot be stored.")
-    given = {"max_attempts": max_attempts, "timeout": timeout, "backoff": backoff}
-    return {name: _CHECKS[name](value, what=name) for name, value in given.items() if value is not None}
+    overrides = {"max_attempts": max_attempts, "timeout": timeout, "backoff": backoff}
+    return {name: _CHECKS[name](value, what=name) for name, value in overrides.items() if value is not None}
 
 
 def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
@@ -443,7 +443,7 @@ def _call_backoff(method: Callable[[int], float], attempt: int) -> tuple[float, 
 UNTIL_FINISHED, UNTIL_PROCESSING = "until_finished", "until_processing"
 
 # How many characters of a unique key are displayed. Stores compare a digest of the whole key.
-_SHOWN = 200
+_MAX_SHOWN_LENGTH = 200
 
 
 def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Key | None:
@@ -489,7 +489,7 @@ def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Pa
 
 
 def _shown(text: str) -> str:
-    return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 1]}…"
+    return text if len(text) <= _MAX_SHOWN_LENGTH else f"{text[: _MAX_SHOWN_LENGTH - 1]}…"
 
 
 def _class_name(job: Job | type[Job]) -> str:

@@ -82,13 +82,15 @@ class Schedules:
             raise InvalidArgument(
                 f"missed must be 'latest', 'all' or 'none', not {missed!r}.{did_you_mean(missed, (LATEST, ALL, NONE))}"
             )
-        useful = None if grace is None else seconds(grace, what="grace")
+        grace_seconds = None if grace is None else seconds(grace, what="grace")
 
         def add(job: object) -> bool:
             make, kind, fields = self._job(job)
             own_name = job_name(self._name_of(kind) if name is None else name)
             connection = read_or_default(job if isinstance(job, Job) else kind, "connection")
-            return self._add(Schedule(own_name, make, kind, fields, connection, text, interval, zone, missed, useful))
+            return self._add(
+                Schedule(own_name, make, kind, fields, connection, text, interval, zone, missed, grace_seconds)
+            )
 
         return add
 

@@ -38,7 +38,7 @@ CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
 _HANGS_AFTER = 10.0
 
 # Seconds between checks of a constructor that is still running.
-_POLL_EVERY = 0.25
+_CONSTRUCTOR_POLL_INTERVAL = 0.25
 
 # Seconds until a note expires. It must outlast any downtime, unless its schedule was removed from the code.
 _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
@@ -47,19 +47,19 @@ _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 _UNCLAIMED = 3 * LOOK_EVERY
 
 # Backoff limits after a constructor error, in seconds.
-_SHORTEST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
+_SHORTEST_PAUSE, _MAX_BACKOFF = 5.0, 300.0
 
 # Maximum attempts for an update that conflicts with a supervisor.
 _ATTEMPTS = 20
 
 # Maximum length of a stored error.
-_PROBLEM = 500
+_MAX_PROBLEM_LENGTH = 500
 
 # Retry delays after a store error and after a conflict, in seconds.
 _AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
 
 # Timeouts in seconds: the first poll at startup, then the last poll and signal receivers at shutdown.
-_FIRST_LOOK, _LAST_LOOK, _LAST_REPORTS = 5.0, 1.0, 1.0
+_FIRST_LOOK, _LAST_POLL_TIMEOUT, _REPORTS_TIMEOUT = 5.0, 1.0, 1.0
 
 # Seconds by which a slow constructor may delay the other schedules.
 _CONSTRUCTOR_WAIT = 0.25
@@ -91,7 +91,7 @@ class ScheduleKeeper:
         self._entries = [_Entry(schedule, schedule.timing(zone)) for schedule in schedules]
         self._started_at = math.inf
         self._read_at = -math.inf
-        self._ahead = 0.0
+        self._clock_offset = 0.0
 
     @property
     def is_building(self) -> bool:
@@ -107,9 +107,9 @@ class ScheduleKeeper:
         try:
             if must_read := clock.monotonic() - self._read_at >= self._read_every:
                 self._read()
-            now = clock.monotonic() + self._ahead
+            now = clock.monotonic() + self._clock_offset
             entries = [entry for entry in self._entries if must_read or not entry.is_idle(now)]
-            is_done = self._take([step for entry in entries for step in self._steps(entry, now, timeout)])
+            is_done = self._apply([step for entry in entries for step in self._steps(entry, now, timeout)])
         except Exception:
             for entry in self._entries:
                 entry.unclaimed = None  # no supervisor can claim a timing while the store is unavailable
@@ -121,13 +121,13 @@ class ScheduleKeeper:
 
     def wait(self) -> float:
         """Return the seconds until the next tick, at most `LOOK_EVERY`."""
-        instants = (max(entry.next_tick - self._ahead, entry.retry_at) for entry in self._entries)
-        return max(0.0, min([LOOK_EVERY, *(instant - clock.monotonic() for instant in instants)]))
+        due_times = (max(entry.next_tick - self._clock_offset, entry.retry_at) for entry in self._entries)
+        return max(0.0, min([LOOK_EVERY, *(due - clock.monotonic() for due in due_times)]))
 
     def _read(self) -> None:
         now, notes = read_notes(self._driver)
         self._read_at = clock.monotonic()
-        self._ahead = now - self._read_at
+        self._clock_offset = now - self._read_at
         self._started_at = min(self._started_at, now)
         for entry in self._entries:
             note = notes.get(entry.schedule.name)
@@ -159,7 +159,7 @@ class ScheduleKeeper:
         elif stored != entry.stored or entry.expires_soon:
             yield _Step(entry, stored)
 
-    def _take(self, steps: Sequence[_Step]) -> bool:
+    def _apply(self, steps: Sequence[_Step]) -> bool:
         """Apply the steps. Return False if one conflicted with another process."""
         is_done = True
         for start in range(0, len(steps), PORTION):
@@ -170,14 +170,14 @@ class ScheduleKeeper:
                 name = step.entry.schedule.name
                 changes.append(_schedule_step(name, texts[name], step.stored, step.push))
                 texts[name] = changes[-1].note.text
-            for step, change, answer in zip(chunk, changes, self._driver.advance(changes), strict=True):
-                is_done = is_done and answer is not False
-                if answer is not False:
+            for step, change, result in zip(chunk, changes, self._driver.advance(changes), strict=True):
+                is_done = is_done and result is not False
+                if result is not False:
                     _log_irregularities(step)
                     step.entry.expires_soon = False
-                    step.entry.read(_written_text(change, answer), at=self._read_at)
-                if step.push is not None and isinstance(answer, Pushed):
-                    self._report(step.push, answer)
+                    step.entry.read(_written_text(change, result), at=self._read_at)
+                if step.push is not None and isinstance(result, Pushed):
+                    self._report(step.push, result)
         return is_done
 
 
@@ -252,13 +252,13 @@ class _Entry:
         elif self.unclaimed is None or self.unclaimed[0] != since:
             self.unclaimed = since, at
 
-    def put_off(self, error: BaseException) -> str:
+    def back_off(self, error: BaseException) -> str:
         """Log a constructor error, back off, and return the error's summary."""
-        self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _LONGEST_PAUSE)
+        self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _MAX_BACKOFF)
         self.retry_at = clock.monotonic() + self.pause
         message = "The job of the schedule %s cannot be created; trying again in %.0f s."
         log.write(logger, logging.ERROR, message, self.schedule.name, self.pause, error=error)
-        return history.summary(error)[:_PROBLEM]
+        return history.summary(error)[:_MAX_PROBLEM_LENGTH]
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,7 +273,7 @@ class _Step:
 def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Sequence[int]) -> Iterator[_Step]:
     """Yield a step for each tick whose job is constructed, or one that records why it is not."""
     if not build.ended.is_set():
-        entry.retry_at = clock.monotonic() + _POLL_EVERY
+        entry.retry_at = clock.monotonic() + _CONSTRUCTOR_POLL_INTERVAL
         if clock.monotonic() - build.began >= _HANGS_AFTER and stored.problem != CONSTRUCTOR_HANGS:
             yield _Step(entry, replace(stored, problem=CONSTRUCTOR_HANGS))
         return
@@ -281,7 +281,7 @@ def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Seq
     for tick in ticks:
         if (push := build.pushes.get(tick)) is None:
             error = build.error or RuntimeError("the constructor was interrupted")
-            yield _Step(entry, replace(stored, problem=entry.put_off(error)))
+            yield _Step(entry, replace(stored, problem=entry.back_off(error)))
             return
         entry.pause = 0.0
         following = stored.next_unfired(entry.timing, tick)
@@ -305,11 +305,11 @@ def _log_irregularities(step: _Step) -> None:
         log.write(logger, logging.WARNING, message, name, local(after.next))
 
 
-def report_tick(events: JobEvents, push: Push, answer: Pushed) -> None:
+def report_tick(events: JobEvents, push: Push, result: Pushed) -> None:
     """Report the job of a tick, as a dispatch would."""
-    if answer.holder is not None:
-        events.discarded_duplicate(push.envelope, holder=answer.holder, answered=True)
-    elif answer.stored:
+    if result.holder is not None:
+        events.discarded_duplicate(push.envelope, holder=result.holder, answered=True)
+    elif result.stored:
         events.dispatched(push.envelope)
 
 
@@ -358,9 +358,9 @@ def change_schedule(
         note = driver.find_note(KIND, name)
         now = driver.write_notes(()) if note is None else note.at + note.age
         stored, push = change(None if note is None else StoredSchedule.load(note.text), now)
-        (answer,) = driver.advance([_schedule_step(name, None if note is None else note.text, stored, push)])
-        if answer is not False:
-            return answer
+        (result,) = driver.advance([_schedule_step(name, None if note is None else note.text, stored, push)])
+        if result is not False:
+            return result
     raise StoreRefused(f"The schedule {name!r} was modified concurrently on every attempt; nothing was written.")
 
 
@@ -373,9 +373,9 @@ def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: 
     return ScheduleStep(note, before, push, replace(stored, ticks=(*stored.ticks[:-1], dropped)).dump())
 
 
-def _written_text(step: ScheduleStep, answer: Pushed | bool) -> str:
+def _written_text(step: ScheduleStep, result: Pushed | bool) -> str:
     """Return the text that the note has after the step."""
-    is_dropped = isinstance(answer, Pushed) and answer.holder is not None
+    is_dropped = isinstance(result, Pushed) and result.holder is not None
     return step.if_held if is_dropped else step.note.text
 
 
@@ -390,11 +390,11 @@ class Scheduler:
     def __init__(self, make: Callable[[Callable[[Push, Pushed], None]], ScheduleKeeper], events: JobEvents) -> None:
         self._events = events
         self._keeper = make(self._report)
-        self._has_looked = threading.Event()
+        self._has_polled = threading.Event()
         self._lacks_tables = False
         # Both threads call application code, which may start subprocesses that would inherit blocked signals.
         self._thread = PeriodicThread(
-            self._look,
+            self._poll,
             every=LOOK_EVERY,
             pause_after_error=_AFTER_ERROR,
             at_once=True,
@@ -409,14 +409,14 @@ class Scheduler:
         self._reports.start()
         self._thread.start()
         # A worker that stops when the queue is empty must first see the jobs that are already due.
-        self._has_looked.wait(_FIRST_LOOK)
+        self._has_polled.wait(_FIRST_LOOK)
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._thread.stop(patience=_LAST_LOOK)
-        self._reports.stop(_LAST_REPORTS)
+        self._thread.stop(timeout=_LAST_POLL_TIMEOUT)
+        self._reports.stop(_REPORTS_TIMEOUT)
 
-    def _look(self) -> float:
+    def _poll(self) -> float:
         try:
             wait = self._keeper.wait() if self._keeper.fire(timeout=_CONSTRUCTOR_WAIT) else _AFTER_CONFLICT
         except SchemaMissing as error:  # until someone updates the tables, perhaps while this supervisor runs
@@ -429,7 +429,7 @@ class Scheduler:
             return wait
         finally:
             if not self._keeper.is_building:
-                self._has_looked.set()
+                self._has_polled.set()
 
-    def _report(self, push: Push, answer: Pushed) -> None:
-        self._reports.call(partial(report_tick, self._events, push, answer))
+    def _report(self, push: Push, result: Pushed) -> None:
+        self._reports.call(partial(report_tick, self._events, push, result))

@@ -128,10 +128,10 @@ class StoredSchedule:
         # A host with different time zone data may also store an unexpected tick, but not one of this timing's.
         return self.restarted(timing, now + ON_TIME).next < self.next and timing.after(self.next - 1) == self.next
 
-    def has_history_since(self, instant: float) -> bool:
+    def has_history_since(self, timestamp: float) -> bool:
         """Whether the history reaches back to this timestamp, so that it lists every tick that fired after it."""
         is_complete = len(self.ticks) < KEPT_TICKS
-        return not self.ticks or self.ticks[0].at <= instant or (is_complete and self.declared_at <= instant)
+        return not self.ticks or self.ticks[0].at <= timestamp or (is_complete and self.declared_at <= timestamp)
 
 
 def next_state(
@@ -213,8 +213,8 @@ def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int
 def _ticks_to_fire(
     stored: StoredSchedule, timing: Timing, *, now: float, missed: str, grace: float | None, begun: Sequence[int]
 ) -> Sequence[int]:
-    latest_useful = ON_TIME if grace is None and missed == "none" else grace
-    earliest = stored.next if latest_useful is None else max(stored.next, now - latest_useful)
+    max_lateness = ON_TIME if grace is None and missed == "none" else grace
+    earliest = stored.next if max_lateness is None else max(stored.next, now - max_lateness)
     ticks = [tick for tick in begun if earliest <= tick <= now]
     ticks = ticks or timing.newest(stored.next, now, MAX_CATCH_UP if missed == "all" else 1)
     return [tick for tick in ticks if tick >= earliest and tick not in stored.fired_early]

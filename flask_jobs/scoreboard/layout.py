@@ -51,7 +51,7 @@ NOT_FETCHING = 48
 
 RENEWAL = struct.Struct("<Id")
 
-INSTANTS = struct.Struct("<dd")
+TIMESTAMPS = struct.Struct("<dd")
 
 TOKEN = struct.Struct("<dB")
 

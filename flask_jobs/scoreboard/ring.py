@@ -36,9 +36,9 @@ class MessageRing:
         body = _HEAD.pack(zlib.crc32(message), len(message)) + message
         if len(body) > self._size - (written - read):
             return False
-        place = written % self._size
-        fitting = body[: self._size - place]
-        self._memory[self._first + place : self._first + place + len(fitting)] = fitting
+        offset = written % self._size
+        fitting = body[: self._size - offset]
+        self._memory[self._first + offset : self._first + offset + len(fitting)] = fitting
         if rest := body[len(fitting) :]:
             self._memory[self._first : self._first + len(rest)] = rest
         # Updated last, so that the reader never sees a partial message from a worker that died while writing.
@@ -63,6 +63,6 @@ class MessageRing:
         return messages
 
     def _bytes(self, position: int, length: int) -> bytes:
-        place = position % self._size
-        first = bytes(self._memory[self._first + place : self._first + min(place + length, self._size)])
+        offset = position % self._size
+        first = bytes(self._memory[self._first + offset : self._first + min(offset + length, self._size)])
         return first + bytes(self._memory[self._first : self._first + length - len(first)])

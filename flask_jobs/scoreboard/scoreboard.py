@@ -19,7 +19,6 @@ from .layout import (
     HEADER_SIZE,
     HELD_BACK,
     HOOK_CALLS,
-    INSTANTS,
     MAGIC,
     MAX_JOBS,
     MAX_OPTIONS_LENGTH,
@@ -40,6 +39,7 @@ from .layout import (
     STOPPED_TIMER,
     TEXT,
     TIMER_STOPPED,
+    TIMESTAMPS,
     TOKEN,
     ControlFlag,
     HeldEntry,
@@ -133,10 +133,10 @@ class Scoreboard:
 
     # Written by the supervisor
 
-    def set_flag(self, flag: ControlFlag, *, wanted: bool = True) -> None:
+    def set_flag(self, flag: ControlFlag, *, enabled: bool = True) -> None:
         """Set or clear a control flag."""
         flags = self._memory[FLAGS]
-        self._memory[FLAGS] = flags | flag if wanted else flags & ~flag
+        self._memory[FLAGS] = flags | flag if enabled else flags & ~flag
 
     def hold_back(self, threads: int) -> None:
         """Keep this many threads from fetching jobs, counted from the last. The first thread always runs."""
@@ -174,7 +174,7 @@ class Scoreboard:
         backends = []
         for at in filter(None, map(self._backends_at, range(self._threads))):
             text = self._memory[at + CHECKSUM.size : at + BACKENDS_SIZE].partition(b"\0")[0]
-            if self._is_whole(at, text):
+            if self._is_intact(at, text):
                 backends += text.decode().split()
         return backends
 
@@ -198,7 +198,7 @@ class Scoreboard:
         serial, count = RECORD.unpack_from(memory, record)[1:3]
         stages = memory[record + STAGES : record + STAGES + min(count, MAX_JOBS)]
         pending, running, is_busy = self._pending_token(start), self._running(start), bool(memory[start + BUSY])
-        not_fetching_at = self._instant(start + NOT_FETCHING)
+        not_fetching_at = self._timestamp(start + NOT_FETCHING)
         if serial == 0:
             return ThreadView(number, pending_token=pending, is_busy=is_busy, not_fetching_at=not_fetching_at)
         pop = self._pop(number, record)
@@ -211,7 +211,7 @@ class Scoreboard:
             for (job_id, receipt, queue, name, attempt, *_), stage in zip(jobs, stages, strict=True)
         )
         pending = None if pending == token else pending
-        renewed_at = self._instant(start + RENEWED_HERE)
+        renewed_at = self._timestamp(start + RENEWED_HERE)
         return ThreadView(
             number, serial, pending, token, sent, held, running, is_busy, renewed_at, not_fetching_at=not_fetching_at
         )
@@ -233,15 +233,15 @@ class Scoreboard:
         at = _size(self._threads) + RING_SIZE + number * BACKENDS_SIZE
         return at if at < len(self._memory) else None
 
-    def _instant(self, at: int) -> float:
-        first, second = INSTANTS.unpack_from(self._memory, at)
+    def _timestamp(self, at: int) -> float:
+        first, second = TIMESTAMPS.unpack_from(self._memory, at)
         return float(first) if first == second else 0.0
 
     def _pending_token(self, start: int) -> str | None:
         at = start + PENDING + CHECKSUM.size
         _, length = TOKEN.unpack_from(self._memory, at)
         body = self._memory[at : at + TOKEN.size + length]
-        return body[TOKEN.size :].decode() if length and self._is_whole(start + PENDING, body) else None
+        return body[TOKEN.size :].decode() if length and self._is_intact(start + PENDING, body) else None
 
     def _running(self, start: int) -> Running | None:
         # Read this first. If the timer stops during this method, the old limit does no harm; if a new run begins, its
@@ -250,11 +250,11 @@ class Scoreboard:
         at = start + RUNNING + CHECKSUM.size
         run, position, began, limit, length = RUN.unpack_from(self._memory, at)
         body = self._memory[at : at + RUN.size + length]
-        if length > MAX_OPTIONS_LENGTH or not self._is_whole(start + RUNNING, body):
+        if length > MAX_OPTIONS_LENGTH or not self._is_intact(start + RUNNING, body):
             return None
         return Running(position, began, TIMER_STOPPED if stopped_run == run else limit, body[RUN.size :].decode())
 
-    def _is_whole(self, at: int, body: bytes | bytearray) -> bool:
+    def _is_intact(self, at: int, body: bytes | bytearray) -> bool:
         return bool(CHECKSUM.unpack_from(self._memory, at)[0] == checksum(body))
 
 

@@ -14,7 +14,6 @@ from .layout import (
     CHECKSUM,
     CURRENT,
     HEADER_SIZE,
-    INSTANTS,
     MAX_ID_LENGTH,
     MAX_JOBS,
     MAX_NAME_LENGTH,
@@ -34,6 +33,7 @@ from .layout import (
     STAGES,
     STOPPED_TIMER,
     TEXT,
+    TIMESTAMPS,
     TOKEN,
     JobStage,
     Memory,
@@ -201,11 +201,11 @@ class ScoreboardWriter(NullWriter):
 
     def leases_renewed(self, sent: float) -> None:
         """The store has confirmed a renewal that the worker itself sent at this time."""
-        self._write_instant(RENEWED_HERE, sent)
+        self._write_timestamp(RENEWED_HERE, sent)
 
     def not_fetching(self) -> None:
         """The worker is not fetching, because it is paused or has reached its job limit."""
-        self._write_instant(NOT_FETCHING, clock.monotonic())
+        self._write_timestamp(NOT_FETCHING, clock.monotonic())
 
     def backends_changed(self, backends: str) -> None:
         """The worker now uses these database backends, separated by spaces."""
@@ -222,7 +222,7 @@ class ScoreboardWriter(NullWriter):
             return float("-inf")
         return float(first[1])
 
-    def _write_instant(self, offset: int, instant: float) -> None:
+    def _write_timestamp(self, offset: int, timestamp: float) -> None:
         at = self._start + offset
         # Written twice, so that the reader can detect a torn write.
-        self._memory[at : at + INSTANTS.size] = INSTANTS.pack(instant, instant)
+        self._memory[at : at + TIMESTAMPS.size] = TIMESTAMPS.pack(timestamp, timestamp)

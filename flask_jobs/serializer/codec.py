@@ -30,7 +30,7 @@ DEPTH = 32
 MAX_PLAIN_INT = 1 << 63
 """Integers beyond this limit are tagged and written in hex, because Python parses at most 4,300 decimal digits."""
 
-_SHOWN_KEY = 40
+_MAX_KEY_LENGTH = 40
 
 # Two surrogates that are separate characters of a string. JSON would decode them as one character.
 _SPLIT_SURROGATES = re.compile("(?<=[\ud800-\udbff])(?=[\udc00-\udfff])")
@@ -68,15 +68,15 @@ class References(Protocol):
         Raises `NotRegistered` for a model without a name, `UnserializableJob` for an instance without an identity.
         """
 
-    def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
+    def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load the rows of all references. For a deleted row, return a placeholder or raise `ModelNotFound`."""
 
     def load_remaining(
-        self, wanted: Collection[Reference]
+        self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
         """Return the existing rows, and a detached, key-only object for each deleted one."""
 
-    def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+    def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but refresh rows that the session has already loaded."""
 
 
@@ -108,10 +108,10 @@ class InvalidValue(Exception):
         return "".join(reversed(self._steps)) or "the payload"
 
 
-def path_step(key: object, place: int) -> str:
+def path_step(key: object, position: int) -> str:
     """Format a dict key as a path step. A key that is not an identifier is data, so its 1-based position is shown."""
-    is_name = type(key) is str and key.isidentifier() and len(key) <= _SHOWN_KEY
-    return f"[{key!r}]" if is_name else f"[key {place}]"
+    is_name = type(key) is str and key.isidentifier() and len(key) <= _MAX_KEY_LENGTH
+    return f"[{key!r}]" if is_name else f"[key {position}]"
 
 
 @dataclass(frozen=True, slots=True)

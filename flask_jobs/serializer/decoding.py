@@ -167,12 +167,12 @@ def references_in(raw: JSON) -> Iterator[Reference]:
         if isinstance(stored, list):
             left.extend(stored)
         elif isinstance(stored, dict) and "$model" in stored:
-            yield _reference_or_unfit(stored["$model"])
+            yield _checked_reference(stored["$model"])
         elif isinstance(stored, dict):
             left.extend(stored.values())
 
 
-def _reference_or_unfit(raw: JSON) -> Reference:
+def _checked_reference(raw: JSON) -> Reference:
     try:
         return _reference(raw)
     except READ_ERRORS:
@@ -189,10 +189,10 @@ def _reference(raw: JSON) -> Reference:
 def _named(name: JSON, candidates: Iterable[type]) -> Any:
     """Return the class with this name. A single candidate may have another name, because classes may be renamed."""
     found = list(candidates)
-    fitting = [cls for cls in found if cls.__name__ == name] or found
-    if len(fitting) != 1:
+    matching = [cls for cls in found if cls.__name__ == name] or found
+    if len(matching) != 1:
         raise InvalidValue("has a class that is not in its field's type annotation.")
-    return fitting[0]
+    return matching[0]
 
 
 def _enter(depth: int) -> int:

@@ -210,7 +210,7 @@ class Encoder:
     def _enum(self, value: Enum, depth: int, scope: Scope) -> JSON:
         cls = type(value)
         self._check_annotated(cls, self._annotations.for_encoding(*scope).enums, scope)
-        if not _value_leads_back(value):
+        if not _is_found_by_value(value):
             raise InvalidValue(f"is a member of {cls.__qualname__} that cannot be found by its value. {_advice(cls)}")
         try:
             return {"$enum": [cls.__name__, self._value(value.value, depth, scope)]}
@@ -223,8 +223,8 @@ class Encoder:
         return {"$data": [cls.__name__, self.fields(cls, attributes, self._enter(depth, len(attributes)))]}
 
     def _check_annotated(self, cls: type, candidates: Iterable[type], scope: Scope) -> None:
-        namesakes = [candidate for candidate in candidates if candidate.__name__ == cls.__name__]
-        if cls not in namesakes:
+        same_name = [candidate for candidate in candidates if candidate.__name__ == cls.__name__]
+        if cls not in same_name:
             unclear = self._annotations.for_encoding(*scope).unclear
             why = "uses names that do not exist at run time" if unclear else "does not include it"
             if scope[1] == RETURN:
@@ -236,8 +236,8 @@ class Encoder:
                 f"is of type {cls.__qualname__}, but the annotation of {scope[1]!r} in {scope[0].__qualname__} {why}. "
                 f"Annotate the field, such as `{scope[1]}: {cls.__name__}`, or {_advice(cls)}"
             )
-        if len(namesakes) > 1:
-            raise InvalidValue(f"may be one of {len(namesakes)} classes with the name {cls.__name__}. {_advice(cls)}")
+        if len(same_name) > 1:
+            raise InvalidValue(f"may be one of {len(same_name)} classes with the name {cls.__name__}. {_advice(cls)}")
 
     def _with_codec(self, codec: ValueCodec, value: object, depth: int, scope: Scope) -> JSON:
         deeper = self._enter(depth, 1)
@@ -299,7 +299,7 @@ def _is_intact(restored: Any, value: Any) -> bool:
     return False
 
 
-def _value_leads_back(value: Enum) -> bool:
+def _is_found_by_value(value: Enum) -> bool:
     try:
         return type(value)(value.value) is value
     except Exception:  # `_missing_` is application code, which may raise anything
@@ -311,8 +311,8 @@ def _unsupported_type(value: object) -> str:
     near = next((c for c in cls.__mro__[1:] if c in SCALAR_CLASSES or c in _WRITERS), None)
     if near is not None:
         convert = f"Pass {near.__name__}(...)" if near.__module__ == "builtins" else "Convert it"
-        said = f"is of type {cls.__qualname__}, and would be restored as a plain {near.__name__}"
-        return f"{said}. {convert}, or {_advice(cls)}"
+        problem = f"is of type {cls.__qualname__}, and would be restored as a plain {near.__name__}"
+        return f"{problem}. {convert}, or {_advice(cls)}"
     if isinstance(value, IOBase | FileStorage):
         return f"is of type {cls.__qualname__}, which cannot be stored. Save the file and pass its path."
     convert = _conversion(value)

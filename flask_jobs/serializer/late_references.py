@@ -27,19 +27,19 @@ class LateReferences:
         """Return the reference to a row, or None if the value is not an instance of a mapped class."""
         return self._references.identify(value) if "sqlalchemy.orm" in sys.modules else None
 
-    def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
+    def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load all rows. `stand_ins`: return a placeholder for each deleted row."""
-        return self._references.load(wanted, stand_ins=stand_ins) if wanted else {}
+        return self._references.load(references, stand_ins=stand_ins) if references else {}
 
     def load_remaining(
-        self, wanted: Collection[Reference]
+        self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
         """Return the existing rows, and a detached, key-only object for each deleted one."""
-        return self._references.load_remaining(wanted)
+        return self._references.load_remaining(references)
 
-    def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+    def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but refresh rows that the session has already loaded."""
-        return self._references.reload(wanted) if wanted else {}
+        return self._references.reload(references) if references else {}
 
     @cached_property
     def _references(self) -> ModelReferences:

@@ -21,7 +21,7 @@ Metadata = Mapping[str, Any]
 # The last key of a body. No string in the metadata can contain it, because JSON escapes the quotes.
 _START = '"meta":'
 
-_LONGEST_TITLE = 200
+_MAX_TITLE_LENGTH = 200
 
 # https://www.w3.org/TR/trace-context/
 _TRACE_PARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-")
@@ -81,7 +81,7 @@ def read_metadata(body: str) -> Metadata:
 def display_name(envelope: Envelope) -> str | None:
     """Return what the job's `display_name()` returned at dispatch."""
     title = read_metadata(envelope.body).get("title")
-    return title if type(title) is str and title.isprintable() and len(title) <= _LONGEST_TITLE else None
+    return title if type(title) is str and title.isprintable() and len(title) <= _MAX_TITLE_LENGTH else None
 
 
 def named(envelope: Envelope) -> str:
@@ -128,4 +128,4 @@ def _title(name: str, job: Job, redact: Callable[[str], str]) -> str:
     if not isinstance(title, str):
         raise UnserializableJob(f"{name} cannot be stored: display_name() returned {type(title).__name__}, not text.")
     line = " ".join("".join(c if c.isprintable() else " " for c in redact(title)).split())
-    return line if len(line) <= _LONGEST_TITLE else f"{line[: _LONGEST_TITLE - 1]}…"
+    return line if len(line) <= _MAX_TITLE_LENGTH else f"{line[: _MAX_TITLE_LENGTH - 1]}…"

@@ -53,9 +53,9 @@ def rebuild(cls: Any, stored: Mapping[str, Any]) -> object:
             )
     fields = {name: stored[name] for name in cls.model_fields if name in stored}
     extra = stored.get(_EXTRA, {})
-    given = {*fields, *extra}.difference(stored.get(_UNSET, ()))
+    fields_set = {*fields, *extra}.difference(stored.get(_UNSET, ()))
     # `model_construct` cannot take a field named "cls", and prefers an alias to a field of the same name.
-    model = cls.model_construct(_fields_set=given, **{k: v for k, v in (extra | fields).items() if k != "cls"})
+    model = cls.model_construct(_fields_set=fields_set, **{k: v for k, v in (extra | fields).items() if k != "cls"})
     vars(model).update(fields)
     if model.model_extra is not None:
         model.model_extra.update(extra)

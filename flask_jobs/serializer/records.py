@@ -131,8 +131,8 @@ class ValueSerializer:
     def decode(self, encoded: JSON, source: object, what: str, *, load: LoadRows) -> object:
         """Decode a value and `load` its rows. Raises `UnrebuildableJob` or `ModelNotFound`."""
         try:
-            wanted = set(references_in(encoded))
-            decoder = Decoder(self._registry, ReturnAnnotation(source), load(wanted) if wanted else {})
+            referenced = set(references_in(encoded))
+            decoder = Decoder(self._registry, ReturnAnnotation(source), load(referenced) if referenced else {})
             decoder.extra_codec = self._batch_codec
             return decoder.fields(ReturnAnnotation, {RETURN: encoded})[RETURN]
         except InvalidValue as invalid:

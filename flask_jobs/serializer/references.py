@@ -66,7 +66,7 @@ class ModelReferences:
             ) from error
         return Reference(model.name, key)
 
-    def load(self, wanted: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
+    def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load all rows, with one query per model and per `VALUES` key values.
 
         Each key that this query does not return in the same form is then looked up separately.
@@ -77,7 +77,7 @@ class ModelReferences:
         Raises `ModelNotFound` for a deleted row. With `stand_ins` it instead returns a placeholder that has the key,
         and raises `ObjectDeletedError` when another column is read.
         """
-        rows, missing = self._load(wanted)
+        rows, missing = self._load(references)
         if missing and not stand_ins:
             raise _not_found(missing)
         for reference, model in missing.items():
@@ -86,20 +86,20 @@ class ModelReferences:
         return rows
 
     def load_remaining(
-        self, wanted: Collection[Reference]
+        self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
         """Return the existing rows, and a detached, key-only object for each deleted one."""
-        rows, missing = self._load(wanted)
+        rows, missing = self._load(references)
         return rows, {reference: _stand_in(model, self._key_of(reference)) for reference, model in missing.items()}
 
-    def reload(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
+    def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but refresh rows that the session has already loaded. Unflushed changes are kept."""
         session = self._session()
         is_open = session.in_transaction()
-        known = {reference: row for reference in wanted if (row := self._find_in(session, reference)) is not None}
+        known = {reference: row for reference in references if (row := self._find_in(session, reference)) is not None}
         _expire_unchanged(session, known.values())
-        held = set(session.identity_map.keys()) if len(known) < len(wanted) else set()
-        rows, missing = self._load(wanted, is_open=is_open)
+        held = set(session.identity_map.keys()) if len(known) < len(references) else set()
+        rows, missing = self._load(references, is_open=is_open)
         # Only the query reveals that the session already held a row under another form of its key.
         stale = {
             reference: row
@@ -140,18 +140,18 @@ class ModelReferences:
             raise _key_mismatch(model) from error
 
     def _load(
-        self, wanted: Collection[Reference], *, is_open: bool = False
+        self, references: Collection[Reference], *, is_open: bool = False
     ) -> tuple[dict[Reference, object], dict[Reference, Model]]:
         rows: dict[Reference, object] = {}
         missing: dict[Reference, Model] = {}
-        if not wanted:
+        if not references:
             return rows, missing
         session = self._session()
         is_ours = not session.in_transaction()
         with _reading_from_the_primary(session):
-            for name in sorted({reference.model for reference in wanted}):
+            for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
-                keys = {reference: self._key_of(reference) for reference in wanted if reference.model == name}
+                keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
                 rows |= _load_model(session, model, keys, is_open=is_open)
                 missing |= {reference: model for reference in keys if reference not in rows}
         if is_ours:
@@ -253,7 +253,7 @@ def _load_model(
     for key in keys.values():
         if key not in found:
             select = _select_one(mapper, nulls=tuple(part is None for part in key))
-            parameters = {f"{_KEY}_{place}": part for place, part in enumerate(key) if part is not None}
+            parameters = {f"{_KEY}_{index}": part for index, part in enumerate(key) if part is not None}
             if rows := _query(session, model, select, parameters, locks=locks):
                 found[key] = rows[0]
     return {reference: found[key] for reference, key in keys.items() if key in found}
@@ -279,8 +279,8 @@ def _select_many(mapper: Mapper[Any]) -> sa.Select[Any]:
 def _select_one(mapper: Mapper[Any], *, nulls: tuple[bool, ...]) -> sa.Select[Any]:
     """Select a row as `session.get()` does, with one parameter for each key column that is not NULL."""
     conditions = [
-        column.is_(None) if nulls[place] else column == sa.bindparam(f"{_KEY}_{place}", type_=column.type)
-        for place, column in enumerate(mapper.primary_key)
+        column.is_(None) if nulls[index] else column == sa.bindparam(f"{_KEY}_{index}", type_=column.type)
+        for index, column in enumerate(mapper.primary_key)
     ]
     return sa.select(mapper.class_).where(*conditions)
 

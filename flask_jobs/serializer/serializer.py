@@ -32,11 +32,11 @@ FORMAT = 1
 _dumps = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not valid JSON")
 
 
-_loads = json.JSONDecoder(parse_constant=_refuse_constant).raw_decode
+_loads = json.JSONDecoder(parse_constant=_reject_constant).raw_decode
 
 
 class Description(TypedDict):
@@ -234,7 +234,7 @@ class Serializer:
         except InvalidValue as invalid:
             if encoder.is_over_limit:
                 raise self._too_large(name, f"takes more than {self._max_values} bytes") from None
-            _refuse(name, job, invalid)
+            _raise_unserializable(name, job, invalid)
 
     def _too_large(self, name: str, takes: str) -> UnserializableJob:
         return UnserializableJob(
@@ -255,8 +255,8 @@ class Serializer:
     ) -> dict[str, object]:
         if are_plain(fields):
             return fields
-        wanted = set(references_in(fields)) if has_references else set()
-        rows = load(wanted) if wanted else {}
+        referenced = set(references_in(fields)) if has_references else set()
+        rows = load(referenced) if referenced else {}
         return Decoder(self._registry, self._annotations, rows).fields(cls, fields)
 
     def _upcast(self, cls: type[Job], name: str, stored: int, fields: dict[str, object]) -> dict[str, object]:
@@ -288,7 +288,7 @@ def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | N
     return chosen
 
 
-def _refuse(name: str, job: Job, invalid: InvalidValue) -> NoReturn:
+def _raise_unserializable(name: str, job: Job, invalid: InvalidValue) -> NoReturn:
     sensitive = hidden_fields(
         type(job), job.version, {**fields_of(job), "sensitive": [*sensitive_names(job.sensitive)]}
     )

@@ -29,7 +29,7 @@ ENOUGH_FOR = 60
 """Seconds for which fewer workers must have sufficed before idle ones are stopped."""
 
 # Seconds between backlog checks while all threads are busy.
-_LOOK_EVERY = 1.0
+_POLL_INTERVAL = 1.0
 
 # With a limit across all hosts: seconds between heartbeat reads, and before the first one. The delay gives supervisors
 # that started at the same time a chance to send theirs.
@@ -54,16 +54,16 @@ class Pool:
         self._slots = slots
         self._key = key
         self._run_times = MeanRunTimes()
-        self._looks = CallThread("pool", blocks_signals=True)
-        self._is_looking = False
-        self._has_ended = False
+        self._poller = CallThread("pool", blocks_signals=True)
+        self._is_polling = False
+        self._is_stopped = False
         self._has_been_idle = False
-        self._wanted = rules.least
+        self._desired = rules.least
         # Limits on active slots: this supervisor's share of the total, and what the others' processes leave free.
         self._share = self._room = rules.most if rules.total is None else 0
-        self._next_look, self._next_heartbeats = -math.inf, math.inf
+        self._next_poll, self._next_heartbeats = -math.inf, math.inf
         if rules.total is not None:
-            self._next_look = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
+            self._next_poll = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
         # The number of processes needed in each recent second.
         self._needed: deque[int] = deque(maxlen=ENOUGH_FOR)
         self._next_second = 0.0
@@ -72,11 +72,11 @@ class Pool:
 
     def start(self) -> None:
         """Start the thread that counts due jobs."""
-        self._looks.start()
+        self._poller.start()
 
     def stop(self) -> None:
         """Stop counting due jobs."""
-        self._has_ended = True
+        self._is_stopped = True
 
     def note_attempts(self, message: bytes) -> None:
         """Update the mean run times from a worker's message."""
@@ -84,30 +84,30 @@ class Pool:
 
     def adjust(self) -> None:
         """Scale up if the workers cannot keep up, and down if there are too many."""
-        now, open_slots = clock.monotonic(), self._open_slots()
-        views = [view for slot in open_slots if slot.process and slot.process.is_ready for view in slot.views()]
+        now, active_slots = clock.monotonic(), self._active_slots()
+        views = [view for slot in active_slots if slot.process and slot.process.is_ready for view in slot.views()]
         busy = [view for view in views if view.has_work]
-        self._note_need(math.ceil(len(busy) / self._settings.threads), now)
+        self._record_demand(math.ceil(len(busy) / self._settings.threads), now)
         # Between two short jobs a busy thread looks idle for a moment.
         is_idle = len(busy) < len(views)
         if is_idle and self._has_been_idle:
-            self._wanted = 0
+            self._desired = 0
         self._has_been_idle = is_idle
-        must_count = not is_idle and bool(views or not open_slots) and now >= self._next_look
-        if (must_count or now >= self._next_heartbeats) and not self._is_looking:
-            self._is_looking = True
+        must_count = not is_idle and bool(views or not active_slots) and now >= self._next_poll
+        if (must_count or now >= self._next_heartbeats) and not self._is_polling:
+            self._is_polling = True
             busy_threads = [self._busy_thread(view, now) for view in busy] if must_count else None
-            taken = [job for view in busy for job in view.unsettled]
-            self._looks.call(partial(self._look, busy_threads, taken, must_wait=not open_slots))
-        started = sum(slot.process is not None or slot.not_before > now for slot in open_slots)
-        wanted = min(max(self._rules.least, self._wanted), self._share, self._room)
-        self._open(max(started, wanted), open_slots, now)
-        self._let_go(started)
+            held = [job for view in busy for job in view.unsettled]
+            self._poller.call(partial(self._poll, busy_threads, held, must_wait=not active_slots))
+        started = sum(slot.process is not None or slot.not_before > now for slot in active_slots)
+        target = min(max(self._rules.least, self._desired), self._share, self._room)
+        self._resize(max(started, target), active_slots, now)
+        self._scale_down(started)
 
-    def _open_slots(self) -> list[ProcessSlot]:
+    def _active_slots(self) -> list[ProcessSlot]:
         return [slot for slot in self._slots if not (slot.is_closed or slot.is_resting)]
 
-    def _note_need(self, needed: int, now: float) -> None:
+    def _record_demand(self, needed: int, now: float) -> None:
         if now >= self._next_second:
             self._next_second = now + 1.0
             self._needed.append(needed)
@@ -120,20 +120,20 @@ class Pool:
             return BusyThread(0.0)
         return BusyThread(0.0 if running is None else now - running.began, self._run_times.of_name(job.name))
 
-    def _look(self, busy_threads: Sequence[BusyThread] | None, taken: Sequence[HeldEntry], *, must_wait: bool) -> None:
+    def _poll(self, busy_threads: Sequence[BusyThread] | None, held: Sequence[HeldEntry], *, must_wait: bool) -> None:
         """Read the other supervisors' heartbeats and, given `busy_threads`, update the desired process count."""
         began = clock.monotonic()
         try:
             with suppress(ConnectionLost, StoreRefused):  # the pool stays as it is; fetching jobs logs the error
                 peers = self._read_peers()
                 if busy_threads is not None:
-                    self._wanted = self._decide(peers, busy_threads, taken, must_wait=must_wait)
+                    self._desired = self._decide(peers, busy_threads, held, must_wait=must_wait)
         finally:
             # After an idle period, allow two polls in quick succession: the first often sees only the start of a burst.
-            self._next_look = max(self._next_look, began - _LOOK_EVERY) + _LOOK_EVERY
+            self._next_poll = max(self._next_poll, began - _POLL_INTERVAL) + _POLL_INTERVAL
             if self._rules.total is not None:
                 self._next_heartbeats = began + _READ_HEARTBEATS_EVERY
-            self._is_looking = False
+            self._is_polling = False
 
     def _read_peers(self) -> Peers:
         """Read the heartbeats. Unnamed pools are peers if they serve the same queues."""
@@ -150,63 +150,63 @@ class Pool:
         if total is not None:
             running = sum(slot.process is not None for slot in self._slots)
             self._share = peers.share(total)
-            self._room = len(self._open_slots()) + peers.share_of_free(total, running=running)
+            self._room = len(self._active_slots()) + peers.share_of_free(total, running=running)
         return peers
 
     def _decide(
-        self, peers: Peers, busy_threads: Sequence[BusyThread], taken: Sequence[HeldEntry], *, must_wait: bool
+        self, peers: Peers, busy_threads: Sequence[BusyThread], held: Sequence[HeldEntry], *, must_wait: bool
     ) -> int:
         """Count the due jobs, and return this supervisor's share of the processes they need."""
-        most = min(peers.most_together, self._rules.total or peers.most_together)
-        together = replace(self._rules, least=0, most=most)
-        backlogs = self._backlogs(together, taken)
+        limit = min(peers.combined_max, self._rules.total or peers.combined_max)
+        combined = replace(self._rules, least=0, most=limit)
+        backlogs = self._backlogs(combined, held)
         if must_wait and not any(backlog.jobs for backlog in backlogs):
             timeout = min(self._settings.worker.sleep, _READ_HEARTBEATS_EVERY)
-            self._driver.wait(self._settings.worker.queues, timeout=timeout, stopping=lambda: self._has_ended)
-            backlogs = self._backlogs(together, taken)
+            self._driver.wait(self._settings.worker.queues, timeout=timeout, stopping=lambda: self._is_stopped)
+            backlogs = self._backlogs(combined, held)
         busy_threads = [*busy_threads, *peers.busy_threads]
-        return peers.share(wanted_processes(together, backlogs, busy_threads, threads=self._settings.threads))
+        return peers.share(wanted_processes(combined, backlogs, busy_threads, threads=self._settings.threads))
 
-    def _backlogs(self, rules: PoolRules, taken: Sequence[HeldEntry]) -> list[Backlog]:
+    def _backlogs(self, rules: PoolRules, held: Sequence[HeldEntry]) -> list[Backlog]:
         """Count each queue's due jobs, up to the number that would require the whole pool."""
         driver, names = self._driver, defaultdict[str, list[str]](list)
-        for job in taken:
+        for job in held:
             names[job.queue].append(job.name)
         paused = driver.paused() if isinstance(driver, Pausable) else {}
         queues = [queue for queue in self._settings.worker.queues if queue not in paused]
         seconds = {queue: self._run_times.of_queue(queue, names[queue]) for queue in queues}
         if isinstance(driver, MeasuresQueues) and queues:
-            enough = enough_jobs(rules, min(seconds.values()), threads=self._settings.threads)
-            sizes = {queue: levels.sizes for queue, levels in driver.levels_of(queues, upto=enough).items()}
+            count_limit = enough_jobs(rules, min(seconds.values()), threads=self._settings.threads)
+            sizes = {queue: levels.sizes for queue, levels in driver.levels_of(queues, upto=count_limit).items()}
         else:
             sizes = {queue: driver.size(queue) for queue in queues}
         return [Backlog(size.ready, seconds[queue], size.waiting, size.reserved) for queue, size in sizes.items()]
 
-    def _open(self, wanted: int, open_slots: Sequence[ProcessSlot], now: float) -> None:
+    def _resize(self, target: int, active_slots: Sequence[ProcessSlot], now: float) -> None:
         """Activate slots, or deactivate empty ones, until `target` are active."""
-        if wanted > len(open_slots):
+        if target > len(active_slots):
             self._needed.clear()
-            resting = [slot for slot in self._slots if slot.is_resting and not slot.is_closed]
+            inactive = [slot for slot in self._slots if slot.is_resting and not slot.is_closed]
             # A worker that is shutting down still occupies its slot.
-            resting.sort(key=lambda slot: slot.process is not None)
-            for slot in resting[: wanted - len(open_slots)]:
+            inactive.sort(key=lambda slot: slot.process is not None)
+            for slot in inactive[: target - len(active_slots)]:
                 slot.is_resting = False
         # A slot stays active after its worker dies, so that no other slot bypasses the restart delay.
-        unused = [slot for slot in reversed(open_slots) if slot.process is None and slot.not_before <= now]
-        for slot in unused[: max(0, len(open_slots) - wanted)]:
+        unused = [slot for slot in reversed(active_slots) if slot.process is None and slot.not_before <= now]
+        for slot in unused[: max(0, len(active_slots) - target)]:
             slot.is_resting = True
 
-    def _let_go(self, started: int) -> None:
+    def _scale_down(self, started: int) -> None:
         """Stop idle workers if fewer have sufficed for a minute, and any that exceed this supervisor's share.
 
         The newest are stopped first. A busy worker finishes its job.
         """
-        is_enough_known = len(self._needed) == ENOUGH_FOR
-        surplus = started - max(self._rules.least, *self._needed) if is_enough_known else 0
+        has_full_window = len(self._needed) == ENOUGH_FOR
+        surplus = started - max(self._rules.least, *self._needed) if has_full_window else 0
         excess = started - self._share
         if surplus <= 0 and excess <= 0:
             return
-        processes = [(slot, slot.process) for slot in self._open_slots() if slot.process is not None]
+        processes = [(slot, slot.process) for slot in self._active_slots() if slot.process is not None]
         idle = [pair for pair in processes if pair[1].is_ready and not any(view.has_work for view in pair[0].views())]
         others = [pair for pair in processes if pair not in idle]
         for group in (idle, others):

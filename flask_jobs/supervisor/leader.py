@@ -40,7 +40,7 @@ _KEY = "open"
 # Slow checks back off by this multiple of their duration.
 _TIMES_ITS_COST = 10.0
 
-_MOST = 100
+_MAX_FINDINGS = 100
 
 
 # Seconds between schema checks. Redis is cheap enough to check in every round.
@@ -163,12 +163,12 @@ class FindingWatch:
     def __call__(self) -> None:
         if (began := clock.monotonic()) < self._due:
             return
-        found = {_name(finding): finding for finding in self._read()[:_MOST]}
+        found = {_name(finding): finding for finding in self._read()[:_MAX_FINDINGS]}
         self._due = began + _TIMES_ITS_COST * (clock.monotonic() - began)
-        before = self._open()
+        before = self._load_open()
         if found.keys() == before.keys():
             return
-        self._remember(found)
+        self._save_open(found)
         for name, finding in found.items():
             if name not in before:
                 self._events.finding_opened(finding.kind, finding.subject, finding.problem, finding.advice)
@@ -176,7 +176,7 @@ class FindingWatch:
             if name not in found:
                 self._events.finding_closed(kind, subject, problem)
 
-    def _open(self) -> Mapping[str, tuple[str, str | None, str]]:
+    def _load_open(self) -> Mapping[str, tuple[str, str | None, str]]:
         note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
@@ -184,7 +184,7 @@ class FindingWatch:
         except (ValueError, TypeError, AttributeError):  # written by another release
             return {}
 
-    def _remember(self, found: Mapping[str, Finding]) -> None:
+    def _save_open(self, found: Mapping[str, Finding]) -> None:
         rows = {name: [finding.kind, finding.subject, finding.problem[:200]] for name, finding in found.items()}
         self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(rows))])
 

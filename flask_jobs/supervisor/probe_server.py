@@ -74,15 +74,15 @@ class ProbeServer:
 
     def _respond(self, request: bytes) -> bytes:
         method, _, rest = request.partition(b"\r\n")[0].decode("latin-1").partition(" ")
-        answer = self._answer(method, rest.partition(" ")[0].partition("?")[0])
-        body = answer.text.encode() if answer.text.endswith("\n") else f"{answer.text}\n".encode()
+        response = self._route(method, rest.partition(" ")[0].partition("?")[0])
+        body = response.text.encode() if response.text.endswith("\n") else f"{response.text}\n".encode()
         head = (
-            f"HTTP/1.1 {answer.status.value} {answer.status.phrase}\r\nContent-Type: {answer.content_type}\r\n"
+            f"HTTP/1.1 {response.status.value} {response.status.phrase}\r\nContent-Type: {response.content_type}\r\n"
             f"Content-Length: {len(body)}\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n"
         )
         return head.encode() + (b"" if method == "HEAD" else body)
 
-    def _answer(self, method: str, path: str) -> Answer:
+    def _route(self, method: str, path: str) -> Answer:
         if method not in ("GET", "HEAD"):
             return Answer("Only GET and HEAD are supported.", HTTPStatus.METHOD_NOT_ALLOWED)
         page = self._pages.get(path)

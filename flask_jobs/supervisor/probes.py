@@ -24,7 +24,7 @@ FETCH_WITHIN = 10.0
 """Seconds by which a worker's next fetch may exceed `--sleep`."""
 
 # Seconds between reads of the scoreboards.
-_LOOK_EVERY = 1.0
+_POLL_INTERVAL = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,46 +47,46 @@ class Probes:
     """
 
     def __init__(self, *, sleep: float) -> None:
-        self.metrics: Callable[[], Answer] = lambda: _bad("The command is starting.")
+        self.metrics: Callable[[], Answer] = lambda: _unhealthy("The command is starting.")
         """Returns the `/metrics` response. Set when the supervisor starts."""
         self.wanted_processes = 0
         """The target number of worker processes."""
-        self._patience = sleep + FETCH_WITHIN
-        self._turned_at: float | None = None
-        self._looked_at = -math.inf
+        self._fetch_timeout = sleep + FETCH_WITHIN
+        self._last_round_at: float | None = None
+        self._polled_at = -math.inf
         self._workers = _Workers()
         self._has_started = False
         # When the store last responded to the supervisor's own queries; None if it sends none.
-        self._answered_at: float | None = None
+        self._responded_at: float | None = None
         self._fetched_at = -math.inf
 
     def store_answered(self) -> None:
         """Record that the store responded to the supervisor."""
-        self._answered_at = clock.monotonic()
+        self._responded_at = clock.monotonic()
 
     def note_round(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         """Record an iteration of the supervisor's loop and, once a second, the state of the workers."""
-        self._turned_at = now = clock.monotonic()
-        if now >= self._looked_at + _LOOK_EVERY:
-            self._looked_at = now
-            self._look(slots, rules, is_stopping=is_stopping)
+        self._last_round_at = now = clock.monotonic()
+        if now >= self._polled_at + _POLL_INTERVAL:
+            self._polled_at = now
+            self._poll_workers(slots, rules, is_stopping=is_stopping)
 
     def live(self) -> Answer:
         """Whether the supervisor is responsive. If not, it may be restarted."""
-        if self._turned_at is None:
+        if self._last_round_at is None:
             return Answer("The command is starting.")
-        silent = clock.monotonic() - self._turned_at
+        silent = clock.monotonic() - self._last_round_at
         if silent > LIVE_WITHIN:
-            return _bad(f"The supervisor has been unresponsive for {duration(silent)}.")
+            return _unhealthy(f"The supervisor has been unresponsive for {duration(silent)}.")
         return Answer("The supervisor is running.")
 
     def ready(self) -> Answer:
         """Whether a worker has started, and the store is available."""
         if not self._has_started:
-            return _bad("No worker has started yet.")
-        silent = clock.monotonic() - max(self._fetched_at, self._answered_at or -math.inf)
+            return _unhealthy("No worker has started yet.")
+        silent = clock.monotonic() - max(self._fetched_at, self._responded_at or -math.inf)
         if silent > STORE_WITHIN:
-            return _bad(f"The store has not responded for {duration(silent)}.")
+            return _unhealthy(f"The store has not responded for {duration(silent)}.")
         return Answer("A worker has started, and the store is available.")
 
     def popping(self) -> Answer:
@@ -94,15 +94,15 @@ class Probes:
         workers, now = self._workers, clock.monotonic()
         if workers.is_stopping:
             return Answer("The command is stopping.")
-        if self._answered_at is not None and now - self._answered_at > self._patience:
-            return _bad(f"The store has not responded for {duration(now - self._answered_at)}.")
+        if self._responded_at is not None and now - self._responded_at > self._fetch_timeout:
+            return _unhealthy(f"The store has not responded for {duration(now - self._responded_at)}.")
         if not self._has_started:
-            return _bad("No worker has started yet.")
+            return _unhealthy("No worker has started yet.")
         if not workers.active_at:
             return Answer("No worker is needed for now.")
         (slot, _), active_at = min(workers.active_at.items(), key=lambda thread: thread[1])
-        if now - active_at > self._patience:
-            return _bad(
+        if now - active_at > self._fetch_timeout:
+            return _unhealthy(
                 f"Worker {slot} has fetched no jobs for {duration(now - active_at)}, and is not running a job within "
                 "its time limit."
             )
@@ -112,7 +112,7 @@ class Probes:
             )
         return Answer("All workers are fetching or running jobs.")
 
-    def _look(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
+    def _poll_workers(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         self.wanted_processes = sum(not (slot.is_closed or slot.is_resting) for slot in slots)
         # A worker that is due to start gets the same timeout as one that is due to fetch.
         before, now = self._workers.active_at, clock.monotonic()
@@ -149,5 +149,5 @@ def _named(slots: Iterable[int]) -> str:
     return f"Worker {numbers[0]} fetches" if len(numbers) == 1 else f"Workers {', '.join(numbers)} fetch"
 
 
-def _bad(text: str) -> Answer:
+def _unhealthy(text: str) -> Answer:
     return Answer(text, HTTPStatus.SERVICE_UNAVAILABLE)

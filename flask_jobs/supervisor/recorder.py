@@ -27,9 +27,9 @@ _RECORD_EVERY, _STATS_EVERY, _COUNT_SUPERVISORS_EVERY = 1.0, 10.0, 60.0
 _FAILURES_EVERY = 2.0
 
 # The number of worker messages buffered while the store is slow.
-_MOST_MESSAGES = 2_000
+_MAX_MESSAGES = 2_000
 
-_MOST_FAILED_IDS = 10_000
+_MAX_FAILED_IDS = 10_000
 
 
 class Recorder(RunsPeriodically):
@@ -54,7 +54,7 @@ class Recorder(RunsPeriodically):
         self._messages: deque[bytes] = deque()
         self._minutes: defaultdict[float, Stats] = defaultdict(Stats)
         self._unwritten: list[Note] = []
-        self._failed_ids: deque[str] = deque(maxlen=_MOST_FAILED_IDS)
+        self._failed_ids: deque[str] = deque(maxlen=_MAX_FAILED_IDS)
         self._number = 0
         self._stats_at = float("-inf")
         self._count_due = clock.monotonic()
@@ -68,13 +68,13 @@ class Recorder(RunsPeriodically):
 
     def add(self, message: bytes) -> bool:
         """Buffer an `AttemptLog` message without blocking. Return False if the buffer is full."""
-        has_room = len(self._messages) < _MOST_MESSAGES
+        has_room = len(self._messages) < _MAX_MESSAGES
         if has_room:
             self._messages.append(message)
         return has_room
 
     def _record(self) -> None:
-        attempts = self._take()
+        attempts = self._drain_messages()
         if self._finished is not None and attempts:
             if clock.monotonic() >= self._count_due:
                 self._finished.most = MAX_FINISHED // max(1, len(read_heartbeats(self._driver)))
@@ -93,7 +93,7 @@ class Recorder(RunsPeriodically):
         self._stats_at = float("-inf")
         self._record()
 
-    def _take(self) -> list[EndedAttempt]:
+    def _drain_messages(self) -> list[EndedAttempt]:
         """Count and return the attempts that have finished since the last call."""
         all_attempts: list[EndedAttempt] = []
         added: defaultdict[float, Stats] = defaultdict(Stats)

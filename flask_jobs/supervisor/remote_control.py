@@ -47,8 +47,8 @@ class RemoteControl:
         self._started_at = clock.monotonic()
         self._addresses = (EVERY_SUPERVISOR, supervisor_key(socket.gethostname(), os.getpid()))
         # The last result, and the supervisor's uptime at that point. Another thread replaces both atomically.
-        self._answer = Commands(), 0.0
-        self._followed: set[tuple[str, float]] = set()
+        self._last_result = Commands(), 0.0
+        self._applied: set[tuple[str, float]] = set()
         # Per-worker overrides of `is_paused`, by pid.
         self._paused_workers: dict[int, bool] = {}
         # By receipt, when each job was told to stop, on the monotonic clock.
@@ -60,10 +60,10 @@ class RemoteControl:
             return False
         with suppress(ConnectionLost, StoreRefused):  # fetching jobs hits the same error, and logs it
             # Measured first, so that a slow response cannot make a command from before startup look recent.
-            lived = clock.monotonic() - self._started_at
+            uptime = clock.monotonic() - self._started_at
             commands = read_commands(self._driver)
             jobs = find_stopped_jobs(self._driver, commands)
-            self._answer = replace(commands, stops={job_id: commands.stops[job_id] for job_id in jobs}), lived
+            self._last_result = replace(commands, stops={job_id: commands.stops[job_id] for job_id in jobs}), uptime
             # Last, because on SQLite these writes may wait for the very job that is to be stopped.
             follow_up_stops(self._driver, jobs.values(), ended=commands.stops.keys() - jobs.keys())
             return True
@@ -74,16 +74,18 @@ class RemoteControl:
         self._paused_workers.clear()
         self.is_paused = is_paused
 
-    def follow(self, processes: Sequence[WorkerProcess]) -> list[str]:
+    def apply_commands(self, processes: Sequence[WorkerProcess]) -> list[str]:
         """Apply new commands. Return the operators who paused or resumed all workers."""
-        commands, lived = self._answer
+        commands, uptime = self._last_result
         # In a container the supervisor before this one may have had the same host and pid.
-        own = [command for command in commands.workers if command.supervisor in self._addresses and command.age < lived]
-        new = [command for command in own if command.id not in self._followed]
+        own = [
+            command for command in commands.workers if command.supervisor in self._addresses and command.age < uptime
+        ]
+        new = [command for command in own if command.id not in self._applied]
         for command in new:
-            log.write(logger, logging.INFO, "%s", _line(command))
-            self._follow(command, processes)
-        self._followed = {command.id for command in own}
+            log.write(logger, logging.INFO, "%s", _log_line(command))
+            self._apply_command(command, processes)
+        self._applied = {command.id for command in own}
         return [command.by for command in new if command.pid is None and command.command not in _STOP_REASONS]
 
     def must_pause(self, process: WorkerProcess) -> bool:
@@ -92,7 +94,7 @@ class RemoteControl:
 
     def stop_jobs(self, process: WorkerProcess, *, grace: float) -> bool:
         """Tell the worker to interrupt jobs that operators have stopped. Return whether any has exceeded `grace`."""
-        stops, is_late = self._answer[0].stops, False
+        stops, is_late = self._last_result[0].stops, False
         # A prefetched job returns to its queue without a history, so no worker would check it.
         process.announce_stops(stops)
         for view in process.views() if stops else ():
@@ -107,7 +109,7 @@ class RemoteControl:
             is_late |= clock.monotonic() >= self._stopped_at[job.receipt] + grace
         return is_late
 
-    def _follow(self, command: ReceivedCommand, processes: Sequence[WorkerProcess]) -> None:
+    def _apply_command(self, command: ReceivedCommand, processes: Sequence[WorkerProcess]) -> None:
         match command.command, command.pid:
             case ControlCommand.LEAVE | ControlCommand.RESTART as kind, None:
                 self.stop_reason = _STOP_REASONS[kind]
@@ -122,7 +124,7 @@ class RemoteControl:
                 self._paused_workers[pid] = kind is ControlCommand.PAUSE
 
 
-def _line(command: ReceivedCommand) -> str:
+def _log_line(command: ReceivedCommand) -> str:
     who = "all workers" if command.pid is None else f"worker with pid {command.pid}"
     return f"Received '{command.command.value}' for {who} from {plain(command.by)}."
 

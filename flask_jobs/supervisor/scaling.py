@@ -15,10 +15,10 @@ UNKNOWN_SECONDS = 1.0
 """The assumed run time of a job whose queue or name has no recorded runs."""
 
 # The weight of the latest run in the moving average.
-_LATEST = 0.05
+_SMOOTHING = 0.05
 
 # The minimum fraction of a thread that a job is assumed to need.
-_LEAST = 1e-6
+_MIN_THREAD_FRACTION = 1e-6
 
 # After this many later runs in its queue, a run barely affects the average.
 _FORGOTTEN_AFTER = 100
@@ -54,11 +54,11 @@ def wanted_processes(
     rules: PoolRules, backlogs: Sequence[Backlog], busy: Iterable[BusyThread] = (), *, threads: int = 1
 ) -> int:
     """Return the target process count, given `threads` threads per process."""
-    load = sum(backlog.jobs * _threads_each(rules, backlog.seconds) for backlog in backlogs)
+    load = sum(backlog.jobs * _threads_per_job(rules, backlog.seconds) for backlog in backlogs)
     # These threads will not be free in time to start another job.
     long = sum(max(thread.seconds, thread.usual) > rules.clear_in for thread in busy)
     with_waiting = sum(
-        min((backlog.jobs + backlog.waiting) * _threads_each(rules, backlog.seconds), backlog.max_concurrency)
+        min((backlog.jobs + backlog.waiting) * _threads_per_job(rules, backlog.seconds), backlog.max_concurrency)
         for backlog in backlogs
     )
     # Capped again, because a long job already occupies the one thread that its partition can use.
@@ -70,26 +70,26 @@ def wanted_processes(
 
 def enough_jobs(rules: PoolRules, seconds: float, *, threads: int = 1) -> int:
     """Return how many due jobs of this duration require the whole pool. Counting can stop there."""
-    return math.ceil(rules.most * threads / max(_LEAST, _threads_each(rules, seconds)))
+    return math.ceil(rules.most * threads / max(_MIN_THREAD_FRACTION, _threads_per_job(rules, seconds)))
 
 
-def _threads_each(rules: PoolRules, seconds: float) -> float:
+def _threads_per_job(rules: PoolRules, seconds: float) -> float:
     """Return the fraction of a thread that a due job of this duration needs."""
     return min(1.0, seconds / rules.clear_in) if rules.jobs_each is None else 1 / rules.jobs_each
 
 
-def share(total: int, mosts: Mapping[str, int]) -> dict[str, int]:
+def share(total: int, limits: Mapping[str, int]) -> dict[str, int]:
     """Divide `total` processes evenly between supervisors, up to each one's limit.
 
     The remainder goes to the first in key order, so all supervisors compute the same result.
     """
-    shares = dict.fromkeys(sorted(mosts), 0)
-    while total > 0 and (able := [key for key in shares if shares[key] < mosts[key]]):
-        each = max(1, total // len(able))
-        for key in able[:total]:
-            given = min(each, mosts[key] - shares[key])
-            shares[key] += given
-            total -= given
+    shares = dict.fromkeys(sorted(limits), 0)
+    while total > 0 and (below_limit := [key for key in shares if shares[key] < limits[key]]):
+        each = max(1, total // len(below_limit))
+        for key in below_limit[:total]:
+            granted = min(each, limits[key] - shares[key])
+            shares[key] += granted
+            total -= granted
     return shares
 
 
@@ -105,7 +105,7 @@ class Peers:
     others: Sequence[SupervisorReport] = ()
 
     @property
-    def most_together(self) -> int:
+    def combined_max(self) -> int:
         """The sum of all their process limits."""
         return self.most + sum(report.most_workers or 0 for report in self.others)
 
@@ -117,7 +117,7 @@ class Peers:
 
     def share(self, total: int) -> int:
         """Return this supervisor's share of `total` processes."""
-        return share(total, self._mosts)[self.own]
+        return share(total, self._limits)[self.own]
 
     def share_of_free(self, total: int, *, running: int) -> int:
         """Return how many more processes this supervisor may start now, given that it has `running`.
@@ -126,11 +126,11 @@ class Peers:
         below their share, so that two of them never claim the same slot.
         """
         runs = {report.key: len(report.workers) for report in self.others} | {self.own: running}
-        missing = {key: max(0, part - runs[key]) for key, part in share(total, self._mosts).items()}
+        missing = {key: max(0, part - runs[key]) for key, part in share(total, self._limits).items()}
         return share(total - sum(runs.values()), missing)[self.own]
 
     @property
-    def _mosts(self) -> dict[str, int]:
+    def _limits(self) -> dict[str, int]:
         return {report.key: report.most_workers or 0 for report in self.others} | {self.own: self.most}
 
 
@@ -151,7 +151,7 @@ class MeanRunTimes:
             self._latest_runs[attempt.queue, attempt.name] = self._runs[attempt.queue]
             for means, key in ((self._queues, attempt.queue), (self._names, attempt.name)):
                 before = means.get(key, attempt.seconds)
-                means[key] = before + _LATEST * (attempt.seconds - before)
+                means[key] = before + _SMOOTHING * (attempt.seconds - before)
 
     def of_queue(self, queue: str, names: Collection[str] = ()) -> float:
         """Return the expected run time of a job waiting in this queue, in seconds.
@@ -162,13 +162,13 @@ class MeanRunTimes:
         mean = self._queues.get(queue, UNKNOWN_SECONDS)
         if not names or mean >= UNKNOWN_SECONDS:
             return mean
-        new = sum(not self._has_run_lately(queue, name) for name in names)
+        new = sum(not self._has_run_recently(queue, name) for name in names)
         return mean + (UNKNOWN_SECONDS - mean) * new / len(names)
 
     def of_name(self, name: str) -> float:
         """Return the mean for a job with this name, in seconds."""
         return self._names.get(name, UNKNOWN_SECONDS)
 
-    def _has_run_lately(self, queue: str, name: str) -> bool:
+    def _has_run_recently(self, queue: str, name: str) -> bool:
         latest = self._latest_runs.get((queue, name))
         return latest is not None and self._runs[queue] - latest < _FORGOTTEN_AFTER

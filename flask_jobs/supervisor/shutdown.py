@@ -52,8 +52,8 @@ class Shutdown:
             self._systemd.notify_stopping(within=grace + _INTERRUPT_SECONDS + LAST_RESCUE_SECONDS)
         for process in self._processes():
             # Set flags too, because a job may have blocked the signal, and its worker must not fetch another job.
-            process.set_flag(ControlFlag.RESTART, wanted=reason is StopReason.RESTART)
-            process.set_flag(ControlFlag.TIME_IS_UP, wanted=reason is StopReason.MAX_TIME)
+            process.set_flag(ControlFlag.RESTART, enabled=reason is StopReason.RESTART)
+            process.set_flag(ControlFlag.TIME_IS_UP, enabled=reason is StopReason.MAX_TIME)
             process.set_flag(ControlFlag.STOP)
             process.terminate()
         if running and grace != 0:
@@ -74,7 +74,7 @@ class Shutdown:
             for process in self._processes():
                 process.kill(KillReason.STOP)
 
-    def note_exit(self, process: WorkerProcess) -> None:
+    def on_exit(self, process: WorkerProcess) -> None:
         """Handle a worker's exit, which may start the shutdown and determine the exit code."""
         if process.stop_reason is StopReason.STORE_AWAY:
             self.exit_code = StopReason.STORE_AWAY.exit_code

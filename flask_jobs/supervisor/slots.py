@@ -22,13 +22,13 @@ from .worker_process import WorkerProcess
 logger = logging.getLogger(__name__)
 
 # The restart delay in seconds, which doubles with each consecutive restart.
-_FIRST_DELAY, _LONGEST_DELAY = 0.5, 30.0
+_FIRST_DELAY, _MAX_DELAY = 0.5, 30.0
 
 # By this count, the delay has reached its maximum.
-_MOST_DELAYED_RESTARTS = 10
+_MAX_DELAYED_RESTARTS = 10
 
 # A process that dies within this many seconds of starting, with no job to blame, is likely to die again.
-_SHORT_LIFE = 2.0
+_MIN_UPTIME = 2.0
 
 # The command gives up after this many consecutive failed starts.
 _MAX_FAILED_STARTS = 5
@@ -79,8 +79,8 @@ class ProcessSlot:
             case Restart.AT_ONCE:
                 self.delayed_restarts, self.not_before = 0, now
             case Restart.LATER:
-                self.not_before = now + min(_LONGEST_DELAY, _FIRST_DELAY * 2**self.delayed_restarts)
-                self.delayed_restarts = min(self.delayed_restarts + 1, _MOST_DELAYED_RESTARTS)
+                self.not_before = now + min(_MAX_DELAY, _FIRST_DELAY * 2**self.delayed_restarts)
+                self.delayed_restarts = min(self.delayed_restarts + 1, _MAX_DELAYED_RESTARTS)
             case Restart.NEVER:
                 self.is_closed = True
 
@@ -88,8 +88,8 @@ class ProcessSlot:
 def next_restart(*, stop_reason: StopReason | None, was_ready: bool, lived: float, had_work: bool) -> Restart:
     """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if it recorded none."""
     if stop_reason is None:
-        is_worth_it = was_ready and (had_work or lived >= _SHORT_LIFE)
-        return Restart.AT_ONCE if is_worth_it else Restart.LATER
+        is_likely_healthy = was_ready and (had_work or lived >= _MIN_UPTIME)
+        return Restart.AT_ONCE if is_likely_healthy else Restart.LATER
     # The supervisor is alive, so a worker only considers itself orphaned if a job has closed its pipe.
     has_lost_pipe = stop_reason is StopReason.ORPHANED
     if has_lost_pipe or stop_reason.needs_new_process or stop_reason in (StopReason.SIGNAL, StopReason.INTERRUPTED):
@@ -168,12 +168,12 @@ class WorkerStarter:
         self._failed_starts, self._last_failed_start = self._failed_starts + 1, clock.monotonic()
         if self._files is not None and self.has_been_ready:
             message = "A worker could not start; trying again when a file changes, or in %d s. See its error above."
-            log.write(logger, logging.WARNING, message, _LONGEST_DELAY)
+            log.write(logger, logging.WARNING, message, _MAX_DELAY)
             for slot in self._slots:
-                slot.delayed_restarts = _MOST_DELAYED_RESTARTS
+                slot.delayed_restarts = _MAX_DELAYED_RESTARTS
             return
-        is_no_use = has_exited and not self.has_been_ready
-        if self._shutdown.reason is None and (is_no_use or self._failed_starts >= _MAX_FAILED_STARTS):
+        is_hopeless = has_exited and not self.has_been_ready
+        if self._shutdown.reason is None and (is_hopeless or self._failed_starts >= _MAX_FAILED_STARTS):
             times = "" if self._failed_starts == 1 else f" {self._failed_starts} times in a row"
             self._give_up(f"A worker could not start{times}; stopping. See its error above.")
 

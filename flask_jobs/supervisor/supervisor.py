@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 _WITHOUT_GRACE = (None, StopReason.RESTART, StopReason.MAX_TIME, StopReason.LEAVE)
 
 # Kill reasons that do not indicate an unhealthy worker. None means that the supervisor did not kill it.
-_WANTED_ENDS = (None, KillReason.STOP, KillReason.STOPPED_JOB)
+_EXPECTED_KILL_REASONS = (None, KillReason.STOP, KillReason.STOPPED_JOB)
 
 # Not MEMORY: a second process would use even more.
 _REPLACED_WHILE_DRAINING = (StopReason.TIMED_OUT, StopReason.RECYCLED, StopReason.CODE_CHANGED, StopReason.SIGNAL)
@@ -96,11 +96,11 @@ class Supervisor:
             settings.job_timeouts,
             start_timeout=settings.start_timeout or math.inf,
         )
-        self._ask_to_stop = stop_reason
+        self._check_stop_request = stop_reason
         self._requested_stop: StopReason | None = None
         # In a separate thread, because the store may be slow.
-        self._asking = PeriodicThread(
-            self._ask, every=ASK_EVERY, name="restart-watcher", problem="Could not check for a restart request"
+        self._poller = PeriodicThread(
+            self._poll_store, every=ASK_EVERY, name="restart-watcher", problem="Could not check for a restart request"
         )
         self._hook_queue = HookQueue()
         # Signal receivers are application code, which may be slow and may start subprocesses.
@@ -121,10 +121,10 @@ class Supervisor:
             ProcessLeaseRenewer(driver, self._lease_holders) if worker.renew and isinstance(driver, Renewable) else None
         )
         self._slots = [ProcessSlot(number) for number in range(1, settings.processes + 1)]
-        self._pool = None
+        self._autoscaler = None
         if settings.pool is not None:
             key = supervisor_key(socket.gethostname(), os.getpid())
-            self._pool = Pool(settings, settings.pool, driver, self._slots, key=key)
+            self._autoscaler = Pool(settings, settings.pool, driver, self._slots, key=key)
         self._signals = SupervisorSignals()
         self._systemd = SystemdNotifier.from_environment()
         self._shutdown = Shutdown(self._processes, self._systemd, grace=settings.grace)
@@ -142,7 +142,7 @@ class Supervisor:
             adopted=[fork_server.pid] if fork_server is not None and fork_server.is_ready else [],
         )
         self._is_paused_by_signal = False
-        self._orders = RemoteControl(driver)
+        self._remote_control = RemoteControl(driver)
         self._started_at = clock.monotonic()
         # The time and cause of the most recent unexpected worker deaths.
         self._deaths: deque[tuple[float, str]] = deque(maxlen=10)
@@ -153,8 +153,8 @@ class Supervisor:
         self._started_at = clock.monotonic()
         with ExitStack() as stack:
             stack.enter_context(self._signals)
-            self._asking.start()
-            stack.callback(self._asking.stop)
+            self._poller.start()
+            stack.callback(self._poller.stop)
             if self._lease_renewer is not None:
                 stack.enter_context(self._lease_renewer)
             self._reports.start()
@@ -162,9 +162,9 @@ class Supervisor:
             self._rescuer.start()
             if self._fork_server is not None:
                 stack.callback(self._fork_server.discard)
-            if self._pool is not None:
-                self._pool.start()
-                stack.callback(self._pool.stop)
+            if self._autoscaler is not None:
+                self._autoscaler.start()
+                stack.callback(self._autoscaler.stop)
             self._run_once()
             while not self._is_finished():
                 self._signals.wait(_CHECK_EVERY)
@@ -182,23 +182,23 @@ class Supervisor:
             up_seconds=now - self._started_at,
             name=settings.name,
             version=version,
-            is_paused=self._orders.is_paused,
+            is_paused=self._remote_control.is_paused,
             workers=tuple(process.report() for process in self._processes()),
             deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(self._deaths)),
             most_workers=None if settings.pool is None else settings.pool.most,
         )
 
-    def _ask(self) -> None:
-        if self._orders.read():
+    def _poll_store(self) -> None:
+        if self._remote_control.read():
             self._probes.store_answered()
-        self._requested_stop = self._requested_stop or self._ask_to_stop()
+        self._requested_stop = self._requested_stop or self._check_stop_request()
 
     def _run_once(self) -> None:
         steps: list[Callable[[], object]] = [
-            self._stop_if_asked,
-            self._pause_if_asked,
+            self._stop_if_requested,
+            self._pause_if_requested,
             self._starter.retry_after_change,
-            self._adjust_pool,
+            self._autoscale,
             *(partial(self._check_slot, slot) for slot in self._slots),
             lambda: self._hook_queue.send_to_one_of(slot.process for slot in self._slots if slot.process),
             lambda: self._systemd.send_heartbeat(is_starting=not self._starter.has_been_ready),
@@ -211,11 +211,11 @@ class Supervisor:
             except Exception:  # a bug in one step must not leave the other workers without a supervisor
                 log.exception(logger, "Unexpected error in the supervisor; continuing.")
 
-    def _adjust_pool(self) -> None:
-        if self._pool is not None and self._shutdown.reason is None and not self._orders.is_paused:
-            self._pool.adjust()
+    def _autoscale(self) -> None:
+        if self._autoscaler is not None and self._shutdown.reason is None and not self._remote_control.is_paused:
+            self._autoscaler.adjust()
             if not self._starter.has_been_ready and all(slot.is_resting for slot in self._slots):
-                self._note_ready()
+                self._on_ready()
 
     def _processes(self) -> list[WorkerProcess]:
         return [process for slot in self._slots for process in slot.processes]
@@ -248,11 +248,11 @@ class Supervisor:
         exited = process.poll()
         for message in process.read_messages():
             self._record(message)
-            if self._pool is not None:
-                self._pool.note_attempts(message)
+            if self._autoscaler is not None:
+                self._autoscaler.note_attempts(message)
         # Even if the process became ready and died since the last check.
         if process.has_been_ready:
-            self._note_ready()
+            self._on_ready()
         if exited is not None:
             self._handle_exit(slot, process, exited)
             return
@@ -262,7 +262,7 @@ class Supervisor:
             reason = self._reason_to_kill(process, view)
             if reason is not None:
                 process.kill(reason)
-        if self._orders.stop_jobs(process, grace=self._rules.overtime):
+        if self._remote_control.stop_jobs(process, grace=self._rules.overtime):
             process.kill(KillReason.STOPPED_JOB)
 
     def _handle_exit(self, slot: ProcessSlot, process: WorkerProcess, exited: ProcessExit) -> None:
@@ -279,7 +279,7 @@ class Supervisor:
         has_died = process.stop_reason is None and process.kill_reason is None
         # A stop signal may arrive before the process installs its handlers, or after it removes them.
         is_stopped = exited.code in _STOPPED_BY_SIGNAL and (not process.has_been_ready or dead_worker.held_nothing)
-        if (has_died and not is_stopped) or process.kill_reason not in _WANTED_ENDS:
+        if (has_died and not is_stopped) or process.kill_reason not in _EXPECTED_KILL_REASONS:
             self._deaths.append((dead_worker.died_at, dead_worker.cause))
         if has_died and not is_stopped:
             _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, dead_worker.cause, process.running_jobs_text)
@@ -287,7 +287,7 @@ class Supervisor:
             self._starter.count_failed_start(process, has_exited=exited.code is not None and exited.code >= 0)
         if not was_replaced:
             self._schedule_restart(slot, process, dead_worker)
-        self._shutdown.note_exit(process)
+        self._shutdown.on_exit(process)
         process.close()
 
     def _schedule_restart(self, slot: ProcessSlot, process: WorkerProcess, dead_worker: DeadWorker) -> None:
@@ -337,12 +337,12 @@ class Supervisor:
         )
         return reason_to_kill(observation, self._rules)
 
-    def _note_ready(self) -> None:
+    def _on_ready(self) -> None:
         if not self._starter.has_been_ready:
             self._systemd.notify_ready()
         self._starter.note_ready()
 
-    def _stop_if_asked(self) -> None:
+    def _stop_if_requested(self) -> None:
         """Begin a shutdown on a signal, a stored request or a time limit, and advance one that is in progress."""
         now, max_time = clock.monotonic(), self._settings.worker.max_time
         # A signal also puts a deadline on a shutdown that was waiting indefinitely for running jobs.
@@ -352,25 +352,25 @@ class Supervisor:
         if self._shutdown.reason is None:
             if self._requested_stop is not None:
                 self._shutdown.begin(self._requested_stop, grace=None)
-            elif self._orders.stop_reason is not None:
-                self._shutdown.begin(self._orders.stop_reason, grace=None)
+            elif self._remote_control.stop_reason is not None:
+                self._shutdown.begin(self._remote_control.stop_reason, grace=None)
             elif max_time is not None and now - self._started_at >= max_time:
                 self._shutdown.begin(StopReason.MAX_TIME, grace=None)
         self._shutdown.advance(is_urgent=self._signals.stops > 1)
 
-    def _pause_if_asked(self) -> None:
+    def _pause_if_requested(self) -> None:
         """Pause or resume workers as requested by signals and operators."""
         if self._signals.is_paused != self._is_paused_by_signal:
             self._is_paused_by_signal = self._signals.is_paused
-            self._orders.pause(self._is_paused_by_signal)
+            self._remote_control.pause(self._is_paused_by_signal)
             log.write(logger, logging.INFO, pause_message(self._is_paused_by_signal))
             self._report_pause(PAUSE_SIGNAL)
-        for by in self._orders.follow(self._processes()):
+        for by in self._remote_control.apply_commands(self._processes()):
             # Keep the signal state in sync, so that the next signal takes effect.
-            self._signals.is_paused = self._is_paused_by_signal = self._orders.is_paused
+            self._signals.is_paused = self._is_paused_by_signal = self._remote_control.is_paused
             self._report_pause(f"{by} paused them")
         for process in self._processes():
-            process.set_flag(ControlFlag.PAUSE, wanted=self._orders.must_pause(process))
+            process.set_flag(ControlFlag.PAUSE, enabled=self._remote_control.must_pause(process))
 
     def _report_stop_signal(self) -> None:
         name, queues = signal.Signals(self._signals.first_stop).name, self._settings.worker.queues
@@ -379,7 +379,7 @@ class Supervisor:
 
     def _report_pause(self, reason: str) -> None:
         queues = self._settings.worker.queues
-        if self._orders.is_paused:
+        if self._remote_control.is_paused:
             self._reports.call(lambda: self._connection_events.workers_paused(queues, reason=reason))
         else:
             self._reports.call(lambda: self._connection_events.workers_resumed(queues))

@@ -159,15 +159,15 @@ class AdoptedProcesses:
 
     def reap(self, workers: Collection[int]) -> None:
         """Reap adopted processes that have exited. Call this in the main thread."""
-        if not self._adopts or not _has_ended(os.P_ALL, 0, os.WNOWAIT):
+        if not self._adopts or not _has_exited(os.P_ALL, 0, os.WNOWAIT):
             return
         children = _child_pids()
         self._own &= children
         for pid in children.difference(self._own, workers):
-            _has_ended(os.P_PID, pid)
+            _has_exited(os.P_PID, pid)
 
 
-def _has_ended(kind: int, pid: int, options: int = 0) -> bool:
+def _has_exited(kind: int, pid: int, options: int = 0) -> bool:
     with contextlib.suppress(OSError):  # there is no such child, or the kernel is too old for `__WNOTHREAD`
         return os.waitid(kind, pid, os.WEXITED | os.WNOHANG | THIS_THREAD_ONLY | options) is not None
     return False

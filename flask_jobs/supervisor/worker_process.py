@@ -176,9 +176,9 @@ class WorkerProcess:
         with contextlib.suppress(OSError):
             os.close(self._pipe)
 
-    def set_flag(self, flag: ControlFlag, *, wanted: bool = True) -> None:
+    def set_flag(self, flag: ControlFlag, *, enabled: bool = True) -> None:
         """Set or clear a control flag on the worker's scoreboard."""
-        self.scoreboard.set_flag(flag, wanted=wanted)
+        self.scoreboard.set_flag(flag, enabled=enabled)
 
     def views(self) -> list[ThreadView]:
         """Read what each thread of the worker shows on the scoreboard."""

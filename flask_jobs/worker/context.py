@@ -36,12 +36,12 @@ class JobBudget:
         """Whether the budget is exhausted. A worker may still return unused jobs to it."""
         return self._left <= 0
 
-    def take(self, wanted: int) -> int:
-        """Take up to `limit` jobs from the budget, and return how many were granted."""
+    def take(self, count: int) -> int:
+        """Take up to `count` jobs from the budget, and return how many were granted."""
         if self._left == math.inf:
-            return wanted
+            return count
         with self._lock:
-            taken = int(max(0, min(wanted, self._left)))
+            taken = int(max(0, min(count, self._left)))
             self._left -= taken
             return taken
 

@@ -101,11 +101,11 @@ class Fetcher:
         Only one thread watches the store. When it returns, the next takes over and immediately sees whether there is
         more work. So a single new job wakes few threads, and a burst wakes them one by one.
         """
-        ends = clock.monotonic() + timeout
-        while not stopping() and (left := ends - clock.monotonic()) > 0:
+        deadline = clock.monotonic() + timeout
+        while not stopping() and (left := deadline - clock.monotonic()) > 0:
             if self._watching.acquire(timeout=min(left, _CHECK_EVERY)):
                 try:
-                    self._driver.wait(self._queues, timeout=ends - clock.monotonic(), stopping=stopping)
+                    self._driver.wait(self._queues, timeout=deadline - clock.monotonic(), stopping=stopping)
                 finally:
                     self._watching.release()
                 return
@@ -138,23 +138,23 @@ class Fetcher:
         settlements = [settlement for request in requests for settlement in request.settlements]
         queues = self._order.next()
         if settlements:
-            answer = self._driver.exchange(settlements, queues, token, room)
+            exchange = self._driver.exchange(settlements, queues, token, room)
         else:
-            answer = Exchange(Settled(), self._driver.pop(queues, token, room))
+            exchange = Exchange(Settled(), self._driver.pop(queues, token, room))
         if len(requests) == 1:
-            return [FetchResult(answer.settled, answer.popped)]
-        return self._split(requests, answer)
+            return [FetchResult(exchange.settled, exchange.popped)]
+        return self._split(requests, exchange)
 
-    def _split(self, requests: Sequence[FetchRequest], answer: Exchange) -> list[FetchResult]:
+    def _split(self, requests: Sequence[FetchRequest], exchange: Exchange) -> list[FetchResult]:
         """Split the store's reply into one result per request."""
-        all_ids = {reservation.envelope.id for reservation in answer.popped.reservations}
-        stale = {_key(settlement): settlement for settlement in answer.stale}
+        all_ids = {reservation.envelope.id for reservation in exchange.popped.reservations}
+        stale = {_key(settlement): settlement for settlement in exchange.stale}
         # Followed and reclaimed jobs belong to no request. The first worker reports them.
-        followed, reclaimed = answer.settled.followed, answer.popped.reclaimed
+        followed, reclaimed = exchange.settled.followed, exchange.popped.reclaimed
         results = []
-        for request, share in zip(requests, self._shares(requests, answer.popped.reservations), strict=True):
+        for request, share in zip(requests, self._shares(requests, exchange.popped.reservations), strict=True):
             own_stale = tuple([stale[key] for key in map(_key, request.settlements) if key in stale])
-            popped = replace(answer.popped, reservations=tuple(share), reclaimed=reclaimed)
+            popped = replace(exchange.popped, reservations=tuple(share), reclaimed=reclaimed)
             other_ids = frozenset(all_ids.difference([reservation.envelope.id for reservation in share]))
             results.append(FetchResult(Settled(own_stale, followed), popped, other_ids))
             followed, reclaimed = (), ()
@@ -227,8 +227,8 @@ class RunTimes:
     `max_jobs` is how many jobs one pop may reserve.
     """
 
-    def __init__(self, most: int = MAX_PREFETCH) -> None:
-        self._most = most
+    def __init__(self, max_jobs: int = MAX_PREFETCH) -> None:
+        self._max_jobs = max_jobs
         self._lock = threading.Lock()
         self._all: dict[str, float] = {}
         self._short: dict[str, float] = {}
@@ -254,7 +254,7 @@ class RunTimes:
         """Return the expected run time in seconds. An unknown job is assumed to be long."""
         return self._short.get(name, _ALONE.box)
 
-    def room(self, wanted: int, *, workers: int = 1) -> Room:
+    def room(self, max_jobs: int, *, workers: int = 1) -> Room:
         """Return the next pop's prefetch limit: at most `max_jobs`, and no more than the fastest job would allow.
 
         The limit is kept low because a pop briefly locks the jobs that it examines, and other workers would skip them
@@ -263,7 +263,7 @@ class RunTimes:
         with self._lock:
             means = dict(self._short) if workers == 1 else {name: self.expected(name) for name in self._all}
         box = _ALONE.box * workers - _SLACK
-        limit, quickest = min(self._most, wanted), min(means.values(), default=math.inf)
-        if limit * quickest > box:
-            limit = math.ceil(_ALONE.box / quickest) * workers
+        limit, fastest = min(self._max_jobs, max_jobs), min(means.values(), default=math.inf)
+        if limit * fastest > box:
+            limit = math.ceil(_ALONE.box / fastest) * workers
         return Room(limit, box, means) if limit > 1 else _ALONE

@@ -62,13 +62,13 @@ class LeaseRenewer:
 
     def __exit__(self, *exception: object) -> None:
         if self._thread is not None:
-            self._thread.stop(patience=_RENEWAL_PATIENCE)
+            self._thread.stop(timeout=_STOP_TIMEOUT)
 
     def take_over_leases(self) -> None:
         """Renew all leases from now on, because the supervisor is gone."""
         self._is_supervised = False
         if self._driver is not None and self._thread is not None:
-            self._thread.stop(patience=_RENEWAL_PATIENCE)
+            self._thread.stop(timeout=_STOP_TIMEOUT)
             self._start(self._driver, at_once=True)
 
     def _start(self, driver: Renewable, *, at_once: bool = False) -> None:
@@ -97,12 +97,12 @@ class LeaseRenewer:
         lost = driver.renew([held_job.reservation for held_job in held])
         if not lost:
             self._on_renewed(sent)
-        self._note_renewal(held, {reservation.receipt for reservation in lost}, sent + self._retry_after)
+        self._record_renewal(held, {reservation.receipt for reservation in lost}, sent + self._retry_after)
 
     def _must_renew(self, held_job: HeldJob) -> bool:
         return not self._is_supervised or held_job.lease_left < _OVERDUE * self._retry_after
 
-    def _note_renewal(self, held: Sequence[HeldJob], lost: set[str], ends: float) -> None:
+    def _record_renewal(self, held: Sequence[HeldJob], lost: set[str], ends: float) -> None:
         for held_job in held:
             if held_job.reservation.receipt not in lost:
                 held_job.lease_ends = ends
@@ -128,10 +128,10 @@ def _log_lost(reservation: Reservation) -> None:
 _RENEWALS = 3
 
 # After a failed renewal, the normal interval is divided by this.
-_RETRY_SHARE = 10
+_RETRY_DIVISOR = 10
 
 # Seconds that stopping the thread waits for a renewal in flight, since the store may never respond.
-_RENEWAL_PATIENCE = 5.0
+_STOP_TIMEOUT = 5.0
 
 
 def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = False) -> PeriodicThread:
@@ -142,7 +142,7 @@ def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = 
         every=every,
         name="leases",
         problem="Leases could not be renewed",
-        pause_after_error=every / _RETRY_SHARE,
+        pause_after_error=every / _RETRY_DIVISOR,
         at_once=at_once,
     )
 
@@ -166,7 +166,7 @@ class ProcessLeaseRenewer(RunsPeriodically):
     `holders` is called before each renewal, and omits holders whose leases should expire.
     """
 
-    _patience = _RENEWAL_PATIENCE
+    _stop_timeout = _STOP_TIMEOUT
 
     def __init__(self, driver: Renewable, holders: Callable[[], Sequence[LeaseHolder]]) -> None:
         self._driver = driver

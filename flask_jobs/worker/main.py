@@ -117,21 +117,21 @@ def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callabl
     if settings.force:
         return lambda: False
 
-    has_answered, was_on = True, False
+    has_succeeded, was_on = True, False
 
     def check() -> bool:
-        nonlocal has_answered, was_on
+        nonlocal has_succeeded, was_on
         try:
-            is_on, has_answered = bool(is_in_maintenance()), True
+            is_on, has_succeeded = bool(is_in_maintenance()), True
         except Exception as error:  # application code; running no jobs is safer than running one during maintenance
-            if has_answered:  # logged once, not every second
+            if has_succeeded:  # logged once, not every second
                 log.write(
                     logger,
                     logging.ERROR,
                     "The JOBS_MAINTENANCE function failed; workers fetch no jobs until it succeeds.",
                     error=error,
                 )
-            is_on, has_answered = True, False
+            is_on, has_succeeded = True, False
         if is_on is not was_on:
             log.write(logger, logging.INFO, _MAINTENANCE_BEGINS if is_on else _MAINTENANCE_ENDS)
             if is_on:

@@ -51,7 +51,7 @@ class PrefetchBuffer:
         self._token, self._kept = token, set(others)
         self._jobs.extend(jobs)
         if len(jobs) > 1:
-            self._watchdog.expect(_PATIENCE)
+            self._watchdog.schedule(_PATIENCE)
 
     def next(self, *, must_not_start: Callable[[], bool]) -> HeldJob | None:
         """Return the next job to run. Return None if there is none, if its lease has expired, or `must_not_start()`."""
@@ -63,14 +63,14 @@ class PrefetchBuffer:
             self._is_job_running = True
             return held_job
 
-    def note_job_ended(self) -> None:
+    def on_job_finished(self) -> None:
         """Record that the job returned by `next` has finished. The worker settles it."""
         with self._watchdog.lock:
             self._is_job_running = False
 
     def discard_unstarted(self) -> None:
         """Discard the jobs that have not started. The next `return_jobs` requeues them."""
-        self._watchdog.rest()
+        self._watchdog.cancel()
         self._discard()
 
     def return_later(self, token: str, *, keep: Collection[str] | None = None) -> None:
@@ -132,20 +132,20 @@ class BufferWatchdog:
         self._free = free
         self._due = math.inf
         self._wake = threading.Event()
-        self._is_resting = False
-        self._has_ended = False
+        self._is_asleep = False
+        self._is_stopped = False
         self._thread: threading.Thread | None = None
 
-    def expect(self, seconds: float) -> None:
-        """Call `free` after `seconds`, unless `rest` is called first."""
+    def schedule(self, seconds: float) -> None:
+        """Call `free` after `seconds`, unless `cancel` is called first."""
         self._due = clock.monotonic() + seconds
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="prefetch", daemon=True)
             start_with_signals_blocked(self._thread)
-        elif self._is_resting:
+        elif self._is_asleep:
             self._wake.set()
 
-    def rest(self) -> None:
+    def cancel(self) -> None:
         """Cancel the call to `free`, because the buffer is empty."""
         with self.lock:
             self._due = math.inf
@@ -154,33 +154,33 @@ class BufferWatchdog:
         """Stop the thread."""
         with self.lock:
             self._due = math.inf
-        self._has_ended = True
+        self._is_stopped = True
         self._wake.set()
         if self._thread is not None:
             self._thread.join(_PAUSE_AFTER_ERROR)
 
     def _run(self) -> None:
-        while not self._has_ended:
+        while not self._is_stopped:
             left = self._due - clock.monotonic()
             if left > 0:
                 self._wait(left)
                 continue
             with self.lock:
                 if self._due <= clock.monotonic():
-                    self._due = math.inf if self._has_freed() else clock.monotonic() + _PAUSE_AFTER_ERROR
+                    self._due = math.inf if self._try_free() else clock.monotonic() + _PAUSE_AFTER_ERROR
 
     def _wait(self, seconds: float) -> None:
         if self._wake.wait(min(seconds, _LINGER)) or self._due < math.inf:
             self._wake.clear()
             return
-        self._is_resting = True
-        # Check `_due` again: `expect` may have set it before it could see that this thread is asleep.
-        if self._due == math.inf and not self._has_ended:
+        self._is_asleep = True
+        # Check `_due` again: `schedule` may have set it before it could see that this thread is asleep.
+        if self._due == math.inf and not self._is_stopped:
             self._wake.wait()
-        self._is_resting = False
+        self._is_asleep = False
         self._wake.clear()
 
-    def _has_freed(self) -> bool:
+    def _try_free(self) -> bool:
         try:
             self._free()
         except (ConnectionLost, StoreRefused):  # the worker's next settlement fails as well, and logs the error

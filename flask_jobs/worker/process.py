@@ -31,7 +31,7 @@ The name has no `JOBS_` or `FLASK_` prefix, because applications read such varia
 """
 
 # Seconds that an orphaned worker gets for an immediate stop before it kills its process group.
-_LAST_PATIENCE = 5.0
+_KILL_TIMEOUT = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,7 +241,7 @@ class SupervisedProcess:
 
     def run(self, workers: WorkerThreads, name: str) -> StopReason:
         """Run the workers, and record on the scoreboard when they are ready and why they stopped."""
-        self._pipe.on_stop_request = workers.look_for_stop_requests
+        self._pipe.on_stop_request = workers.check_stop_requests
         workers.on_draining = lambda reason: self._scoreboard.draining(list(StopReason).index(reason))
         self._pipe.watch(lambda: self._outlive_supervisor(workers))
         self._scoreboard.ready()
@@ -262,7 +262,7 @@ class SupervisedProcess:
         sleep(self._grace)
         self._scoreboard.set_flag(ControlFlag.STOP_NOW)
         os.kill(os.getpid(), signal.SIGTERM)
-        sleep(_LAST_PATIENCE)
+        sleep(_KILL_TIMEOUT)
         _kill_process_group()
 
 

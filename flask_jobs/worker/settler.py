@@ -96,17 +96,17 @@ class Settler:
         """Settle finished jobs from another thread while a job runs. The worker's own thread reports them later."""
         if self._finished:
             settled = self._driver.settle(self.settlements)
-            self._note_settled(self._finished)
+            self._record_settled(self._finished)
             ended = _ended_attempts(self._finished)
             self._log_attempts(ended, settled)
             self._unreported.append((ended, settled))
             self._finished = []
 
-    def mark_settled(self, settled: Settled, *, is_noted: bool = False) -> None:
+    def mark_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
         """Report all finished jobs after the store's reply. `is_recorded`: the scoreboard is already up to date."""
         finished, self._finished = self._finished, []
-        if finished and not is_noted:
-            self._note_settled(finished)
+        if finished and not is_recorded:
+            self._record_settled(finished)
         ended = _ended_attempts(finished)
         self._log_attempts(ended, settled)
         # Report only after settling: a signal receiver that exits the process must not change the outcome.
@@ -130,7 +130,7 @@ class Settler:
             self._reporter.report_lost(finished.attempt, finished.settlement, reason, known=False)
         self._finished = kept
 
-    def _note_settled(self, jobs: Sequence[FinishedJob]) -> None:
+    def _record_settled(self, jobs: Sequence[FinishedJob]) -> None:
         for finished in jobs:
             self._scoreboard.job_settled(finished.held_job.position)
 

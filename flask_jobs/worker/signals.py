@@ -112,10 +112,10 @@ class PauseSignals:
 
 def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again: bool = True) -> str:
     """Return the log line for a shutdown that waits for `jobs` jobs. `again`: a second signal interrupts them."""
-    patience = "" if grace is None else f"up to {grace:g} s "
+    limit = "" if grace is None else f"up to {grace:g} s "
     what, them = ("1 running job", "it") if jobs == 1 else (f"{jobs} running jobs", "them")
     hint = f"; a second signal interrupts {them}" if again else ""
-    return f"Stopping{why and f' because {why}'}: waiting {patience}for {what}{hint}."
+    return f"Stopping{why and f' because {why}'}: waiting {limit}for {what}{hint}."
 
 
 PAUSE_SIGNAL = "SIGUSR2"

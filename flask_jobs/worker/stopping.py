@@ -125,20 +125,20 @@ def _is_reached(limit: float | None, value: float) -> bool:
 RESTART_KEY = "workers/restart"
 
 # How long a restart mark is kept, in seconds: ten years, longer than any worker runs.
-_KEPT_FOR = 10 * 365 * 86_400.0
+_MARK_LIFETIME = 10 * 365 * 86_400.0
 
-_STEPS = 1 << 31
+_MAX_INCREMENT = 1 << 31
 
 
 def request_restart(store: Store) -> None:
     """Ask all workers that are running now to restart. Workers that start later ignore the request."""
     # The increment is random, so that a new mark differs from one that has expired.
-    store.tally(RESTART_KEY, 1 + secrets.randbelow(_STEPS), seconds=_KEPT_FOR)
+    store.tally(RESTART_KEY, 1 + secrets.randbelow(_MAX_INCREMENT), seconds=_MARK_LIFETIME)
 
 
 def restart_mark(store: Store) -> int:
     """Return the current restart mark. Each request changes the mark; 0 means that there is none."""
-    return store.tally(RESTART_KEY, 0, seconds=_KEPT_FOR).count
+    return store.tally(RESTART_KEY, 0, seconds=_MARK_LIFETIME).count
 
 
 def is_restart_requested(store: Store, since: int) -> bool:
@@ -147,7 +147,7 @@ def is_restart_requested(store: Store, since: int) -> bool:
 
 
 # Seconds between checks of the imported files. Each takes a few milliseconds.
-_LOOK_EVERY = 1.0
+_POLL_INTERVAL = 1.0
 
 
 class ImportedFiles:
@@ -188,7 +188,7 @@ def code_changed() -> Callable[[], StopReason | None]:
             reason = StopReason.CODE_CHANGED
         return reason
 
-    return clock.cached_for(check, every=_LOOK_EVERY)
+    return clock.cached_for(check, every=_POLL_INTERVAL)
 
 
 def _neighbours(files: Iterable[str]) -> set[str]:

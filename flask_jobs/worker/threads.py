@@ -62,7 +62,7 @@ class WorkerThreads:
                 self._check_threads()
         return self._result()
 
-    def look_for_stop_requests(self) -> None:
+    def check_stop_requests(self) -> None:
         """Stop the running job if there is a stop request for it. Safe to call from any thread."""
         if self._single is not None:  # multiple threads are checked on every tick anyway
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)

@@ -187,7 +187,7 @@ class Worker:
         self._buffer.add(request.token, held_jobs, others=result.other_ids)
         self._has_fetched = True
         self._outage.note_answer()
-        self._settler.mark_settled(result.settled, is_noted=True)
+        self._settler.mark_settled(result.settled, is_recorded=True)
         return result
 
     def _send(self, request: FetchRequest) -> FetchResult:
@@ -237,7 +237,7 @@ class Worker:
             # Even after a bug: if the lease were renewed forever, no worker could run the job.
             held_job.is_held = False
             self._scoreboard.idle()
-            self._buffer.note_job_ended()
+            self._buffer.on_job_finished()
         attempt = finished.attempt
         if attempt.job is not None and attempt.options.prefetch != 1:
             # Signal receivers run between two jobs, so prefetched jobs wait for them as well.
