@@ -44,7 +44,7 @@ class WorkerSettings:
 
 @dataclass(frozen=True, slots=True)
 class PoolRules:
-    """Autoscaling rules: run as many worker processes as the due jobs need, between `least` and `most`.
+    """Autoscaling rules: run as many processes as the due jobs need, between `least` and `most`.
 
     The goal is to start all due jobs within `clear_in` seconds or, with `jobs_each`, to run one thread per that many
     due jobs. `total` caps the processes across all hosts.
