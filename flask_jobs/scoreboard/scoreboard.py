@@ -19,7 +19,6 @@ from .layout import (
     HEADER_SIZE,
     HELD_BACK,
     HOOK_CALLS,
-    INSTANTS,
     MAGIC,
     MAX_JOBS,
     MAX_OPTIONS_LENGTH,
@@ -40,6 +39,7 @@ from .layout import (
     STOPPED_TIMER,
     TEXT,
     TIMER_STOPPED,
+    TIMESTAMPS,
     TOKEN,
     ControlFlag,
     HeldEntry,
@@ -58,17 +58,17 @@ PopRecord = tuple[str, float, list[tuple[str, str, str, str, int]]]
 
 
 class Scoreboard:
-    """Shared memory in which a worker process notes its jobs, and in which its supervisor sets control flags.
+    """Shared memory in which a worker process records its jobs, and in which its supervisor sets control flags.
 
-    The notes survive the process: the supervisor reads them after the worker was killed.
+    The contents outlive the process, so the supervisor can read them after the worker is killed.
     """
 
     def __init__(self, memory: Memory, threads: int) -> None:
         self._memory = memory
         self._threads = threads
         self.messages = MessageRing(memory, _size(threads)) if len(memory) > _size(threads) else None
-        """Messages of the worker to its supervisor; None if the other process belongs to a release without them."""
-        # The last whole view of each thread, returned while the thread writes.
+        """The worker's messages to its supervisor; None if the other process runs a release without them."""
+        # The last consistent view of each thread, returned while the thread is writing.
         self._views: dict[int, ThreadView] = {}
         # The last pop of each thread by serial number, so that its JSON is parsed once.
         self._pops: dict[int, tuple[int, PopRecord]] = {}
@@ -85,7 +85,7 @@ class Scoreboard:
     @classmethod
     def open(cls, descriptor: int, threads: int) -> Scoreboard:
         """Open, in a worker process, the scoreboard that the supervisor has created."""
-        # A supervisor of an earlier release has made no room for messages or backends.
+        # A supervisor from an earlier release allocates no space for messages or backends.
         memory = mmap.mmap(descriptor, os.fstat(descriptor).st_size)
         if memory[: len(MAGIC)] != MAGIC:
             raise ValueError("The shared memory has an incompatible scoreboard version. Restart the supervisor.")
@@ -103,16 +103,16 @@ class Scoreboard:
     # Written by the worker process
 
     def ready(self) -> None:
-        """The worker process begins to fetch jobs."""
+        """Record that the worker process is ready to fetch jobs."""
         self._memory[STATUS] = ProcessStatus.READY
 
     def leaving(self, reason: int) -> None:
-        """The worker process ends. `reason` is the position of its `StopReason`."""
+        """Record that the worker process is exiting. `reason` is the index of its `StopReason`."""
         self._memory[STOP_REASON] = reason
         self._memory[STATUS] = ProcessStatus.LEAVING
 
     def draining(self, reason: int) -> None:
-        """A thread has stopped, and the others finish their jobs. `reason` is the position of the `StopReason`."""
+        """Record that one thread has stopped and the rest are finishing. `reason` is the `StopReason` index."""
         self._memory[DRAIN_REASON] = reason + 1
 
     def is_held_back(self, number: int) -> bool:
@@ -133,17 +133,17 @@ class Scoreboard:
 
     # Written by the supervisor
 
-    def set_flag(self, flag: ControlFlag, *, wanted: bool = True) -> None:
-        """Set a control flag, or remove it."""
+    def set_flag(self, flag: ControlFlag, *, enabled: bool = True) -> None:
+        """Set or clear a control flag."""
         flags = self._memory[FLAGS]
-        self._memory[FLAGS] = flags | flag if wanted else flags & ~flag
+        self._memory[FLAGS] = flags | flag if enabled else flags & ~flag
 
     def hold_back(self, threads: int) -> None:
         """Keep this many threads from fetching jobs, counted from the last. The first thread always runs."""
         self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
 
     def note_renewal(self, view: ThreadView, sent: float) -> None:
-        """Tell the worker that the store has confirmed a renewal of the jobs in this view, sent at this time."""
+        """Tell the worker that the store confirmed a renewal of this view's jobs, sent at time `sent`."""
         at = HEADER_SIZE + view.number * SECTION_SIZE + RENEWED
         for copy in (0, 1):
             start = at + copy * RENEWAL.size
@@ -151,12 +151,12 @@ class Scoreboard:
 
     @property
     def status(self) -> ProcessStatus:
-        """How far the worker process has come."""
+        """The lifecycle stage of the worker process."""
         return ProcessStatus(self._memory[STATUS])
 
     @property
     def stop_reason(self) -> int:
-        """The position of the `StopReason` that the worker process has noted."""
+        """The index of the `StopReason` that the worker process recorded."""
         return self._memory[STOP_REASON]
 
     @property
@@ -166,7 +166,7 @@ class Scoreboard:
 
     @property
     def drain_reason(self) -> int | None:
-        """The position of the `StopReason` for which the process is draining, or None."""
+        """The index of the `StopReason` for which the process is draining, or None."""
         return self._memory[DRAIN_REASON] - 1 if self._memory[DRAIN_REASON] else None
 
     def backends(self) -> list[str]:
@@ -174,16 +174,16 @@ class Scoreboard:
         backends = []
         for at in filter(None, map(self._backends_at, range(self._threads))):
             text = self._memory[at + CHECKSUM.size : at + BACKENDS_SIZE].partition(b"\0")[0]
-            if self._is_whole(at, text):
+            if self._is_intact(at, text):
                 backends += text.decode().split()
         return backends
 
     def views(self) -> list[ThreadView]:
-        """Read the notes of all threads."""
+        """Read the sections of all threads."""
         return [self.view(number) for number in range(self._threads)]
 
     def view(self, number: int) -> ThreadView:
-        """Read the notes of one thread. If the thread keeps writing meanwhile, return the last whole view."""
+        """Read one thread's section. If concurrent writes keep interfering, return the last consistent view."""
         for _ in range(3):
             view = self._read(number)
             if view is not None:
@@ -198,7 +198,7 @@ class Scoreboard:
         serial, count = RECORD.unpack_from(memory, record)[1:3]
         stages = memory[record + STAGES : record + STAGES + min(count, MAX_JOBS)]
         pending, running, is_busy = self._pending_token(start), self._running(start), bool(memory[start + BUSY])
-        not_fetching_at = self._instant(start + NOT_FETCHING)
+        not_fetching_at = self._timestamp(start + NOT_FETCHING)
         if serial == 0:
             return ThreadView(number, pending_token=pending, is_busy=is_busy, not_fetching_at=not_fetching_at)
         pop = self._pop(number, record)
@@ -211,7 +211,7 @@ class Scoreboard:
             for (job_id, receipt, queue, name, attempt, *_), stage in zip(jobs, stages, strict=True)
         )
         pending = None if pending == token else pending
-        renewed_at = self._instant(start + RENEWED_HERE)
+        renewed_at = self._timestamp(start + RENEWED_HERE)
         return ThreadView(
             number, serial, pending, token, sent, held, running, is_busy, renewed_at, not_fetching_at=not_fetching_at
         )
@@ -233,28 +233,28 @@ class Scoreboard:
         at = _size(self._threads) + RING_SIZE + number * BACKENDS_SIZE
         return at if at < len(self._memory) else None
 
-    def _instant(self, at: int) -> float:
-        first, second = INSTANTS.unpack_from(self._memory, at)
+    def _timestamp(self, at: int) -> float:
+        first, second = TIMESTAMPS.unpack_from(self._memory, at)
         return float(first) if first == second else 0.0
 
     def _pending_token(self, start: int) -> str | None:
         at = start + PENDING + CHECKSUM.size
         _, length = TOKEN.unpack_from(self._memory, at)
         body = self._memory[at : at + TOKEN.size + length]
-        return body[TOKEN.size :].decode() if length and self._is_whole(start + PENDING, body) else None
+        return body[TOKEN.size :].decode() if length and self._is_intact(start + PENDING, body) else None
 
     def _running(self, start: int) -> Running | None:
         # Read this first. If the timer stops during this method, the old limit does no harm; if a new run begins, its
-        # timer must not be taken for stopped.
+        # timer must not be mistaken for a stopped one.
         stopped_run = self._memory[start + STOPPED_TIMER]
         at = start + RUNNING + CHECKSUM.size
         run, position, began, limit, length = RUN.unpack_from(self._memory, at)
         body = self._memory[at : at + RUN.size + length]
-        if length > MAX_OPTIONS_LENGTH or not self._is_whole(start + RUNNING, body):
+        if length > MAX_OPTIONS_LENGTH or not self._is_intact(start + RUNNING, body):
             return None
         return Running(position, began, TIMER_STOPPED if stopped_run == run else limit, body[RUN.size :].decode())
 
-    def _is_whole(self, at: int, body: bytes | bytearray) -> bool:
+    def _is_intact(self, at: int, body: bytes | bytearray) -> bool:
         return bool(CHECKSUM.unpack_from(self._memory, at)[0] == checksum(body))
 
 

@@ -95,7 +95,7 @@ class Decoder:
         except InvalidValue:
             raise
         except Exception:  # members of sets are hashed and compared, which may raise anything
-            raise InvalidValue(f"is not a valid {tag[1:]}.") from None  # the message of the error may quote the value
+            raise InvalidValue(f"is not a valid {tag[1:]}.") from None  # the error message may quote the value
 
     def _tuple(self, raw: JSON, depth: int, scope: Scope) -> tuple[object, ...]:
         return tuple(self._items(_list(raw), depth, scope))
@@ -122,7 +122,7 @@ class Decoder:
         value = self._value(stored, _enter(depth), scope)
         try:
             return cls(value)
-        except Exception:  # `_missing_` is a method of the application, which may raise anything
+        except Exception:  # `_missing_` is application code, which may raise anything
             raise InvalidValue(f"is no longer a member of {cls.__qualname__}.") from None
 
     def _dataclass(self, raw: JSON, depth: int, scope: Scope) -> object:
@@ -143,7 +143,7 @@ class Decoder:
         plain = self._value(stored, _enter(depth), scope)
         try:
             return codec.decode(plain)
-        except Exception as error:  # a function of the application, which may raise anything
+        except Exception as error:  # application code, which may raise anything
             raise InvalidValue(f"cannot be decoded: the codec {codec.name!r} raised an error in decode().") from error
 
 
@@ -167,12 +167,12 @@ def references_in(raw: JSON) -> Iterator[Reference]:
         if isinstance(stored, list):
             left.extend(stored)
         elif isinstance(stored, dict) and "$model" in stored:
-            yield _reference_or_unfit(stored["$model"])
+            yield _checked_reference(stored["$model"])
         elif isinstance(stored, dict):
             left.extend(stored.values())
 
 
-def _reference_or_unfit(raw: JSON) -> Reference:
+def _checked_reference(raw: JSON) -> Reference:
     try:
         return _reference(raw)
     except READ_ERRORS:
@@ -189,10 +189,10 @@ def _reference(raw: JSON) -> Reference:
 def _named(name: JSON, candidates: Iterable[type]) -> Any:
     """Return the class with this name. A single candidate may have another name, because classes may be renamed."""
     found = list(candidates)
-    fitting = [cls for cls in found if cls.__name__ == name] or found
-    if len(fitting) != 1:
+    matching = [cls for cls in found if cls.__name__ == name] or found
+    if len(matching) != 1:
         raise InvalidValue("has a class that is not in its field's type annotation.")
-    return fitting[0]
+    return matching[0]
 
 
 def _enter(depth: int) -> int:

@@ -40,16 +40,16 @@ _KEY = "open"
 # Slow checks back off by this multiple of their duration.
 _TIMES_ITS_COST = 10.0
 
-_MOST = 100
+_MAX_FINDINGS = 100
 
 
 # Seconds between schema checks. Redis is cheap enough to check in every round.
 _CHECK_TABLES_EVERY = 300.0
 
-# Seconds between two searches for schedules that were removed from the code.
+# Seconds between checks for schedules that were removed from the code.
 _EXPIRE_SCHEDULES_EVERY = 3_600.0
 
-# Seconds between sweeps of expired job records, and the most that one sweep may delay the other tasks.
+# Seconds between sweeps of expired job records, and the maximum duration of a sweep.
 _SWEEP_RECORDS_EVERY, _SWEEP_RECORDS_FOR = 60.0, 2.0
 
 # Seconds for which the leader serves a status in its metrics.
@@ -76,7 +76,7 @@ class LeaderElection(RunsPeriodically):
             name="leader",
             problem="Leader maintenance task failed",
             at_end=self._resign,
-            # Receivers of signals may start programs, and these would inherit blocked signals.
+            # Signal receivers may start subprocesses, which would inherit blocked signals.
             blocks_signals=False,
         )
 
@@ -163,12 +163,12 @@ class FindingWatch:
     def __call__(self) -> None:
         if (began := clock.monotonic()) < self._due:
             return
-        found = {_name(finding): finding for finding in self._read()[:_MOST]}
+        found = {_name(finding): finding for finding in self._read()[:_MAX_FINDINGS]}
         self._due = began + _TIMES_ITS_COST * (clock.monotonic() - began)
-        before = self._open()
+        before = self._load_open()
         if found.keys() == before.keys():
             return
-        self._remember(found)
+        self._save_open(found)
         for name, finding in found.items():
             if name not in before:
                 self._events.finding_opened(finding.kind, finding.subject, finding.problem, finding.advice)
@@ -176,7 +176,7 @@ class FindingWatch:
             if name not in found:
                 self._events.finding_closed(kind, subject, problem)
 
-    def _open(self) -> Mapping[str, tuple[str, str | None, str]]:
+    def _load_open(self) -> Mapping[str, tuple[str, str | None, str]]:
         note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
@@ -184,7 +184,7 @@ class FindingWatch:
         except (ValueError, TypeError, AttributeError):  # written by another release
             return {}
 
-    def _remember(self, found: Mapping[str, Finding]) -> None:
+    def _save_open(self, found: Mapping[str, Finding]) -> None:
         rows = {name: [finding.kind, finding.subject, finding.problem[:200]] for name, finding in found.items()}
         self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(rows))])
 

@@ -1,4 +1,4 @@
-"""The answers to health probes, from the memory of the supervisor: a probe sends no query to the store."""
+"""Health probe responses, computed from the supervisor's memory. A probe never queries the store."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from .slots import ProcessSlot
 from .watchdog import HealthRules, is_running_in_time
 
 LIVE_WITHIN = 10.0
-"""Seconds without a round of its loop after which a supervisor counts as hung."""
+"""Seconds without a loop iteration after which a supervisor counts as hung."""
 
 STORE_WITHIN = 30.0
-"""Seconds without an answer of the store after which a supervisor is not ready."""
+"""Seconds without a response from the store after which a supervisor is not ready."""
 
 FETCH_WITHIN = 10.0
-"""How much later than `--sleep` says a worker may fetch jobs, in seconds."""
+"""Seconds by which a worker's next fetch may exceed `--sleep`."""
 
-# Seconds between two looks at the scoreboards.
-_LOOK_EVERY = 1.0
+# Seconds between reads of the scoreboards.
+_POLL_INTERVAL = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class _Workers:
-    """The workers at the last look.
+    """The state of the workers at the last poll.
 
-    `active_at`: when each thread last fetched jobs, ran one within its time limit, or had a reason to do neither; by
-    the numbers of slot and thread. `pausing`: the slots of workers that fetch no jobs for now.
+    `active_at`: by slot and thread number, when each thread last fetched jobs, ran one within its time limit, or had a
+    reason to do neither. `pausing`: the slots of workers that are temporarily not fetching.
     """
 
     active_at: dict[tuple[int, int], float] = field(default_factory=dict)
@@ -41,52 +41,52 @@ class _Workers:
 
 
 class Probes:
-    """Notes what the supervisor sees of its workers and of the store, and answers probes from any thread.
+    """Records what the supervisor observes of its workers and the store, and serves probes from any thread.
 
-    `sleep`: the longest time that an idle worker waits between two fetches, in seconds.
+    `sleep`: the maximum time that an idle worker waits between fetches, in seconds.
     """
 
     def __init__(self, *, sleep: float) -> None:
-        self.metrics: Callable[[], Answer] = lambda: _bad("The command is starting.")
-        """What `/metrics` answers. The supervisor's command sets it."""
+        self.metrics: Callable[[], Answer] = lambda: _unhealthy("The command is starting.")
+        """Returns the `/metrics` response. Set when the supervisor starts."""
         self.wanted_processes = 0
-        """How many worker processes are to run."""
-        self._patience = sleep + FETCH_WITHIN
-        self._turned_at: float | None = None
-        self._looked_at = -math.inf
+        """The target number of worker processes."""
+        self._fetch_timeout = sleep + FETCH_WITHIN
+        self._last_round_at: float | None = None
+        self._polled_at = -math.inf
         self._workers = _Workers()
         self._has_started = False
-        # Of the supervisor's own questions to the store; None if it asks none.
-        self._answered_at: float | None = None
+        # When the store last responded to the supervisor's own queries; None if it sends none.
+        self._responded_at: float | None = None
         self._fetched_at = -math.inf
 
     def store_answered(self) -> None:
-        """Note that the store has answered the supervisor."""
-        self._answered_at = clock.monotonic()
+        """Record that the store responded to the supervisor."""
+        self._responded_at = clock.monotonic()
 
     def note_round(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
-        """Note a round of the supervisor's loop, and once a second what the workers do."""
-        self._turned_at = now = clock.monotonic()
-        if now >= self._looked_at + _LOOK_EVERY:
-            self._looked_at = now
-            self._look(slots, rules, is_stopping=is_stopping)
+        """Record an iteration of the supervisor's loop and, once a second, the state of the workers."""
+        self._last_round_at = now = clock.monotonic()
+        if now >= self._polled_at + _POLL_INTERVAL:
+            self._polled_at = now
+            self._poll_workers(slots, rules, is_stopping=is_stopping)
 
     def live(self) -> Answer:
-        """Whether the supervisor works. It may be restarted if not."""
-        if self._turned_at is None:
+        """Whether the supervisor is responsive. If not, it may be restarted."""
+        if self._last_round_at is None:
             return Answer("The command is starting.")
-        silent = clock.monotonic() - self._turned_at
+        silent = clock.monotonic() - self._last_round_at
         if silent > LIVE_WITHIN:
-            return _bad(f"The supervisor has been unresponsive for {duration(silent)}.")
+            return _unhealthy(f"The supervisor has been unresponsive for {duration(silent)}.")
         return Answer("The supervisor is running.")
 
     def ready(self) -> Answer:
-        """Whether a worker has started, and the store answers."""
+        """Whether a worker has started, and the store is available."""
         if not self._has_started:
-            return _bad("No worker has started yet.")
-        silent = clock.monotonic() - max(self._fetched_at, self._answered_at or -math.inf)
+            return _unhealthy("No worker has started yet.")
+        silent = clock.monotonic() - max(self._fetched_at, self._responded_at or -math.inf)
         if silent > STORE_WITHIN:
-            return _bad(f"The store has not responded for {duration(silent)}.")
+            return _unhealthy(f"The store has not responded for {duration(silent)}.")
         return Answer("A worker has started, and the store is available.")
 
     def popping(self) -> Answer:
@@ -94,15 +94,15 @@ class Probes:
         workers, now = self._workers, clock.monotonic()
         if workers.is_stopping:
             return Answer("The command is stopping.")
-        if self._answered_at is not None and now - self._answered_at > self._patience:
-            return _bad(f"The store has not responded for {duration(now - self._answered_at)}.")
+        if self._responded_at is not None and now - self._responded_at > self._fetch_timeout:
+            return _unhealthy(f"The store has not responded for {duration(now - self._responded_at)}.")
         if not self._has_started:
-            return _bad("No worker has started yet.")
+            return _unhealthy("No worker has started yet.")
         if not workers.active_at:
             return Answer("No worker is needed for now.")
         (slot, _), active_at = min(workers.active_at.items(), key=lambda thread: thread[1])
-        if now - active_at > self._patience:
-            return _bad(
+        if now - active_at > self._fetch_timeout:
+            return _unhealthy(
                 f"Worker {slot} has fetched no jobs for {duration(now - active_at)}, and is not running a job within "
                 "its time limit."
             )
@@ -112,9 +112,9 @@ class Probes:
             )
         return Answer("All workers are fetching or running jobs.")
 
-    def _look(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
+    def _poll_workers(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         self.wanted_processes = sum(not (slot.is_closed or slot.is_resting) for slot in slots)
-        # A worker that is to start now has the same time for that as one that is to fetch jobs.
+        # A worker that is due to start gets the same timeout as one that is due to fetch.
         before, now = self._workers.active_at, clock.monotonic()
         active_at: dict[tuple[int, int], float] = {}
         pausing = []
@@ -149,5 +149,5 @@ def _named(slots: Iterable[int]) -> str:
     return f"Worker {numbers[0]} fetches" if len(numbers) == 1 else f"Workers {', '.join(numbers)} fetch"
 
 
-def _bad(text: str) -> Answer:
+def _unhealthy(text: str) -> Answer:
     return Answer(text, HTTPStatus.SERVICE_UNAVAILABLE)

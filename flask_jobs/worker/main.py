@@ -28,9 +28,9 @@ from .worker import build_worker
 logger = logging.getLogger(__name__)
 
 WORKER_NAME, SUPERVISOR_NAME = "worker", "supervisor"
-"""The names of processes without a `--name`. Workers of a supervisor have a number as well."""
+"""Default process names when there is no `--name`. Supervised workers also get a number."""
 
-# Seconds between two checks for maintenance.
+# Seconds between checks for maintenance mode.
 _CHECK_MAINTENANCE_EVERY = 1.0
 
 _MAINTENANCE_BEGINS = "The app is in maintenance mode (JOBS_MAINTENANCE): workers fetch no jobs until it ends."
@@ -117,21 +117,21 @@ def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callabl
     if settings.force:
         return lambda: False
 
-    has_answered, was_on = True, False
+    has_succeeded, was_on = True, False
 
     def check() -> bool:
-        nonlocal has_answered, was_on
+        nonlocal has_succeeded, was_on
         try:
-            is_on, has_answered = bool(is_in_maintenance()), True
-        except Exception as error:  # the application's own function: better no job than one during a maintenance
-            if has_answered:  # logged once, not every second
+            is_on, has_succeeded = bool(is_in_maintenance()), True
+        except Exception as error:  # application code; running no jobs is safer than running one during maintenance
+            if has_succeeded:  # logged once, not every second
                 log.write(
                     logger,
                     logging.ERROR,
                     "The JOBS_MAINTENANCE function failed; workers fetch no jobs until it succeeds.",
                     error=error,
                 )
-            is_on, has_answered = True, False
+            is_on, has_succeeded = True, False
         if is_on is not was_on:
             log.write(logger, logging.INFO, _MAINTENANCE_BEGINS if is_on else _MAINTENANCE_ENDS)
             if is_on:
