@@ -90,14 +90,13 @@ class TimeoutFinding:
     """A time limit that conflicts with the other worker settings.
 
     `setting` is the option to change, and `job` the registered name of its job, or None for an option of `flask jobs
-    work`. With `is_error` a worker refuses to start. `str()` joins the problem and the advice.
+    work`. `str()` joins the problem and the advice.
     """
 
     setting: str
     job: str | None
     problem: str
     advice: str
-    is_error: bool = True
 
     def __str__(self) -> str:
         return f"{self.problem} {self.advice}"
@@ -153,4 +152,4 @@ def _outlives_grace(job: str, timeout: float, grace: float) -> TimeoutFinding:
         "from their last checkpoint or from the beginning."
     )
     advice = f"Set --grace {math.ceil(timeout)} to let them finish, or --grace {grace:g} if that is intended."
-    return TimeoutFinding("--grace", job, problem, advice, is_error=False)
+    return TimeoutFinding("--grace", job, problem, advice)
