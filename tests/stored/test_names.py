@@ -1,39 +1,49 @@
-"""A program that was written for an earlier release finds all names, members and parameters that it uses."""
+"""A program written for an earlier release finds every name, member and parameter that it uses."""
 
 from __future__ import annotations
 
-import json
+import enum
+import inspect
+import runpy
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.stored.names import public_names
+from tests.stored.names import Pin, declared_names, find_unpinned, parameters, read_pins, resolve
 
-PROMISED = [json.loads(line) for line in Path(__file__).with_name("names.jsonl").read_text().splitlines()]
-
-
-@pytest.fixture(scope="module")
-def present() -> dict[str, Any]:
-    return public_names()
+PINS = read_pins()
 
 
-@pytest.mark.parametrize(
-    ("module", "name", "members"), PROMISED, ids=lambda value: value if isinstance(value, str) else ""
-)
-def test_a_promised_name_is_there_and_takes_what_it_took(
-    present: dict[str, Any], module: str, name: str, members: Any
-) -> None:
-    assert name in present[module]
-    now = present[module][name]
-    if not isinstance(members, dict):
-        members, now = {"": members}, {"": now}
-    for member, parameters in members.items():
-        assert member in now
-        if parameters is not None:
-            left = [each.rstrip("=") for each in now[member]]
-            assert [each for each in left if each in [old.rstrip("=") for old in parameters]] == [
-                old.rstrip("=") for old in parameters
-            ], f"{member} no longer takes its parameters in their order"
-            added = [each for each in now[member] if each.rstrip("=") not in [old.rstrip("=") for old in parameters]]
-            assert all(each.endswith("=") or each in ("args", "kwargs") for each in added), f"{member} needs {added}"
+def assert_compatible(name: str, pinned: list[str], current: list[str] | None) -> None:
+    assert current is not None, f"{name} is no longer callable"
+    pinned_names = [each.rstrip("=") for each in pinned]
+    kept = [each.rstrip("=") for each in current if each.rstrip("=") in pinned_names]
+    assert kept == pinned_names, f"{name} has lost or reordered parameters"
+    required = {each for each in current if not each.endswith("=")} - {"args", "kwargs"}
+    assert required <= set(pinned), f"{name} has new required parameters"
+
+
+@pytest.mark.parametrize("pin", PINS, ids=lambda pin: pin.path)
+def test_a_pinned_name_keeps_its_members_and_parameters(pin: Pin) -> None:
+    value = resolve(pin.path)
+
+    match pin.shape:
+        case str(first_path):
+            assert value is resolve(first_path)
+        case list(pinned):
+            assert_compatible(pin.name, pinned, parameters(value))
+        case dict(members):
+            assert members.keys() - {"()"} <= {name for base in value.__mro__ for name in declared_names(base)}
+            for name, pinned in members.items():
+                member = value if name == "()" else inspect.getattr_static(value, name, None)
+                # The constructor of an enum varies with the version of Python.
+                if pinned is not None and not isinstance(member, enum.EnumType):
+                    assert_compatible(name, pinned, parameters(member))
+
+
+def test_the_whole_public_api_is_pinned() -> None:
+    assert find_unpinned(PINS) == [], "Make these private, or pin them with `python -m tests.stored.names`."
+
+
+def test_a_program_that_uses_the_former_import_paths_runs() -> None:
+    runpy.run_path(str(Path(__file__).parents[1] / "typing/former_paths.py"))
