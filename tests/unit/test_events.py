@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -266,18 +267,29 @@ def test_a_raising_log_handler_does_not_keep_receivers_from_being_called(capsys:
     assert "log server away" in capsys.readouterr().err
 
 
-def test_nothing_is_formatted_without_a_listener():
-    class Loud(Job):
-        def __str__(self) -> str:
-            raise AssertionError("formatted")
+@pytest.mark.parametrize(
+    "report",
+    [
+        # A receiver or the log would need the timestamps of this reservation, and the fields of this envelope.
+        pytest.param(lambda reporter, unread: reporter.processing(unread, job=MADE, now=0), id="processing"),
+        pytest.param(
+            lambda reporter, unread: reporter.processed(replace(HELD, envelope=unread), job=MADE, seconds=1),
+            id="processed",
+        ),
+    ],
+)
+def test_nothing_is_formatted_without_a_listener(
+    report: Callable[[JobEvents, Any], None], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+):
+    class Unreadable:
+        def __getattr__(self, name: str) -> None:
+            pytest.fail(f"{name} was read although nothing listens")
 
-        __repr__ = __str__
+    caplog.set_level(logging.CRITICAL, LIFECYCLE)
+    for signal in (events.job_processing, events.job_processed):
+        monkeypatch.setattr(signal, "receivers", {})  # apps of other tests may still be connected
 
-    logging.getLogger(LIFECYCLE).setLevel(logging.CRITICAL)
-    try:
-        JobEvents(App()).processing(HELD, job=Loud(), now=0)
-    finally:
-        logging.getLogger(LIFECYCLE).setLevel(logging.NOTSET)
+    report(JobEvents(App()), Unreadable())
 
 
 def test_the_values_of_a_job_are_never_logged(caplog: pytest.LogCaptureFixture):
