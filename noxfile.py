@@ -36,7 +36,7 @@ SUITE_PACKAGES = [
 ]
 EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
 
-RELEASES = {"0.1.0": "5f4c6cf"}
+RELEASES = {"0.1.0": "5f4c6cf", "0.2.0": "89a60f5"}
 
 APP_TESTS = "tests/matrix/test_app.py"
 LIBRARY_TESTS = [
@@ -145,7 +145,8 @@ def upgrade(session: nox.Session, release: str) -> None:
     options = ["--compile-bytecode", "--constraint=requirements-dev.lock"]
     uv(session, "venv", "--clear", "--python", sys.executable, folder)
     uv(session, "pip", "install", "--python", python, *options, package, *APP_PACKAGES)
-    session.run(*PYTEST, "-n2", "tests/matrix/check_upgrade.py", env={"OLD_PYTHON": str(python)})
+    env = {"OLD_PYTHON": str(python), "OLD_RELEASE": release}
+    session.run(*PYTEST, "-n2", "tests/matrix/check_upgrade.py", env=env)
 
 
 @nox.session
@@ -217,7 +218,7 @@ class Row:
 
 
 def run_app_tests(session: nox.Session, stores: str, env: Mapping[str, str]) -> None:
-    session.run(*PYTEST, APP_TESTS, "-k", f"with_the_fake or (fresh_row and ({stores}))", env=env)
+    session.run(*PYTEST, APP_TESTS, "-k", f"with_the_fake or former_paths or (fresh_row and ({stores}))", env=env)
 
 
 def uv(session: nox.Session, *arguments: str | Path) -> None:

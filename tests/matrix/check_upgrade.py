@@ -12,10 +12,21 @@ import pytest
 from tests.support.processes import wait_until
 
 PYTHONS = {"old": os.environ["OLD_PYTHON"], "new": sys.executable}
+HAS_RECORDS = os.environ["OLD_RELEASE"] != "0.1.0"
+
+pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("_store")]
+
+needs_records = pytest.mark.skipif(not HAS_RECORDS, reason="0.1.0 has no results, steps or atomic jobs")
+in_both_directions = pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")])
+
+
+@pytest.fixture(autouse=True)
+def _app(monkeypatch):
+    monkeypatch.setenv("FLASK_APP", "rolling_records" if HAS_RECORDS else "rolling")
 
 
 def command(release, arguments):
-    return [PYTHONS[release], "-m", "flask", "--app", "rolling", *arguments.split()]
+    return [PYTHONS[release], "-m", "flask", *arguments.split()]
 
 
 def run(release, arguments):
@@ -41,8 +52,27 @@ def read_logs():
     return {path.stem: path.read_text().split() for path in Path().glob("*.log")}
 
 
-@pytest.mark.timeout(300)
-@pytest.mark.usefixtures("_store")
+def wait_for_result(release, job_id):
+    wait_until(lambda: run(release, f"result {job_id}").strip(), what="the result", within=60)
+
+
+def read_results(job_id):
+    return {run(release, f"result {job_id}").strip() for release in PYTHONS}
+
+
+def run_until_failure(release, name):
+    """Dispatch the job, let it fail after its first step, and return its id."""
+    job_id = run(release, f"start {name}").strip()
+    with worker(release):
+        wait_until(lambda: listed(release, "failed"), what="the job to fail", within=60)
+    return job_id
+
+
+def repair_and_retry(release):
+    Path("repaired").touch()
+    run(release, "jobs retry --all")
+
+
 @pytest.mark.parametrize("operator", PYTHONS)
 def test_two_releases_finish_each_others_work(operator):
     expected = {
@@ -63,11 +93,43 @@ def test_two_releases_finish_each_others_work(operator):
         run(operator, "jobs init-db")  # the new release upgrades the schema while both are working
         wait_until(lambda: len(listed(operator, "failed")) >= 4, what="the invoices to fail", within=60)
         assert [job["name"] for job in listed(operator, "failed")] == ["invoice"] * 4
-        Path("repaired").touch()
-        run(operator, "jobs retry --all")
+        repair_and_retry(operator)
         wait_until(lambda: sum(map(len, read_logs().values())) >= lines, what="all jobs", within=60)
 
     logs = read_logs()
     logs["invoice"].sort()
     assert logs == expected
     assert listed(operator, "list") == listed(operator, "failed") == []
+
+
+@needs_records
+@in_both_directions
+def test_results_and_steps_are_shared_between_releases(first, second):
+    run("old", "jobs init-db")
+    quote_id = run(second, "start quote").strip()
+    steps_id = run_until_failure(first, "steps")
+
+    repair_and_retry(second)
+    with worker(second):
+        wait_for_result(second, steps_id)
+
+    assert read_logs() == {"steps": ["reserved", "charged"]}
+    assert read_results(quote_id) == {"Decimal('19.90')"}
+    assert read_results(steps_id) == {"Decimal('5.10')"}
+
+
+@needs_records
+@in_both_directions
+@pytest.mark.parametrize("_store", ["sqlite", "postgresql", "mysql"], indirect=True)
+def test_an_atomic_job_resumed_by_the_other_release_writes_once(first, second):
+    run("old", "jobs init-db")
+    job_id = run_until_failure(first, "atomic")
+
+    repair_and_retry(second)
+    with worker(second):
+        wait_until(lambda: read_logs().get("atomic"), what="the follow-up job", within=60)
+
+    assert json.loads(run(first, "orders")) == ["in-step", "after-step"]
+    assert read_logs() == {"atomic": ["follow-up"]}
+    assert read_results(job_id) == {"'committed'"}
+    assert listed(first, "list") == []

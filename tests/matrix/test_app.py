@@ -74,6 +74,10 @@ def test_the_apps_own_test_passes_with_the_fake():
     assert "1 passed" in run("pytest check_orders.py")
 
 
+def test_the_driver_interface_is_importable_from_its_former_paths():
+    assert "1000 Envelope dump Promotable Note Push Store Sizes Quota queue_name" in run("former_paths")
+
+
 def test_a_mariadb_url_for_a_mysql_server_is_reported_with_its_correction(databases, monkeypatch):
     if databases(MARIADB, an_apps_engine).dialect.is_mariadb:
         pytest.skip("needs MySQL, not MariaDB")
