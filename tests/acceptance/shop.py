@@ -6,8 +6,6 @@ import mailbox
 import os
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -109,10 +107,3 @@ def kill(process: subprocess.Popen[str]) -> None:
     for victim in [process, *workers]:
         victim.kill()
     process.communicate()
-
-
-def wait_for(condition: Callable[[], object], what: str, limit: float = 60) -> None:
-    latest = time.monotonic() + limit
-    while not condition():
-        assert time.monotonic() < latest, f"not in time: {what}"
-        time.sleep(0.02)

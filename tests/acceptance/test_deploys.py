@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.shop import ORDER, Shop, kill, wait_for
+from tests.acceptance.shop import ORDER, Shop, kill
 from tests.acceptance.test_example_app_on_servers import post
+from tests.support.processes import wait_until
 
 
 class ProcessManager:
@@ -92,11 +93,11 @@ def test_deploys_under_load_fail_no_request_spend_no_attempt_and_lose_no_job(
         with customers(shop, orders_every) as answers:
             for done in range(deploys):
                 time.sleep(every)
-                wait_for(manager.has_workers, "the workers of the code before")
+                wait_until(manager.has_workers, what="the workers of the code before")
                 shop.flask("jobs", "restart")
-                wait_for(lambda done=done: len(manager.codes) > done, "the restart", limit=60)
-            wait_for(manager.has_workers, "the workers of the last code")
-        wait_for(lambda: {order["status"] for order in shop.orders()} == {"shipped"}, "all orders", limit=120)
+                wait_until(lambda done=done: len(manager.codes) > done, what="the restart", within=60)
+            wait_until(manager.has_workers, what="the workers of the last code")
+        wait_until(lambda: {order["status"] for order in shop.orders()} == {"shipped"}, what="all orders", within=120)
     finally:
         manager.close()
 

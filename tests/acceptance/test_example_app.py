@@ -14,7 +14,8 @@ import pytest
 
 from example_app.extensions import db
 from example_app.models import Customer, Order
-from tests.acceptance.shop import Shop, kill, wait_for
+from tests.acceptance.shop import Shop, kill
+from tests.support.processes import wait_until
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def test_a_worker_killed_in_the_middle_of_an_order_changes_nothing(
         shop.flask("jobs", "work", "--max-jobs", str(done))
     killed = shop.start("jobs", "work", "--in-process", FLASK_SHOP_PRINT_SECONDS="300")
     started.append(killed)
-    wait_for(lambda: any(p.stat().st_size for p in (shop.folder / folder).glob("*.part")), "half a document")
+    wait_until(lambda: any(p.stat().st_size for p in (shop.folder / folder).glob("*.part")), what="half a document")
     kill(killed)
     assert [name for name in shop.documents(folder) if not name.endswith(".part")] == []
 
@@ -94,7 +95,7 @@ def test_one_label_is_printed_at_a_time_and_who_waits_can_be_told_for_whom(
     first, second = json.loads(shop.flask("jobs", "list", "--queue", "default", "--json"))["jobs"]
     printing = shop.start("jobs", "work", "--in-process", FLASK_SHOP_PRINT_SECONDS="300")
     started.append(printing)
-    wait_for(lambda: any(p.stat().st_size for p in (shop.folder / "labels").glob("*.part")), "half a label")
+    wait_until(lambda: any(p.stat().st_size for p in (shop.folder / "labels").glob("*.part")), what="half a label")
 
     shop.flask("jobs", "work", "--max-jobs", "1")
 

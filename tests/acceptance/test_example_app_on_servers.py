@@ -17,9 +17,10 @@ from werkzeug.serving import make_server
 
 from example_app.extensions import db
 from flask_jobs.cli import jobs_cli
-from tests.acceptance.shop import ORDER, Shop, wait_for
+from tests.acceptance.shop import ORDER, Shop
 from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
 from tests.support.leftovers import keys_left, tables_left
+from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
 
@@ -102,9 +103,9 @@ def test_an_order_over_http_is_fulfilled_by_a_worker_of_another_process_and_noth
     worker = shop.start("jobs", "work", "--queue", "default,low")
     try:
         assert post(shop, "/orders", ORDER) == 201
-        wait_for(lambda: shop.orders()[0]["status"] == "shipped", "the end of the chain")
+        wait_until(lambda: shop.orders()[0]["status"] == "shipped", what="the end of the chain")
         # The last step says that it is done before its end is stored.
-        wait_for(lambda: len(stored(shop)) == 1, "the end of every job but the one that is due later")
+        wait_until(lambda: len(stored(shop)) == 1, what="the end of every job but the one that is due later")
         (review,) = stored(shop)
         command(shop, "cancel", review["id"], "--force")
         worker.send_signal(signal.SIGTERM)
@@ -130,7 +131,7 @@ def test_two_processes_may_make_the_tables_of_the_shop_at_once(tmp_path: Path) -
             with db.engine.begin() as first:
                 db.metadata.create_all(first)
                 second = shop.start("routes")
-                wait_for(lambda: waits_for_a_lock(), "the second one to wait for the first")
+                wait_until(lambda: waits_for_a_lock(), what="the second one to wait for the first")
         _, said = second.communicate(timeout=60)
         shop.close()
 

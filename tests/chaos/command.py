@@ -12,7 +12,8 @@ from pathlib import Path
 import psutil
 
 from tests.chaos.stores import Connection
-from tests.faults.workers import Worker, wait_for
+from tests.faults.workers import Worker
+from tests.support.processes import wait_until
 
 ROOT = Path(__file__).parents[2]
 
@@ -57,7 +58,7 @@ class Command:
 
     def stop(self) -> None:
         """Ask for a graceful shutdown. Before the command has set its signal handlers, SIGTERM would kill it."""
-        wait_for(lambda: "worker started" in self.log or not self.is_alive, limit=120)
+        wait_until(lambda: "worker started" in self.log or not self.is_alive, within=120)
         with contextlib.suppress(psutil.NoSuchProcess):
             self.process.terminate()
 

@@ -18,7 +18,7 @@ from tests.chaos.command import Command
 from tests.chaos.ledger import Reader
 from tests.chaos.stores import Connection, opened
 from tests.chaos.story import Story
-from tests.faults.workers import wait_for
+from tests.support.processes import wait_until
 
 # Seconds after its first worker began to look for jobs within which a command is stopped.
 _LATEST = 1.0
@@ -91,9 +91,9 @@ class Rounds:
     def _round(self, dice: random.Random, command: Command, queue: str) -> None:
         try:
             # Before this it has no workers, and Python itself answers to signals.
-            wait_for(lambda: not command.is_alive or command.process.children(), limit=60)
+            wait_until(lambda: not command.is_alive or command.process.children(), within=60)
             if dice.random() < 0.75:
-                wait_for(lambda: not command.is_alive or "worker started" in command.log, limit=60)
+                wait_until(lambda: not command.is_alive or "worker started" in command.log, within=60)
             time.sleep(dice.uniform(0, _LATEST))
             self._stop(command, queue)
         finally:
@@ -102,7 +102,7 @@ class Rounds:
 
     def _drain(self, command: Command, queue: str) -> None:
         try:
-            wait_for(lambda: not any(self._held(queue)), limit=120)
+            wait_until(lambda: not any(self._held(queue)), within=120)
             self._stop(command, queue)
         finally:
             command.end()

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.faults.workers import Site, Worker, wait_for
-from tests.support.processes import free_port
+from tests.faults.workers import Site, Worker
+from tests.support.processes import free_port, wait_until
 
 from .pages import ROOT
 
@@ -94,7 +94,7 @@ def test_the_service_for_compose_gets_healthy_and_stops_in_time(start: Any) -> N
     check = [sys.executable, *(word.replace("9090", str(port)) for word in arguments)]
 
     assert subprocess.run(check, capture_output=True, check=False).returncode != 0, "nothing has started yet"
-    wait_for(lambda: subprocess.run(check, capture_output=True, check=False).returncode == 0)
+    wait_until(lambda: subprocess.run(check, capture_output=True, check=False).returncode == 0)
     worker.process.send_signal(signal.SIGTERM)
 
     assert worker.ended() == 0
@@ -112,7 +112,7 @@ def test_the_deployment_for_kubernetes_passes_its_probes_and_stops_in_time(start
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         asked = container[probe]["httpGet"]
         assert asked["port"] == named["name"]
-        wait_for(lambda path=asked["path"]: is_good(port, path))
+        wait_until(lambda path=asked["path"]: is_good(port, path))
     worker.process.send_signal(signal.SIGTERM)
 
     assert named["containerPort"] == 9090

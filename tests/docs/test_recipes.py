@@ -16,8 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.faults.workers import wait_for
-from tests.support.processes import free_port
+from tests.support.processes import free_port, wait_until
 from tests.support.servers import redis_server
 
 from .pages import ROOT
@@ -80,7 +79,7 @@ def container(tmp_path: Path) -> Iterator[tuple[psutil.Popen, int]]:
         env = {**os.environ, "BIND": f"127.0.0.1:{port}", "FLASK_REDIS_URL": redis.url, "HOME": str(tmp_path)}
         with psutil.Popen(["bash", "start.sh"], env=env) as script:
             try:
-                wait_for(is_listening)
+                wait_until(is_listening)
                 yield script, port
             finally:
                 if script.is_running():

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 @dataclass(frozen=True)
@@ -51,12 +51,18 @@ class Traffic:
         return [line for worker in self.workers for line in worker.lines(level)]
 
     def _wait(self, condition: Callable[[], bool]) -> None:
-        ends = time.monotonic() + self._amount.limit
-        while not condition():
+        def is_met() -> bool:
+            if condition():
+                return True
             broken = [worker.log for worker in self.workers if not worker.is_alive]
             assert not broken, broken[0]
-            assert time.monotonic() < ends, f"waited in vain: {self._site.sizes()}"
-            time.sleep(0.1)  # looking is work, too, and the machine has enough
+            return False
+
+        try:
+            wait_until(is_met, within=self._amount.limit, interval=0.1)  # polling competes with the workers for CPU
+        except AssertionError as error:
+            error.add_note(f"Queue sizes: {self._site.sizes()}")
+            raise
 
 
 def assert_each_ended_once(site: Site, amount: Amount) -> None:

@@ -8,9 +8,10 @@ import time
 import pytest
 
 from flask_jobs.driver.stored import State
+from tests.support.processes import wait_until
 
 from .app import Brief, Gated
-from .workers import Site, wait_for
+from .workers import Site
 
 
 @pytest.mark.slow
@@ -18,20 +19,20 @@ def test_a_worker_that_lost_its_lease_changes_nothing_says_so_once_and_goes_on(s
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))
     frozen = site.work()
-    wait_for(lambda: site.ledger("begin", attempt=1))
+    wait_until(lambda: site.ledger("begin", attempt=1))
     frozen.send(signal.SIGSTOP)
     successor = site.work()
-    wait_for(lambda: site.ledger("begin", attempt=2, pid=successor.pid))
+    wait_until(lambda: site.ledger("begin", attempt=2, pid=successor.pid))
 
     frozen.send(signal.SIGCONT)
     site.open_gate("one", 1)
-    wait_for(lambda: site.ledger("end", attempt=1, pid=frozen.pid))
-    wait_for(lambda: "settlement lost" in frozen.log)
+    wait_until(lambda: site.ledger("end", attempt=1, pid=frozen.pid))
+    wait_until(lambda: "settlement lost" in frozen.log)
     stored = site.stored(job_id)
     site.dispatch(Brief("next"))
-    wait_for(lambda: site.ledger("end", label="next", pid=frozen.pid))
+    wait_until(lambda: site.ledger("end", label="next", pid=frozen.pid))
     site.open_gate("one", 2)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert stored is not None
     assert (stored.state, stored.counters.attempts) == (State.RESERVED, 2)

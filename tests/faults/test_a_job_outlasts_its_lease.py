@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.processes import wait_until
+
 from .app import Blocking, Nap
-from .workers import Site, wait_for
+from .workers import Site
 
 
 @pytest.mark.slow
@@ -14,8 +16,8 @@ def test_a_lease_is_renewed_while_its_job_sleeps_or_blocks(site: Site) -> None:
     ids = site.dispatch(Nap(9), Blocking(9))
 
     workers = [site.work() for _ in range(3)]  # one more than there are jobs, to take what looks abandoned
-    wait_for(lambda: len(site.ledger("end")) == 2, limit=60)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: len(site.ledger("end")) == 2, within=60)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert sorted(line["job"] for line in site.ledger("begin")) == sorted(ids)
     for job_id in ids:

@@ -7,8 +7,10 @@ import time
 
 import pytest
 
+from tests.support.processes import wait_until
+
 from .app import Gated
-from .workers import Site, wait_for
+from .workers import Site
 
 
 @pytest.mark.slow
@@ -17,14 +19,14 @@ def test_the_job_of_a_killed_worker_is_run_again_after_its_lease(site: Site) -> 
     site.open_gate("one", 2)
     (job_id,) = site.dispatch(Gated("one"))
     first = site.work()
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
     first.send(signal.SIGKILL)
     first.ended()
 
     second = site.work().started()
     started = time.time()
-    begun = wait_for(lambda: len(site.ledger("begin")) == 2 and site.ledger("begin"))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    begun = wait_until(lambda: len(site.ledger("begin")) == 2 and site.ledger("begin"))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert [(line["job"], line["attempt"], line["pid"]) for line in begun] == [
         (job_id, 1, first.pid),

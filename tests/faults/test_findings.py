@@ -15,11 +15,12 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.processes import wait_until
 from tests.support.servers import RedisServer
 
 from .app import Brief, Broken, Gated, declare_schedules, jobs
 from .stores import own_server, store_on
-from .workers import Site, Worker, wait_for
+from .workers import Site, Worker
 
 pytestmark = pytest.mark.slow
 
@@ -70,9 +71,9 @@ def told(site: Site) -> set[tuple[str, str | None]]:
 def trouble(site: Site, kind: str, subject: str | None) -> Iterator[None]:
     """Wait until both know of this finding, then end the trouble in the block, and wait until neither does."""
     finding = (kind, subject)
-    wait_for(lambda: finding in found(site) and finding in told(site))
+    wait_until(lambda: finding in found(site) and finding in told(site))
     yield
-    wait_for(lambda: finding not in found(site) and finding not in told(site))
+    wait_until(lambda: finding not in found(site) and finding not in told(site))
 
 
 def test_a_queue_that_no_worker_takes(hasty: Site) -> None:
@@ -96,7 +97,7 @@ def test_a_failure_that_is_new_since_the_deploy(hasty: Site) -> None:
     hasty.config["JOBS_VERSION"] = "second"
     hasty.supervise().started()
     hasty.dispatch(Broken())
-    (cause,) = wait_for(lambda: json.loads(hasty.command("failed", "--by-cause", "--json"))["causes"])
+    (cause,) = wait_until(lambda: json.loads(hasty.command("failed", "--by-cause", "--json"))["causes"])
 
     with trouble(hasty, "new-failure", cause["cause"]):
         hasty.command("flush", "--force")
@@ -107,10 +108,10 @@ def test_a_failure_is_told_of_within_15_seconds_and_its_end_as_well(site: Site) 
     site.config["JOBS_VERSION"] = "second"
     site.supervise().started()
     site.dispatch(Broken())
-    (opened,) = wait_for(lambda: site.ledger("opened"))
+    (opened,) = wait_until(lambda: site.ledger("opened"))
     site.command("flush", "--force")
     flushed = time.time()
-    (closed,) = wait_for(lambda: site.ledger("closed"))
+    (closed,) = wait_until(lambda: site.ledger("closed"))
 
     (failed,) = site.ledger("begin")
     assert opened["at"] - failed["at"] < 15
@@ -139,9 +140,9 @@ def test_workers_that_keep_dying(hasty: Site) -> None:
 
 def kill_worker(supervisor: Worker) -> None:
     """Kill the only worker, and wait until the next one has begun."""
-    (pid,) = wait_for(lambda: supervisor.children)
+    (pid,) = wait_until(lambda: supervisor.children)
     os.kill(pid, signal.SIGKILL)
-    wait_for(lambda: pid not in supervisor.children and supervisor.children)
+    wait_until(lambda: pid not in supervisor.children and supervisor.children)
 
 
 def test_a_job_that_runs_unusually_long(hasty: Site) -> None:
@@ -173,11 +174,11 @@ def test_a_schedule_that_no_worker_fires(hasty: Site, monkeypatch: pytest.Monkey
 
     hasty.environment |= {"FAULTS_SCHEDULES": "1"}
     first = hasty.supervise()
-    wait_for(lambda: finding not in found(hasty))
+    wait_until(lambda: finding not in found(hasty))
     first.send(signal.SIGTERM)
-    wait_for(lambda: finding in found(hasty))
+    wait_until(lambda: finding in found(hasty))
     hasty.supervise()
-    wait_for(lambda: finding not in found(hasty))
+    wait_until(lambda: finding not in found(hasty))
 
 
 def test_workers_that_run_old_code(hasty: Site) -> None:

@@ -14,6 +14,7 @@ import time_machine
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
 from tests.support.apps import Note, Shop, worker
+from tests.support.processes import wait_until
 
 FUTURE = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
 PAST = dt.datetime(2001, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
@@ -90,7 +91,7 @@ def test_a_worker_thread_starts_works_and_stops_under_a_frozen_clock(
         thread.start()
         with shop.context():
             shop.jobs.dispatch(Note("x"))
-        wait_for(lambda: shop.noted == ["x"])
+        wait_until(lambda: shop.noted == ["x"])
         running.stop()
         thread.join(10)
 
@@ -153,10 +154,3 @@ def test_ids_made_under_a_frozen_clock_are_still_different(shop: Shop, freeze: F
 
     ids = [answer.id for answer in answers]
     assert ids == sorted(set(ids))
-
-
-def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.clock_gettime(time.CLOCK_MONOTONIC) + 20
-    while not condition():
-        assert time.clock_gettime(time.CLOCK_MONOTONIC) < deadline, "it did not come true"
-        threading.Event().wait(0.005)

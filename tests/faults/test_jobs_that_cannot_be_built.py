@@ -12,9 +12,10 @@ from flask_jobs.driver.envelope import Envelope, Event
 from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import State
 from flask_jobs.serializer.signing import Signer
+from tests.support.processes import wait_until
 
 from .app import Brief, jobs
-from .workers import Site, wait_for
+from .workers import Site
 
 
 def signed(text: str) -> str:
@@ -61,7 +62,7 @@ def test_what_cannot_be_built_fails_as_it_is_and_the_worker_goes_on(
     site.drain()
     assert site.ledger("end", label="good")
     waiting = {what for what, job_id in ids.items() if site.stored(job_id) is not None}
-    wait_for(lambda: make_due(site) or site.drain() or site.sizes() == (0, 0, 0, len(bodies)))
+    wait_until(lambda: make_due(site) or site.drain() or site.sizes() == (0, 0, 0, len(bodies)))
 
     failed = {failed.envelope.id: failed for failed in site.failed()}
     assert {what: failed[job_id].envelope.body for what, job_id in ids.items()} == bodies
@@ -77,7 +78,7 @@ def test_a_job_of_an_unknown_name_waits_for_newer_code_then_fails_and_can_be_ret
 
     site.drain()
     waiting = site.stored(job_id)
-    wait_for(lambda: make_due(site) or site.drain() or site.failed())
+    wait_until(lambda: make_due(site) or site.drain() or site.failed())
     (failed,) = site.failed()
     site.command("retry", job_id)
     newer = site.work("--stop-when-empty", FAULTS_LATER="1")

@@ -16,6 +16,7 @@ from flask_jobs import Jobs, ModelNotFound
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.testing import FakeQueue
 from tests.support.apps import KINDS, Note, Order, Ship, Shop, worker
+from tests.support.processes import wait_until
 
 CONNECTIONS = ("database", "apart", "sync", "fake")
 
@@ -219,13 +220,6 @@ def is_empty(shop: Shop, connection: str) -> bool:
     return shop.driver(connection).size("default") == Sizes()
 
 
-def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline, "it did not come true"
-        time.sleep(0.005)
-
-
 def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[Shop, str, Counted]) -> None:
     shop, connection, counted = eager
 
@@ -239,7 +233,7 @@ def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[Shop, str, Count
             assert len(shop.noted) == number
             shop.session.commit()
         # Settled as well, for the next transaction keeps the shared file's only writer waiting.
-        wait_for(lambda ran=number + 1: len(shop.noted) == ran and is_empty(shop, connection))
+        wait_until(lambda ran=number + 1: len(shop.noted) == ran and is_empty(shop, connection))
 
     assert shop.noted == [f"ship order {number}" for number in range(20)]
     assert shop.driver(connection).count_failed() == 0
@@ -254,7 +248,7 @@ def test_without_waiting_for_the_commit_the_missing_row_is_a_failure(eager: tupl
         shop.session.add(order)
         shop.session.flush()
         shop.jobs.dispatch(Ship(order), connection=connection, after_commit=False)
-        wait_for(lambda: shop.driver(connection).count_failed() == 1)
+        wait_until(lambda: shop.driver(connection).count_failed() == 1)
         shop.session.commit()
 
     [failed] = shop.driver(connection).failed()

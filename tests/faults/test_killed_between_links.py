@@ -12,7 +12,8 @@ import sqlalchemy as sa
 
 from tests.faults.app import Brief, Gated, jobs
 from tests.faults.stores import Store, common_store
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 from tests.support.proxy import Proxy, proxy_to
 
 PORTS = {"postgresql": 5432, "mariadb": 3306, "redis": 6379}
@@ -33,7 +34,7 @@ class Round:
             jobs.chain([Gated(one), Gated(two), Brief(three)])
 
     def wait_for_first(self) -> None:
-        wait_for(lambda: self._site.ledger("begin", label=self.labels[0]), limit=60)
+        wait_until(lambda: self._site.ledger("begin", label=self.labels[0]), within=60)
 
     def let_first_end(self) -> None:
         """Let the first link end, and again, if its success was not stored."""
@@ -48,8 +49,8 @@ class Round:
         """Let the second link end, and wait for the third."""
         self._site.open_gate(self.labels[1], 1)
         self._site.open_gate(self.labels[1], 2)
-        wait_for(lambda: self._site.ledger("end", label=self.labels[2]), limit=60)
-        wait_for(lambda: self._site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: self._site.ledger("end", label=self.labels[2]), within=60)
+        wait_until(lambda: self._site.sizes() == (0, 0, 0, 0))
 
     def is_first_repeated(self) -> bool:
         """Whether the success was not stored; fails if a link was lost or doubled."""
@@ -109,7 +110,7 @@ def test_a_worker_that_is_killed_at_any_message_between_two_links_loses_and_doub
             chain.wait_for_first()
             proxy.halt_at(message, carry_out=carried_out)
             chain.let_first_end()
-            wait_for(lambda chain=chain: proxy.halted.is_set() or chain.has_begun_second, limit=60)
+            wait_until(lambda chain=chain: proxy.halted.is_set() or chain.has_begun_second, within=60)
             is_over = not proxy.halted.is_set()
             kill(worker)
             proxy.heal()
@@ -136,7 +137,7 @@ def test_a_worker_that_dies_at_any_statement_between_two_links_loses_and_doubles
             chain = Round(site, statement)
             worker = site.work(FAULTS_DIE_AFTER=f"{chain.labels[0]} {statement}")
             chain.let_first_end()
-            wait_for(lambda worker=worker, chain=chain: not worker.is_alive or chain.has_begun_second, limit=60)
+            wait_until(lambda worker=worker, chain=chain: not worker.is_alive or chain.has_begun_second, within=60)
             is_over = worker.is_alive
             worker.end()
             worker = site.work()

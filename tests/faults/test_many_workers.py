@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.processes import wait_until
+
 from .app import Brief
-from .workers import Site, wait_for
+from .workers import Site
 
 
 def memory_of(pid: int) -> float:
@@ -57,7 +59,7 @@ def test_many_delayed_jobs_are_held_by_no_worker_and_start_once_when_they_are_du
         if time.time() < due.timestamp():  # a busy machine may have taken until then to answer
             delayed.add(sizes[1])
         time.sleep(0.1)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     (immediate,) = site.ledger("begin", label="now")
     assert immediate["at"] < due.timestamp()

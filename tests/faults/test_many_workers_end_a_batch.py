@@ -10,7 +10,8 @@ from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
 from tests.faults.support import answer, start
 from tests.support.databases import MARIADB, POSTGRESQL
-from tests.support.servers import own_prefix, required_redis, wait_until
+from tests.support.processes import wait_until
+from tests.support.servers import own_prefix, required_redis
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job
+from tests.support.processes import wait_until
 
 from .app import Count, Row, db, jobs
-from .workers import Site, wait_for
+from .workers import Site
 
 pytestmark = pytest.mark.alone
 
@@ -93,8 +94,8 @@ def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool
 
     with Web(site, Count(1)) as web:
         site.dispatch(*[Count(1)] * amount)
-        wait_for(lambda: len(site.ledger("end")) >= amount, limit=100)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: len(site.ledger("end")) >= amount, within=100)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     total = amount + (len(web.took) + 9) // 10
     assert mode == ("wal" if wal else "delete")
@@ -114,8 +115,8 @@ def test_a_job_that_holds_a_transaction_open_delays_the_others_and_breaks_none(s
 
     site.dispatch(Count(1, hold=3), *[Count(1)] * 20)
     with Web(site) as web:
-        wait_for(lambda: len(site.ledger("end")) == 21)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: len(site.ledger("end")) == 21)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert number_of(site, 1) == len(site.ledger("begin")) == 21
     assert web.errors == []

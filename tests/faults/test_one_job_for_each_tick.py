@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.faults.stores import common_store, own_server, store_on
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 @dataclass(frozen=True)
@@ -62,7 +63,7 @@ def test_each_tick_gets_one_job_while_hosts_die_and_the_store_restarts(
             host.started().send(signal.SIGTERM)
         assert [host.ended() for host in hosts] == [0] * size.supervisors
         site.work()  # knows no schedules, and runs what is left
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0), limit=300)
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0), within=300)
 
         assert_each_tick_has_one_job(site, size)
         site.close()

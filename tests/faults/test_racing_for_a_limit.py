@@ -10,8 +10,10 @@ from dataclasses import dataclass
 import pytest
 import time_machine
 
+from tests.support.processes import wait_until
+
 from .app import Limited
-from .workers import Site, wait_for
+from .workers import Site
 
 
 @dataclass(frozen=True)
@@ -44,12 +46,12 @@ def test_many_workers_let_no_more_jobs_through_than_the_limit(site_on_each_store
     with site.driver() as driver:
         driver.pause("default")
     workers = [site.work() for _ in range(race.workers)]
-    wait_for(lambda: all("worker started" in worker.log for worker in workers), limit=150)
+    wait_until(lambda: all("worker started" in worker.log for worker in workers), within=150)
 
     with site.driver() as driver:
         driver.resume("default")
     wanted = race.amount * (race.windows - 1)
-    wait_for(lambda: len(site.ledger("end")) >= wanted, limit=race.window * race.windows + 100)
+    wait_until(lambda: len(site.ledger("end")) >= wanted, within=race.window * race.windows + 100)
     for worker in workers:
         worker.send(signal.SIGTERM)
     codes = [worker.ended() for worker in workers]

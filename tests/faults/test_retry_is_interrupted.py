@@ -11,9 +11,10 @@ import pytest
 
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Counters, ErrorRecord, Fail, Room
+from tests.support.processes import wait_until
 
 from .app import Brief, Broken
-from .workers import Site, wait_for
+from .workers import Site
 
 
 def fail(site: Site, amount: int) -> list[str]:
@@ -44,7 +45,7 @@ def test_a_killed_retry_of_all_leaves_each_job_in_one_place_and_is_ended_by_anot
         if left == 0:  # on a busy machine a command may reach its end before it is killed
             break
         retry = site.flask("jobs", "retry", "all")
-        wait_for(lambda left=left: len(places(site)[0]) < left)
+        wait_until(lambda left=left: len(places(site)[0]) < left)
         time.sleep(random.random() * 0.02)
         retry.send(signal.SIGKILL)
         retry.ended()

@@ -8,9 +8,10 @@ import time
 import pytest
 
 from flask_jobs.driver.stored import State
+from tests.support.processes import wait_until
 
 from .app import Brief, Gated, Shelling
-from .workers import Site, wait_for
+from .workers import Site
 
 pytestmark = pytest.mark.alone
 
@@ -19,7 +20,7 @@ def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> Non
     busy = site.work()
     idle = site.work("--queue", "idle", "--sleep", "60").started()
     site.dispatch(Shelling())
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
     site.dispatch(Brief("next"))
     time.sleep(0.2)  # the program that the job runs is to be there
 
@@ -38,10 +39,10 @@ def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> Non
 def test_a_second_ctrl_c_puts_the_job_back_at_once_and_uncharged(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     worker = site.work()
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     worker.send(signal.SIGINT)
-    wait_for(lambda: "Stopping: waiting for 1 running job; a second signal interrupts it.\n" in worker.log)
+    wait_until(lambda: "Stopping: waiting for 1 running job; a second signal interrupts it.\n" in worker.log)
     time.sleep(1)
     still_there = worker.is_alive
     worker.send(signal.SIGINT)
@@ -61,7 +62,7 @@ def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):
         worker = site.work("--tries", "2")
-        wait_for(lambda wanted=round_: len(site.ledger("begin")) == wanted)
+        wait_until(lambda wanted=round_: len(site.ledger("begin")) == wanted)
         worker.send(signal.SIGTERM)
         worker.send(signal.SIGQUIT)
         assert worker.ended(5) == 1
@@ -93,10 +94,10 @@ def test_an_idle_worker_leaves_within_a_second(site: Site) -> None:
 def test_each_job_in_the_threads_of_a_worker_is_waited_for(site: Site) -> None:
     site.dispatch(Gated("one"), Gated("two"))
     worker = site.work("--threads", "3")
-    wait_for(lambda: len(site.ledger("begin")) == 2)
+    wait_until(lambda: len(site.ledger("begin")) == 2)
 
     worker.send(signal.SIGTERM)
-    wait_for(lambda: "Stopping: waiting for 2 running jobs; a second signal interrupts them.\n" in worker.log)
+    wait_until(lambda: "Stopping: waiting for 2 running jobs; a second signal interrupts them.\n" in worker.log)
     for label in ("one", "two"):
         site.open_gate(label, 1)
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.processes import wait_until
+
 from .app import Nap
-from .workers import Site, wait_for
+from .workers import Site
 
 pytestmark = pytest.mark.alone
 
@@ -16,8 +18,8 @@ def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site, tries: 
     site.work().started()
 
     (job_id,) = site.dispatch(Nap(30, tries=tries, limit=1))
-    wait_for(lambda: site.ledger("hook"))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 1))
+    wait_until(lambda: site.ledger("hook"))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 1))
 
     (failed,) = site.failed()
     starts = site.ledger("begin")

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job
+from tests.support.processes import wait_until
 
 from .app import Gated, Row, Violate, db, forget_to_commit, leave_open, read_and_write
-from .workers import Site, wait_for
+from .workers import Site
 
 
 @pytest.fixture
@@ -62,7 +63,7 @@ def test_the_followers_of_a_job_that_spoils_its_session_see_nothing_of_it(
 def test_a_change_from_outside_is_seen_by_the_next_job(before: Site) -> None:
     before.dispatch(read_and_write("a"), Gated("pause"), read_and_write("b"))
     worker = before.work("--stop-when-empty")
-    wait_for(lambda: before.ledger("begin", label="pause"))
+    wait_until(lambda: before.ledger("begin", label="pause"))
 
     connection = sqlite3.connect(before.folder / "app.sqlite", timeout=5)
     connection.execute("UPDATE row SET number = 7 WHERE id = 1")

@@ -9,7 +9,8 @@ import pytest
 
 from tests.faults.app import Nap
 from tests.faults.stores import common_store
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 @pytest.mark.alone
@@ -20,7 +21,7 @@ def test_ticks_are_fired_within_a_second_while_all_workers_are_busy(site: Site, 
         hosts = [site.supervise("--queue", "long", FAULTS_SCHEDULES="50").started() for _ in range(3)]
         site.dispatch(*[Nap(60) for _ in hosts], queue="long")
 
-        wait_for(lambda: sum(site.sizes()) >= 1_000)
+        wait_until(lambda: sum(site.sizes()) >= 1_000)
 
         with site.driver() as driver:
             stored = driver.jobs("default", limit=1_000)

@@ -8,9 +8,10 @@ import pytest
 
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import NOW, After, Counters, Entry, Event, Release, Room
+from tests.support.processes import wait_until
 
 from .app import Brief, Limited, Throttled, current_job, jobs
-from .workers import Site, wait_for
+from .workers import Site
 
 pytestmark = pytest.mark.slow
 
@@ -22,12 +23,12 @@ def test_a_job_with_one_try_that_is_told_to_wait_runs_in_the_end(site_on_each_st
 
     for _ in range(3):
         site.work()
-    wait_for(lambda: len(site.ledger("end")) == 10, limit=100)
+    wait_until(lambda: len(site.ledger("end")) == 10, within=100)
 
     assert sorted(line["job"] for line in site.ledger("end")) == sorted(ids)
     assert {line["attempt"] for line in site.ledger("begin")} == {1}
     assert len(site.ledger("asked")) > 10
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
 def test_a_job_that_raises_once_runs_twice_however_often_it_waited(site_on_each_store: Site) -> None:
@@ -37,13 +38,13 @@ def test_a_job_that_raises_once_runs_twice_however_often_it_waited(site_on_each_
 
     for _ in range(2):
         site.work()
-    wait_for(lambda: len(site.ledger("end")) == 6, limit=100)
+    wait_until(lambda: len(site.ledger("end")) == 6, within=100)
 
     attempts = defaultdict(list)
     for line in site.ledger("begin"):
         attempts[line["job"]].append(line["attempt"])
     assert attempts == {job_id: [1, 2] for job_id in ids}
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
 def test_releases_can_be_read_and_their_number_bounds_nothing_but_itself(site_on_each_store: Site) -> None:
@@ -87,7 +88,7 @@ def test_attempts_and_a_deadline_and_a_backoff_and_a_circuit_breaker_hold_togeth
     (job_id,) = site.dispatch(Throttled())
     site.work()
 
-    wait_for(site.failed, limit=60)
+    wait_until(site.failed, within=60)
 
     starts = [line["at"] for line in site.ledger("begin")]
     (failed,) = site.failed()

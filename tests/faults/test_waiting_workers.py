@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.processes import wait_until
+
 from .app import Brief
-from .workers import Site, wait_for
+from .workers import Site
 
 pytestmark = pytest.mark.alone
 
@@ -28,7 +30,7 @@ def test_an_idle_worker_picks_up_a_job_of_another_process_without_waiting_for_it
     for number in range(15):
         dispatched = time.time()
         site.dispatch(Brief(str(number)))
-        (begun,) = wait_for(lambda number=number: site.ledger("begin", label=str(number)))  # type: ignore[misc]
+        (begun,) = wait_until(lambda number=number: site.ledger("begin", label=str(number)))  # type: ignore[misc]
         late.append(begun["at"] - dispatched)
 
     assert statistics.median(late) < 0.2, late

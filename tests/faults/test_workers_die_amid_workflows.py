@@ -12,7 +12,8 @@ import pytest
 
 from tests.faults.app import Brief, Callback, CannotBeBuilt, Gated, Member, OneOfAKind, jobs
 from tests.faults.stores import common_store
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 
 KINDS = ["sqlite", "postgresql", "mariadb", "redis"]
 
@@ -40,17 +41,17 @@ def test_a_unique_key_outlives_its_worker_and_not_its_job(site: Site, tmp_path: 
         site.open_gate("one", 2)
         (first,) = site.dispatch(OneOfAKind("one"))
         worker = site.work().started()
-        wait_for(lambda: site.ledger("begin"))
+        wait_until(lambda: site.ledger("begin"))
         kill(worker)
 
         with site.app.app_context():
             while_it_is_lost = jobs.dispatch(OneOfAKind("one"))
         worker = site.work().started()
-        wait_for(lambda: site.sizes() == (0, 0, 0, 1))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 1))
         site.open_gate("one", 1)
         with site.app.app_context():
             afterwards = jobs.dispatch(OneOfAKind("one"))
-        wait_for(lambda: site.ledger("end"))
+        wait_until(lambda: site.ledger("end"))
 
         assert not while_it_is_lost
         assert while_it_is_lost.holder == first
@@ -66,12 +67,12 @@ def test_a_chain_goes_on_after_the_death_of_a_worker(site: Site, tmp_path: Path,
             links = [Brief("one"), Gated("two"), Brief("three"), Brief("four"), Brief("five")]
             jobs.chain(links, catch=Brief("sorry"))
         worker = site.work().started()
-        wait_for(lambda: site.ledger("begin", label="two"))
+        wait_until(lambda: site.ledger("begin", label="two"))
         kill(worker)
 
         site.work().started()
-        wait_for(lambda: site.ledger("end", label="five"))
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.ledger("end", label="five"))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert [line["label"] for line in site.ledger("end")] == ["one", "two", "three", "four", "five"]
         assert [line["attempt"] for line in site.ledger("begin", label="two")] == [1, 2]
@@ -86,10 +87,10 @@ def test_a_batch_counts_every_member_however_it_ends(site: Site, tmp_path: Path,
             callbacks = {"then": Callback("then"), "catch": Callback("catch"), "finally_": Callback("finally")}
             batch = jobs.batch(members, allow_failures=True, **callbacks)
         workers = [site.work(CANNOT_BE_BUILT="2") for _ in range(3)]  # one may be killed before the next is there
-        wait_for(lambda: sum(worker.is_alive for worker in workers) == 1, limit=60)
+        wait_until(lambda: sum(worker.is_alive for worker in workers) == 1, within=60)
         workers += [site.work(CANNOT_BE_BUILT="2") for _ in range(2)]
-        wait_for(lambda: site.ledger("callback", role="finally"), limit=60)
-        wait_for(lambda: site.sizes()[:3] == (0, 0, 0))
+        wait_until(lambda: site.ledger("callback", role="finally"), within=60)
+        wait_until(lambda: site.sizes()[:3] == (0, 0, 0))
         with site.app.app_context():
             state = batch.state()
 

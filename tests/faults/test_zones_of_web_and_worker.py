@@ -8,9 +8,10 @@ from datetime import datetime
 import pytest
 
 from flask_jobs.errors import InvalidArgument
+from tests.support.processes import wait_until
 
 from .app import Brief
-from .workers import Site, wait_for
+from .workers import Site
 
 pytestmark = pytest.mark.alone
 
@@ -21,7 +22,7 @@ def test_delays_dispatched_in_phoenix_are_kept_in_kolkata(site: Site) -> None:
     web = site.flask("dispatch-for-later", TZ="America/Phoenix")
     assert web.ended() == 0, web.log
     meant = json.loads(web.output)
-    wait_for(lambda: len(site.ledger("end")) == len(meant))
+    wait_until(lambda: len(site.ledger("end")) == len(meant))
 
     began = {line["label"]: line["at"] for line in site.ledger("begin")}
     late = {label: began[label] - instant for label, instant in meant.items()}

@@ -9,11 +9,10 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 from flask import Flask
@@ -22,21 +21,11 @@ from flask_jobs import Job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.driver.stored import FailedJob, StoredJob
+from tests.support.processes import wait_until
 
 from .app import create_app, db, jobs
 
 APP = Path(__file__).parent / "app.py"
-
-T = TypeVar("T")
-
-
-def wait_for(condition: Callable[[], T], *, limit: float = 30) -> T:
-    """What the condition says, as soon as it is true; fails if it is not within so many seconds."""
-    deadline = time.monotonic() + limit
-    while not (answer := condition()):
-        assert time.monotonic() < deadline, "waited in vain"
-        time.sleep(0.01)
-    return answer
 
 
 class Worker:
@@ -77,7 +66,7 @@ class Worker:
 
     def started(self) -> Worker:
         """The worker, once it looks for jobs."""
-        wait_for(lambda: "worker started" in self.log or not self.is_alive)
+        wait_until(lambda: "worker started" in self.log or not self.is_alive)
         assert self.is_alive, self.log
         return self
 

@@ -18,7 +18,7 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import At
 from flask_jobs.driver.notes import Note
 from flask_jobs.scheduling.scheduler import Scheduler, expire_removed
-from tests.acceptance.shop import wait_for
+from tests.support.processes import wait_until
 
 ran: list[str] = []
 
@@ -361,12 +361,12 @@ def test_a_hanging_constructor_is_reported_and_blocks_only_its_own_schedule(
         lambda report: state.schedule_keeper("database", host.driver, schedules, report=report, read_every=0),
         state.events("database"),
     ):
-        wait_for(lambda: host.waiting == 1, "the other schedule")
+        wait_until(lambda: host.waiting == 1, what="the other schedule")
         blocked = host.command()
         clock.shift(dt.timedelta(days=1))
-        wait_for(lambda: host.waiting == 2, "the next tick of the other schedule")
+        wait_until(lambda: host.waiting == 2, what="the next tick of the other schedule")
         released.set()
-        wait_for(lambda: host.waiting == 4, "both ticks of the blocked schedule")
+        wait_until(lambda: host.waiting == 4, what="both ticks of the blocked schedule")
 
     assert "report has been due for 15 min, but its job's constructor has not returned" in blocked
     assert "problem" not in host.note

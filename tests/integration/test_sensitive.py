@@ -19,8 +19,8 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.notes import Note
 from flask_jobs.operations.notes.kinds import FINISHED_BODIES
-from tests.faults.workers import wait_for
 from tests.support.apps import Shop, note
+from tests.support.processes import wait_until
 
 TOKEN = "tok_93fa61c0"
 
@@ -190,7 +190,7 @@ def test_a_progress_message_is_redacted(shop: Shop) -> None:
 
     def handle(job: Charge) -> None:
         current_job.progress(1, message=f"using {job.token}")
-        reported.append(wait_for(lambda: shop.driver().find(current_job.id).progress).message)
+        reported.append(wait_until(lambda: shop.driver().find(current_job.id).progress).message)
 
     shop.jobs.dispatch(charge(shop, handle=handle)())
     shop.work()

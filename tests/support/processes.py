@@ -14,15 +14,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 import pytest
 
 from tests.support import reaper
 from tests.support.ran_where import note_missing
 
+T = TypeVar("T")
+
 LIMIT = 15.0
-"""Seconds for anything that is waited for."""
+"""Timeout in seconds for operations on a server."""
 
 _RUN = "JOBS_TEST_RUN"
 """Names the folder of this run of the tests to all of its processes. It is no setting of Flask's, as FLASK_... are."""
@@ -36,13 +38,19 @@ def missing(server: str, why: str) -> NoReturn:
     pytest.skip(why)
 
 
-def wait_until(condition: object, *, what: str, within: float = LIMIT) -> None:
-    """Wait for the condition, and fail if it does not come true."""
-    assert callable(condition)
-    end = time.monotonic() + within
-    while not condition():
-        assert time.monotonic() < end, f"waited in vain for {what}"
-        time.sleep(0.01)
+def wait_until(
+    condition: Callable[[], T], *, what: str = "the condition", within: float = 60.0, interval: float = 0.01
+) -> T:
+    """Poll `condition` and return its first truthy result. Fail after `within` seconds.
+
+    The default timeout only guards against hangs, so it is long enough for a busy machine.
+    """
+    # Unlike time.monotonic(), this clock keeps running in tests that freeze time.
+    deadline = time.clock_gettime(time.CLOCK_MONOTONIC) + within
+    while not (result := condition()):
+        assert time.clock_gettime(time.CLOCK_MONOTONIC) < deadline, f"Timed out after {within:g} s waiting for {what}"
+        time.sleep(interval)
+    return result
 
 
 def free_port() -> int:

@@ -13,8 +13,7 @@ import pytest
 
 from flask_jobs import clock
 from flask_jobs.worker.stopping import ImportedFiles
-
-from .test_cli_work import wait_until
+from tests.support.processes import wait_until
 
 HERE = Path(__file__).parent
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import time_machine
 
-from tests.acceptance.shop import wait_for
+from tests.support.processes import wait_until
 
 
 @pytest.fixture
@@ -144,7 +144,7 @@ def test_a_worker_that_ends_with_its_queue_fires_first(shop: Any) -> None:
     shop.flask("work", "--in-process", "--stop-when-empty")
     (schedule,) = json.loads(shop.flask("schedules", "--json").stdout)["schedules"]
     tick = dt.datetime.fromisoformat(schedule["next"][0])
-    wait_for(lambda: dt.datetime.now(dt.UTC) > tick, "the next tick")
+    wait_until(lambda: dt.datetime.now(dt.UTC) > tick, what="the next tick")
     shop.flask("work", "--in-process", "--stop-when-empty")
 
     assert "scheduled" in shop.notes

@@ -14,6 +14,7 @@ import pytest
 
 from flask_jobs import ConnectionLost, job_processing, worker_interrupted, worker_paused, worker_resumed
 from flask_jobs.worker import stopping
+from tests.support.processes import wait_until
 
 JSON_LOGGING = {
     "version": 1,
@@ -24,13 +25,6 @@ JSON_LOGGING = {
     "loggers": {"app.x": {"level": "ERROR"}},
     "root": {"level": "WARNING", "handlers": ["out"]},
 }
-
-
-def wait_until(condition: Callable[[], object], *, limit: float = 60) -> None:
-    deadline = time.monotonic() + limit
-    while not condition():
-        assert time.monotonic() < deadline, "waited in vain"
-        time.sleep(0.01)
 
 
 def wait_for_line(process: subprocess.Popen[str], part: str) -> None:

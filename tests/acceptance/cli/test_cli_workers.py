@@ -5,8 +5,7 @@ from __future__ import annotations
 import getpass
 import os
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,19 +13,11 @@ import pytest
 
 from flask_jobs.cli import workers as module
 from flask_jobs.driver.envelope import NOW, Ack, Counters, Entry, Event, Release
+from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
 ME = f"{getpass.getuser()}@{socket.gethostname()}"
-
-
-def until(condition: Callable[[], Any], seconds: float = 40.0) -> Any:
-    """The first true answer."""
-    ends = time.monotonic() + seconds
-    while not (answer := condition()):
-        assert time.monotonic() < ends, "It does not come true."
-        time.sleep(0.05)
-    return answer
 
 
 @pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.slow)])
@@ -49,11 +40,11 @@ def supervisors(shop: Any) -> list[dict[str, Any]]:
 def test_a_job_that_is_stopped_cleans_up_and_fails_for_good(shop: Any, options: list[str]) -> None:
     job_id = shop.dispatch(shop.module.Tidy())
     with shop.running("work", *options):
-        until(lambda: shop.notes == ["at work"])
+        wait_until(lambda: shop.notes == ["at work"])
 
         stopped = shop.invoke("stop", job_id, "--why", "wrong file")
         next_one = shop.dispatch(shop.module.Note("the next job"))
-        until(lambda: "the next job" in shop.notes)
+        wait_until(lambda: "the next job" in shop.notes)
 
     (failed,) = shop.json("failed")["failed"]
     assert (stopped.exit_code, stopped.output) == (0, f"{job_id} stopped\n")
@@ -74,10 +65,10 @@ def test_a_job_in_a_thread_that_does_not_react_ends_with_its_process_and_the_oth
     stubborn = shop.dispatch(shop.module.Sleep(3_600))
     other = shop.dispatch(shop.module.Sleep(6))
     with shop.running("work", "--threads", "2", "--timeout", "0"):
-        until(lambda: len(shop.notes) == 2)
+        wait_until(lambda: len(shop.notes) == 2)
 
         stopped = shop.json("stop", stubborn)
-        until(lambda: not shop.json("list")["jobs"])
+        wait_until(lambda: not shop.json("list")["jobs"])
         deaths = supervisors(shop)[0]["deaths"]
 
     assert (stopped["stopped"], deaths) == ([stubborn], [])
@@ -153,18 +144,20 @@ def test_a_job_that_succeeds_meanwhile_is_reported(shop: Any, monkeypatch: pytes
 
 def test_workers_pause_resume_and_leave_as_they_are_told(shop: Any) -> None:
     with shop.running("work", "--processes", "2", "--sleep", "0.2") as process:
-        until(lambda: [worker["is_ready"] for each in supervisors(shop) for worker in each["workers"]] == [True] * 2)
+        wait_until(
+            lambda: [worker["is_ready"] for each in supervisors(shop) for worker in each["workers"]] == [True] * 2
+        )
         first, second = supervisors(shop)[0]["workers"]
 
         said = shop.invoke("workers", "pause", socket.gethostname(), "--why", "disk full").stdout
-        until(lambda: supervisors(shop)[0]["is_paused"])
+        wait_until(lambda: supervisors(shop)[0]["is_paused"])
         shop.dispatch(shop.module.Note("x"))
         shop.invoke("workers", "resume", str(second["pid"]))
-        until(lambda: shop.notes == ["x"])
-        until(lambda: [worker["is_paused"] for worker in supervisors(shop)[0]["workers"]] == [True, False])
+        wait_until(lambda: shop.notes == ["x"])
+        wait_until(lambda: [worker["is_paused"] for worker in supervisors(shop)[0]["workers"]] == [True, False])
 
         shop.invoke("workers", "leave", f"{socket.gethostname()}:{first['pid']}")
-        until(lambda: first["pid"] not in [worker["pid"] for worker in supervisors(shop)[0]["workers"]])
+        wait_until(lambda: first["pid"] not in [worker["pid"] for worker in supervisors(shop)[0]["workers"]])
         shop.invoke("workers", "leave", str(process.pid))
         code = process.wait(40)
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.driver.envelope import Hook
-from tests.acceptance.shop import wait_for
+from tests.support.processes import wait_until
 
 
 def chain(shop: Any, *links: Any, **options: Any) -> Any:
@@ -149,7 +149,9 @@ def test_a_lease_that_is_over_is_spoken_of_in_the_past(shop: Any, monkeypatch: p
     shop.config["JOBS_CONNECTIONS"] = {"database": {"retry_after": 0.01}}
     job_id = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
-    wait_for(lambda: shop.json("list")["jobs"][0]["state"] == "ready", "the end of the lease by the store's clock")
+    wait_until(
+        lambda: shop.json("list")["jobs"][0]["state"] == "ready", what="the end of the lease by the store's clock"
+    )
     later = time.time() + 17
     monkeypatch.setattr("flask_jobs.clock.now", lambda: later)
     monkeypatch.setenv("COLUMNS", "120")

@@ -10,7 +10,7 @@ from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from tests.faults.stores import own_server
 from tests.faults.support import job
 from tests.support.databases import an_apps_engine
-from tests.support.servers import wait_until
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
 

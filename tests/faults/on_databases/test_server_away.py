@@ -19,8 +19,9 @@ from flask_jobs.drivers.database.servers.postgresql import dialect
 from flask_jobs.errors import ConnectionLost, SchemaMissing, Stored
 from tests.faults.support import job
 from tests.support.databases import own_database, required_server
+from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
-from tests.support.servers import free_port, wait_until
+from tests.support.servers import free_port
 
 DEFAULT_TIMEOUT = engines.ANSWER_TIMEOUT
 

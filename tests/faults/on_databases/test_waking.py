@@ -19,6 +19,7 @@ from flask_jobs.drivers.database.servers.postgresql import watch
 from tests.faults.app import Brief, Row, create_app, db, jobs
 from tests.faults.support import job
 from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.processes import wait_until
 
 LIMIT = 20.0
 
@@ -40,7 +41,7 @@ class Waiting:
         self._ended = 0.0
         self._thread = threading.Thread(target=self._wait)
         self._thread.start()
-        until(lambda: self.turns > 2)
+        wait_until(lambda: self.turns > 2)
 
     @property
     def goes_on(self):
@@ -62,13 +63,6 @@ class Waiting:
     def _is_stopping(self):
         self.turns += 1
         return self._stopped.is_set()
-
-
-def until(condition):
-    deadline = clock.monotonic() + LIMIT
-    while not condition():
-        assert clock.monotonic() < deadline, "waited in vain"
-        time.sleep(0.002)
 
 
 def waking(pusher, worker):
@@ -110,7 +104,7 @@ def test_a_paused_queue_and_another_queue_wake_no_worker(open_driver):
     pusher.push([job(), job("other"), job(due=After(0.01))])
 
     turns = waiting.turns
-    until(lambda: waiting.turns > turns + 8)
+    wait_until(lambda: waiting.turns > turns + 8)
     assert waiting.goes_on
     resumed = clock.monotonic()
     pusher.resume("default")
@@ -125,7 +119,7 @@ def test_jobs_within_a_transaction_of_the_apps_wake_with_its_commit(app_engine, 
     with app_engine.connect() as connection:
         pusher.push_within(connection, [job()])
         turns = waiting.turns
-        until(lambda: waiting.turns > turns + 3)
+        wait_until(lambda: waiting.turns > turns + 3)
         assert waiting.goes_on
         committed = clock.monotonic()
         connection.commit()
@@ -174,7 +168,7 @@ class TestAsking:
             for number in before:
                 if number != connection.connection.driver_connection.thread_id():
                     connection.exec_driver_sql(f"KILL {number}")
-        until(lambda: len(before & sessions(engine)) <= 1)
+        wait_until(lambda: len(before & sessions(engine)) <= 1)
 
         again = statistics.median(waking(pusher, worker) for _ in range(5))
 

@@ -14,8 +14,8 @@ import sqlalchemy as sa
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import NOW, Ack, Counters, Entry, Event, Release, Room
 from tests.faults.support import count, job
-from tests.faults.workers import wait_for
 from tests.support.databases import MARIADB
+from tests.support.processes import wait_until
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def test_who_waits_for_the_first_row_does_not_hold_the_second(app_engine, driver
     with holding(app_engine, first) as other:
         waiting = Thread(target=step, args=(driver, first, second))
         waiting.start()
-        wait_for(lambda: has_waiting_session(app_engine))
+        wait_until(lambda: has_waiting_session(app_engine))
 
         other.execute(row(second, nowait=True))
     waiting.join(30)
@@ -72,7 +72,7 @@ def test_jobs_of_several_pops_are_acknowledged_in_the_order_of_their_rows(app_en
     with holding(app_engine, first) as other:
         waiting = Thread(target=driver.settle, args=([Ack(third), Ack(fourth), Ack(second), Ack(first)],))
         waiting.start()
-        wait_for(lambda: has_waiting_session(app_engine))
+        wait_until(lambda: has_waiting_session(app_engine))
 
         for each in (second, third, fourth):
             other.execute(row(each, nowait=True))
@@ -91,7 +91,7 @@ def test_an_exchange_that_is_given_up_for_others_is_made_again(app_engine, drive
             other.execute(sa.text("UPDATE flask_jobs SET progress = :progress WHERE seq = :seq"), written)
         waiting = Thread(target=lambda: exchanges.append(acknowledge_and_go_on(driver, first, second)))
         waiting.start()
-        wait_for(lambda: has_waiting_session(app_engine))
+        wait_until(lambda: has_waiting_session(app_engine))
 
         other.execute(row(first))
     waiting.join(30)

@@ -7,7 +7,7 @@ import sqlalchemy as sa
 
 from tests.faults.app import Count, Gated, Row, db, jobs
 from tests.faults.on_databases.test_server_away import end_all_sessions
-from tests.faults.workers import wait_for
+from tests.support.processes import wait_until
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def test_a_worker_goes_on_after_its_sessions_were_ended_amid_a_job(site_on_serve
     site.open_gate("quick", 1)
     ids = site.dispatch(Gated("long"), *(Gated("quick") for _ in range(20)))
     worker = site.work("--stop-when-empty")
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     end_all_sessions(engine)
     site.open_gate("long", 1)
@@ -47,7 +47,7 @@ def test_a_worker_finds_what_was_committed_on_another_database(site_on_server):
             assert jobs.driver().find(dispatched.id) is None
             db.session.commit()
 
-    wait_for(lambda: len(site.ledger("end")) == 20)
+    wait_until(lambda: len(site.ledger("end")) == 20)
 
     assert {line["attempt"] for line in site.ledger("begin")} == {1}
     with site.app.app_context():

@@ -9,7 +9,8 @@ import pytest
 
 from tests.faults.app import Brief, Gated
 from tests.faults.stores import Store, own_server, store_on
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 
 # An outage is one line at its begin, one at its end, and one for a lease that could not be renewed.
 HANDFUL = 5
@@ -29,13 +30,13 @@ def test_a_running_job_and_20_queued_ones_outlive_ended_sessions_and_a_restart(
 ) -> None:
     ids = site.dispatch(Brief("long", running), *[Brief("queued")] * 20)
     worker = site.work()
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     store.end_sessions()
     store.server.stop()
     time.sleep(away)
     store.server.start()
-    wait_for(lambda: len(site.ledger("end")) == 21 and site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: len(site.ledger("end")) == 21 and site.sizes() == (0, 0, 0, 0))
     worker.send(signal.SIGTERM)
 
     assert worker.ended() == 0, worker.log
@@ -49,11 +50,11 @@ def test_a_running_job_and_20_queued_ones_outlive_ended_sessions_and_a_restart(
 def test_a_job_that_ends_while_the_server_is_away_is_settled_when_it_is_back(site: Site, store: Store) -> None:
     (job_id, next_id) = site.dispatch(Gated("long"), Brief("next"))
     worker = site.work("--stop-when-empty")
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     store.server.stop()
     site.open_gate("long", 1)
-    wait_for(lambda: "The store is unavailable" in worker.log)
+    wait_until(lambda: "The store is unavailable" in worker.log)
     store.server.start()
 
     assert worker.ended() == 0, worker.log
@@ -72,7 +73,7 @@ def test_an_outage_is_a_handful_of_lines_however_often_the_worker_tries(site: Si
     time.sleep(away)
     said = worker.log.splitlines()[before:]
     store.server.start()
-    wait_for(lambda: "The store is available again" in worker.log)
+    wait_until(lambda: "The store is available again" in worker.log)
     worker.send(signal.SIGTERM)
 
     assert len(said) == 1
@@ -100,7 +101,7 @@ def test_a_worker_that_is_started_while_the_server_is_away_waits_for_it(site: Si
     store.server.stop()
 
     worker = site.flask("jobs", "work", mode, "--stop-when-empty")
-    wait_for(lambda: "The store is unavailable" in worker.log)
+    wait_until(lambda: "The store is unavailable" in worker.log)
     store.server.start()
 
     assert worker.ended() == 0, worker.log
@@ -136,15 +137,15 @@ def test_connections_that_the_server_cuts_when_they_are_idle_are_replaced_unnoti
         store_on(server).serve(site)
         worker = site.work("--sleep", "30").started()
         ids = site.dispatch(Gated("long"))
-        wait_for(lambda: site.ledger("begin"))
+        wait_until(lambda: site.ledger("begin"))
 
         time.sleep(1.8)  # both sides have not been heard of for longer than the limit
         ids += site.dispatch(*[Brief("queued")] * 5)
         site.open_gate("long", 1)
-        wait_for(lambda: len(site.ledger("end")) == 6 and site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: len(site.ledger("end")) == 6 and site.sizes() == (0, 0, 0, 0))
         time.sleep(1.8)
         ids += site.dispatch(Brief("late"))
-        wait_for(lambda: len(site.ledger("end")) == 7 and site.sizes() == (0, 0, 0, 0), limit=5)
+        wait_until(lambda: len(site.ledger("end")) == 7 and site.sizes() == (0, 0, 0, 0), within=5)
         worker.send(signal.SIGTERM)
 
         assert worker.ended() == 0, worker.log

@@ -13,7 +13,8 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.errors import ConnectionLost, Stored, StoreRefused
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
-from tests.support.servers import free_port, redis_cluster, wait_until
+from tests.support.processes import wait_until
+from tests.support.servers import free_port, redis_cluster
 
 pytestmark = pytest.mark.slow
 

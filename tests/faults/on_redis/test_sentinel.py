@@ -13,7 +13,8 @@ from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import envelope, id_list, pop_one, push
-from tests.support.servers import free_port, redis_server, speaks_tls, wait_until
+from tests.support.processes import wait_until
+from tests.support.servers import free_port, redis_server, speaks_tls
 
 
 @pytest.mark.slow

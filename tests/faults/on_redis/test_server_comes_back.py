@@ -14,8 +14,9 @@ from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import envelope, id_list, pop, pop_one, push, room_for
+from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
-from tests.support.servers import free_port, redis_server, wait_until
+from tests.support.servers import free_port, redis_server
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from flask_jobs.driver.envelope import After
 from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.redis import driver as redis_driver
 from flask_jobs.testing.contract.support import envelope, pop, pop_one, push, room_for
-from tests.support.servers import wait_until
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.alone
 

@@ -7,7 +7,7 @@ from flask_jobs.driver.envelope import NOW, Ack, After, Room
 from flask_jobs.errors import ConnectionLost, Stored
 from flask_jobs.testing.contract.support import pop_one, push, settle
 from tests.faults.app import Brief
-from tests.faults.workers import wait_for
+from tests.support.processes import wait_until
 
 QUEUE_KEYS = ["head:default", "ready:default", "delayed:default", "reserved:default", "notify:default"]
 KEYS = [*QUEUE_KEYS, "paused", "turns", "progress", "failed", "bookings", "queues", "locks", "keys"]
@@ -66,7 +66,7 @@ def test_a_pop_that_meets_rubbish_loses_no_job(open_driver, rubbish, name):
             tried(lambda: driver.pop(["default"], new_id(), Room(limit=9)))
 
     ran = []
-    wait_for(lambda: ran.extend(drained(driver)) or len(ran) >= len(ids))
+    wait_until(lambda: ran.extend(drained(driver)) or len(ran) >= len(ids))
     assert sorted(ran) == sorted(ids)
 
 
@@ -104,8 +104,8 @@ def test_a_worker_that_meets_rubbish_says_so_once_and_goes_on_when_it_is_gone(si
 
     with Rubbish(client, f"{{{prefix}:redis}}:notify:default"):
         worker.started()
-        wait_for(lambda: "changed the type" in worker.log)
-    wait_for(lambda: len(site.ledger("end")) == 3)
+        wait_until(lambda: "changed the type" in worker.log)
+    wait_until(lambda: len(site.ledger("end")) == 3)
 
     assert [line for line in worker.lines("WARNING") if "changed the type" in line] == worker.lines("WARNING")[:1]
     assert sorted((line["job"], line["attempt"]) for line in site.ledger("begin")) == sorted((one, 1) for one in ids)

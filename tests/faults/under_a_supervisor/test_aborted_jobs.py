@@ -12,11 +12,11 @@ import pytest
 import sqlalchemy as sa
 
 from tests.support.databases import own_database, required_server
+from tests.support.processes import wait_until
 
 from ..app import Brief, Gated, db
 from ..hard_jobs import RunsProgram, RunsStatement
 from ..stores import SERVERS
-from ..workers import wait_for
 
 # Unlike SLEEP(), BENCHMARK() does not check whether its client is still connected.
 STATEMENTS = {"postgresql": "SELECT pg_sleep(100)", "mariadb": "SELECT BENCHMARK(200000000, SHA2('a', 512))"}
@@ -58,7 +58,7 @@ def test_the_statement_of_an_aborted_job_is_cancelled_on_the_server(site, slow_s
     job, is_running = slow_statement
     (job_id,) = site.dispatch(job)
     supervisor = site.supervise("--preload", "--grace", "0")
-    wait_for(is_running)
+    wait_until(is_running)
 
     match ending:
         case "stop":
@@ -68,7 +68,7 @@ def test_the_statement_of_an_aborted_job_is_cancelled_on_the_server(site, slow_s
         case "kill":
             os.kill(site.ledger("begin")[0]["pid"], signal.SIGKILL)
 
-    assert wait_for(lambda: not is_running())
+    assert wait_until(lambda: not is_running())
 
 
 @pytest.mark.parametrize("slow_statement", ["postgresql+psycopg", "postgresql+psycopg2"], indirect=True)
@@ -82,23 +82,23 @@ def test_the_statement_of_a_killed_worker_is_cancelled_after_set_role(site, slow
         connection.exec_driver_sql("GRANT CREATE ON SCHEMA public TO PUBLIC")
     site.dispatch(job)
     site.supervise("--preload")
-    wait_for(is_running)
+    wait_until(is_running)
 
     os.kill(site.ledger("begin")[0]["pid"], signal.SIGKILL)
 
-    assert wait_for(lambda: not is_running())
+    assert wait_until(lambda: not is_running())
 
 
 def test_stopping_a_thread_in_a_statement_does_not_interrupt_the_other_threads(site, slow_statement):
     job, is_running = slow_statement
     _, job_id = site.dispatch(Gated("long"), job)
     site.supervise("--preload", "--threads", "2")
-    wait_for(lambda: is_running() and site.ledger("begin", label="long"))
+    wait_until(lambda: is_running() and site.ledger("begin", label="long"))
 
     site.command("stop", job_id)
-    wait_for(lambda: site.failed() and not is_running())
+    wait_until(lambda: site.failed() and not is_running())
     site.open_gate("long", 1)
-    wait_for(lambda: site.ledger("end", label="long"))
+    wait_until(lambda: site.ledger("end", label="long"))
 
     assert len(site.ledger("begin", label="long")) == 1
 
@@ -112,7 +112,7 @@ def test_stopping_a_job_kills_its_subprocesses_and_spares_those_of_other_jobs(si
     stopped, other = program_pid(site, "stopped"), program_pid(site, "other")
 
     site.command("stop", job_id)
-    wait_for(lambda: site.failed() and not is_alive(stopped))
+    wait_until(lambda: site.failed() and not is_alive(stopped))
 
     assert is_alive(other)
     os.kill(other, signal.SIGKILL)
@@ -125,56 +125,56 @@ def test_a_timeout_kills_subprocesses_that_no_process_group_covers(site, wait, o
     site.supervise(option, "--timeout", "2")
     pid = program_pid(site, "late")
 
-    assert wait_for(lambda: not is_alive(pid))
+    assert wait_until(lambda: not is_alive(pid))
 
 
 def program_pid(site, label):
     file = site.folder / f"{label}.pid"
-    return int(wait_for(lambda: file.exists() and file.read_text()))
+    return int(wait_until(lambda: file.exists() and file.read_text()))
 
 
 @pytest.mark.parametrize("cause", ["stop", "leave"])
 def test_free_threads_keep_serving_while_a_replaced_process_finishes_a_long_job(site, cause):
     site.dispatch(Gated("long"))
     supervisor = site.supervise("--preload", "--threads", "2")
-    (long,) = wait_for(lambda: site.ledger("begin"))
+    (long,) = wait_until(lambda: site.ledger("begin"))
     if cause == "stop":
         (job_id,) = site.dispatch(Gated("stopped"))
-        wait_for(lambda: site.ledger("begin", label="stopped"))
+        wait_until(lambda: site.ledger("begin", label="stopped"))
         site.command("stop", job_id)
     else:
         os.kill(long["pid"], signal.SIGTERM)
-    wait_for(lambda: supervisor.log.count("worker started") == 4)
+    wait_until(lambda: supervisor.log.count("worker started") == 4)
 
     site.dispatch(*(Brief("short", 0.1) for _ in range(4)))
-    wait_for(lambda: len(site.ledger("end", label="short")) == 4)
+    wait_until(lambda: len(site.ledger("end", label="short")) == 4)
     site.open_gate("long", 1)
     site.dispatch(Gated("after"), Gated("after"))
 
     assert [line["event"] for line in site.ledger(label="short")] == ["begin", "end"] * 4  # --threads still holds
-    assert wait_for(lambda: len(site.ledger("begin", label="after")) == 2)
+    assert wait_until(lambda: len(site.ledger("begin", label="after")) == 2)
     assert [line["pid"] for line in site.ledger(label="long")] == [long["pid"]] * 2
 
 
 def test_a_long_job_does_not_hold_up_a_recycled_process(site):
     site.dispatch(Gated("long"))
     site.supervise("--preload", "--threads", "2", "--recycle", "2")
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     site.dispatch(*(Brief("short") for _ in range(4)))
 
-    assert wait_for(lambda: len(site.ledger("end", label="short")) == 4)
+    assert wait_until(lambda: len(site.ledger("end", label="short")) == 4)
     assert not site.ledger("end", label="long")
 
 
 def test_status_reports_a_queue_whose_workers_wait_for_a_long_job_to_restart(site):
     site.dispatch(Gated("long"))
     site.supervise("--preload")
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
     site.dispatch(Brief("next"))
 
     site.command("restart")
-    status = wait_for(lambda: (read := json.loads(site.command("status", "--json")))["findings"] and read)
+    status = wait_until(lambda: (read := json.loads(site.command("status", "--json")))["findings"] and read)
 
     assert status["queues"][0]["served"] is False
     assert "All workers of queue default are shutting down" in status["findings"][0]["problem"]

@@ -7,14 +7,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.processes import wait_until
+
 from ..app import Brief, Deaf, Elsewhere
-from ..workers import Site, wait_for
+from ..workers import Site
 
 
 def test_a_worker_whose_job_has_dropped_the_signal_leaves_all_the_same(site: Site) -> None:
     supervisor = site.supervise().started()
     site.dispatch(Deaf(3), Deaf(3))
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     site.command("restart")
 
@@ -26,7 +28,7 @@ def test_idle_threads_wait_for_work_side_by_side(site: Site) -> None:
     supervisor = site.supervise("--threads", "3").started()
     for number in range(5):
         site.dispatch(Brief(str(number), 0.1))
-        wait_for(lambda number=number: len(site.ledger("end")) > number)
+        wait_until(lambda number=number: len(site.ledger("end")) > number)
 
     supervisor.send(signal.SIGTERM)
 
@@ -76,6 +78,6 @@ def test_a_job_that_moves_to_another_process_group_is_ended_all_the_same(site: S
     supervisor = site.supervise("--tries", "1").started()
     site.dispatch(Elsewhere())
 
-    wait_for(site.failed)
+    wait_until(site.failed)
 
     assert [one.error.type for one in site.failed()] == ["flask_jobs.control.JobTimeout"], supervisor.log

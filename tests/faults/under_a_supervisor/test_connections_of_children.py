@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.faults.hard_jobs import Compare
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
 from tests.support.databases import POSTGRESQL, own_database, required_server
+from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
 
@@ -20,10 +21,10 @@ def test_each_child_has_connections_of_its_own(site: Site, tmp_path: Path) -> No
         site.config["SQLALCHEMY_DATABASE_URI"] = url.render_as_string(hide_password=False)
         site.config["FAULTS_PREFIX"] = f"{{{prefix}:}}"
         worker = site.supervise("--processes", "3", FAULTS_TOUCH=redis)
-        wait_for(lambda: worker.log.count("worker started") == 3, limit=80)
+        wait_until(lambda: worker.log.count("worker started") == 3, within=80)
 
         site.dispatch(*(Compare(number) for number in range(200)))
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         ended = site.ledger("end")
         backends, clients = ({(line["pid"], line[what]) for line in ended} for what in ("backend", "client"))

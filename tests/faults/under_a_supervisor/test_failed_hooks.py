@@ -10,7 +10,8 @@ import pytest
 from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import DiesAgain, Hard, SlowHook
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
@@ -22,15 +23,15 @@ def test_a_hook_is_called_between_two_jobs_if_no_worker_is_ever_free(site: Site)
         site.connection.update(driver="redis", url=proxy.url, prefix=prefix, retry_after=600)
         site.dispatch(Gated("hours"))  # with the first worker
         worker = site.supervise("--processes", "2")
-        wait_for(lambda: site.ledger("begin", label="hours") and worker.log.count("worker started") == 2)
+        wait_until(lambda: site.ledger("begin", label="hours") and worker.log.count("worker started") == 2)
         (job_id,) = site.dispatch(Hard("die", tries=1))
         proxy.hold_back(0, matching=job_id.encode())
         site.dispatch(Brief("long", 3), Gated("next"))
         assert proxy.halted.wait(30)
-        wait_for(lambda: site.ledger("begin", label="long"))
+        wait_until(lambda: site.ledger("begin", label="long"))
 
         proxy.let_go()
-        wait_for(lambda: site.ledger("begin", label="next"))
+        wait_until(lambda: site.ledger("begin", label="next"))
         called = site.ledger("hook")
 
         assert [line["error"] for line in called] == ["WorkerDied"]
@@ -40,7 +41,7 @@ def test_a_hook_is_called_between_two_jobs_if_no_worker_is_ever_free(site: Site)
 def test_a_hook_in_another_worker_has_the_time_limit_of_its_job(site: Site) -> None:
     site.supervise("--timeout", "2").started()
     site.dispatch(SlowHook(30, limit=0.5), SlowHook(3, limit=30))
-    wait_for(lambda: len(site.ledger("hook")) == 2)
+    wait_until(lambda: len(site.ledger("hook")) == 2)
 
     cut = {line["seconds"]: line["cut"] for line in site.ledger("hook")}
     assert cut == {30: "The attempt reached its time limit of 0.5 s.", 3: ""}
@@ -50,9 +51,9 @@ def test_a_hook_in_another_worker_has_the_time_limit_of_its_job(site: Site) -> N
 def test_hooks_that_end_their_workers_are_called_once_each_and_after_growing_pauses(site: Site) -> None:
     site.supervise("--threads", "4").started()
     site.dispatch(*(DiesAgain(number) for number in range(4)))
-    wait_for(lambda: len(site.ledger("begin")) == 4)
+    wait_until(lambda: len(site.ledger("begin")) == 4)
     (site.folder / "die").touch()
-    wait_for(lambda: len(site.ledger("hook")) >= 4)
+    wait_until(lambda: len(site.ledger("hook")) >= 4)
 
     hooks = site.ledger("hook")
     assert sorted(line["number"] for line in hooks) == [0, 1, 2, 3]

@@ -10,18 +10,19 @@ import pytest
 
 from tests.faults.app import Brief, Gated, GatedInOrder
 from tests.faults.stores import common_store
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 def test_workers_start_with_the_backlog_and_run_it_side_by_side(site: Site) -> None:
     worker = site.supervise("--processes", "0-3", "--jobs-each", "1", "--preload")
-    wait_for(lambda: "0 to 3 processes" in worker.log)
+    wait_until(lambda: "0 to 3 processes" in worker.log)
 
     site.dispatch(*(Gated(f"job-{number}") for number in range(4)))
-    wait_for(lambda: len(site.ledger("begin")) == 3)
+    wait_until(lambda: len(site.ledger("begin")) == 3)
     for number in range(4):
         site.open_gate(f"job-{number}", 1)
-    wait_for(lambda: len(site.ledger("end")) == 4)
+    wait_until(lambda: len(site.ledger("end")) == 4)
 
     assert len({line["pid"] for line in site.ledger("begin")}) == 3
     worker.process.terminate()
@@ -33,7 +34,7 @@ def test_a_pool_grows_for_jobs_that_wait_in_partitions(site: Site) -> None:
     site.dispatch(*(GatedInOrder(f"customer-{number % 3}") for number in range(60)))
 
     site.supervise("--processes", "1-3", "--jobs-each", "10", "--preload", "--grace", "0")
-    wait_for(lambda: len(site.ledger("begin")) == 3)
+    wait_until(lambda: len(site.ledger("begin")) == 3)
 
     assert len({line["pid"] for line in site.ledger("begin")}) == 3
 
@@ -49,14 +50,14 @@ def test_a_pool_ends_when_nothing_is_due_if_it_is_told_to(site: Site) -> None:
 
 def test_two_commands_share_the_total(site: Site) -> None:
     commands = [site.supervise("--processes", "0-3", "--jobs-each", "1", "--total", "2", "--preload") for _ in range(2)]
-    wait_for(lambda: len(json.loads(site.command("workers", "--json"))) == 2)
+    wait_until(lambda: len(json.loads(site.command("workers", "--json"))) == 2)
     site.dispatch(*(Gated(f"job-{number}") for number in range(4)))
-    wait_for(lambda: len(site.ledger("begin")) == 2)
+    wait_until(lambda: len(site.ledger("begin")) == 2)
 
     supervisors = {psutil.Process(line["pid"]).ppid() for line in site.ledger("begin")}
     for number in range(4):
         site.open_gate(f"job-{number}", 1)
-    wait_for(lambda: len(site.ledger("end")) == 4)
+    wait_until(lambda: len(site.ledger("end")) == 4)
 
     assert supervisors == {command.pid for command in commands}
     assert len({line["pid"] for line in site.ledger("begin")}) == 2
@@ -71,10 +72,10 @@ def test_a_pool_at_rest_starts_twenty_workers_before_any_job_of_a_burst_ends(
         store.serve(site)
         worker = site.supervise("--processes", "1-20", "--preload").started()
         site.dispatch(Brief("first"))  # the worker has waited since
-        wait_for(lambda: site.ledger("end"))
+        wait_until(lambda: site.ledger("end"))
 
         site.dispatch(*(Gated("burst") for _ in range(1_000)))
-        wait_for(lambda: len({line["pid"] for line in site.ledger("begin")}) == 20)
+        wait_until(lambda: len({line["pid"] for line in site.ledger("begin")}) == 20)
 
         assert len(site.ledger("end")) == 1
         worker.process.terminate()

@@ -12,7 +12,8 @@ from flask_jobs.driver.envelope import Hook
 from flask_jobs.drivers.redis.scripts import load
 from tests.faults.app import Brief, Broken, Gated
 from tests.faults.hard_jobs import FailsAtAGate, Hard, Risky, Uninterrupted
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
@@ -26,10 +27,10 @@ def test_a_job_whose_body_has_not_begun_is_not_charged_for_the_death_of_its_work
     site.supervise().started()
     site.dispatch(Uninterrupted())
     (job_id,) = site.dispatch(Risky())
-    wait_for(lambda: len(site.ledger("fused")) == 1)
-    wait_for(lambda: (stored := site.stored(job_id)) is not None and stored.counters.interruptions >= 1)
-    wait_for(lambda: site.ledger("end", job=job_id))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: len(site.ledger("fused")) == 1)
+    wait_until(lambda: (stored := site.stored(job_id)) is not None and stored.counters.interruptions >= 1)
+    wait_until(lambda: site.ledger("end", job=job_id))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert [line["name"] for line in site.ledger("fused")] == ["loading", "middleware"]
     assert [(line["job"], line["attempt"]) for line in site.ledger("begin", label="risky")] == [(job_id, 1)]
@@ -48,17 +49,17 @@ def test_a_finished_job_is_acknowledged_for_a_worker_that_died_settling_it(site:
         site.connection.update(driver="redis", url=proxy.url, prefix=prefix, retry_after=600)
         worker = site.supervise().started()
         (job_id,) = site.dispatch(Gated("one"))
-        (begun,) = wait_for(lambda: site.ledger("begin"))
+        (begun,) = wait_until(lambda: site.ledger("begin"))
         (next_id,) = site.dispatch(Brief("next"))
         proxy.halt_at(0, carry_out=reached, matching=job_id.encode())
 
         site.open_gate("one", 1)
         assert proxy.halted.wait(30)
         os.kill(begun["pid"], signal.SIGKILL)
-        wait_for(lambda: begun["pid"] not in worker.children)
+        wait_until(lambda: begun["pid"] not in worker.children)
         proxy.thaw()
-        wait_for(lambda: site.ledger("end", job=next_id))
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.ledger("end", job=next_id))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert [(line["job"], line["attempt"]) for line in site.ledger("begin")] == [(job_id, 1), (next_id, 1)]
         assert len(site.ledger("end")) == 2
@@ -78,13 +79,13 @@ def test_what_the_pop_of_a_dead_worker_takes_later_than_it_is_looked_for_is_look
 
         worker.process.send_signal(signal.SIGUSR2)
         os.kill(before, signal.SIGKILL)
-        wait_for(lambda: worker.children and before not in worker.children)
+        wait_until(lambda: worker.children and before not in worker.children)
         (job_id,) = site.dispatch(Brief("late"))
         proxy.let_go()
         assert proxy.carried_out.wait(30)
-        wait_for(lambda: site.sizes() == (1, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (1, 0, 0, 0))
         worker.process.send_signal(signal.SIGCONT)
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert [(line["job"], line["attempt"]) for line in site.ledger("end")] == [(job_id, 1)]
         site.close()
@@ -100,13 +101,13 @@ def test_jobs_of_a_pop_whose_answer_comes_too_late_return_to_their_queue(site: S
         assert proxy.halted.wait(30)
 
         site.dispatch(Gated("next"))
-        wait_for(lambda: site.ledger("begin", label="next"))
+        wait_until(lambda: site.ledger("begin", label="next"))
         (job_id,) = site.dispatch(Brief("late"))
         proxy.let_go()
         assert proxy.carried_out.wait(30)
         assert site.sizes() == (0, 0, 2, 0)
         site.open_gate("next", 1)
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert [line["attempt"] for line in site.ledger("begin", job=job_id)] == [1]
         site.close()
@@ -141,17 +142,17 @@ def test_a_hook_that_its_worker_did_not_live_to_call_is_called_in_another(site: 
         site.connection.update(driver="redis", url=proxy.url, prefix=prefix, retry_after=600)
         site.supervise().started()
         (first,) = site.dispatch(Broken())  # from now on the server knows all scripts
-        wait_for(lambda: site.failed())
+        wait_until(lambda: site.failed())
         (job_id,) = site.dispatch(FailsAtAGate())
-        (begun,) = wait_for(lambda: site.ledger("begin", job=job_id))
+        (begun,) = wait_until(lambda: site.ledger("begin", job=job_id))
         proxy.halt_at(0, carry_out=True, matching=job_id.encode())
 
         (site.folder / "gate").touch()
         assert proxy.halted.wait(30)
         os.kill(begun["pid"], signal.SIGKILL)
         proxy.thaw()
-        (hook,) = wait_for(lambda: site.ledger("hook"))
-        wait_for(lambda: {failed.envelope.id: failed.hook for failed in site.failed()}[job_id] is Hook.RAN)
+        (hook,) = wait_until(lambda: site.ledger("hook"))
+        wait_until(lambda: {failed.envelope.id: failed.hook for failed in site.failed()}[job_id] is Hook.RAN)
 
         errors = {failed.envelope.id: failed.error.type for failed in site.failed()}
         assert errors == {first: "ValueError", job_id: "ValueError"}
@@ -166,10 +167,10 @@ def test_a_hook_that_ends_its_worker_is_not_called_again(site: Site) -> None:
     for name in ("gate", "hook"):
         (site.folder / name).touch()
     site.dispatch(FailsAtAGate())
-    wait_for(lambda: site.ledger("fused"))
+    wait_until(lambda: site.ledger("fused"))
     site.dispatch(Brief("next"))
-    wait_for(lambda: site.ledger("end", label="next"))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 1))
+    wait_until(lambda: site.ledger("end", label="next"))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 1))
 
     assert len(site.ledger("hook")) == 1
 
@@ -181,12 +182,12 @@ def test_a_hook_does_not_wait_behind_a_long_job(site: Site) -> None:
         site.name = "redis"
         site.connection.update(driver="redis", url=proxy.url, prefix=prefix, retry_after=600)
         worker = site.supervise("--processes", "2", FAULTS_SLOW="3")
-        wait_for(lambda: worker.log.count("worker started") == 2)
+        wait_until(lambda: worker.log.count("worker started") == 2)
         site.dispatch(Gated("long"))
-        wait_for(lambda: site.ledger("begin"))
+        wait_until(lambda: site.ledger("begin"))
         site.dispatch(Hard("os._exit", tries=1))
         proxy.delay = 0.3  # so that a fresh process is on its way before the store has recorded the failure
-        wait_for(lambda: site.ledger("hook"))
+        wait_until(lambda: site.ledger("hook"))
 
         assert site.ledger("end") == []
         proxy.delay = 0.0

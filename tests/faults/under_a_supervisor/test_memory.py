@@ -7,7 +7,8 @@ import pytest
 
 from tests.faults.app import Brief
 from tests.faults.hard_jobs import Ballast
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 @pytest.mark.slow
@@ -19,9 +20,9 @@ def test_replacing_a_process_doubles_no_job_and_the_supervisor_stays_small(site:
     text = "x" * 200_000
     for begin in range(0, amount, 50):
         site.dispatch(*(Ballast(text, 100 if number % every == 7 else 0) for number in range(begin, begin + 50)))
-    wait_for(lambda: len(site.ledger("end")) >= amount // 10, limit=60)
+    wait_until(lambda: len(site.ledger("end")) >= amount // 10, within=60)
     before = psutil.Process(worker.pid).memory_info().rss
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0), limit=800)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0), within=800)
     after = psutil.Process(worker.pid).memory_info().rss
 
     begun, ended = site.ledger("begin"), site.ledger("end")
@@ -43,10 +44,10 @@ def test_a_limit_below_the_size_of_the_app_leaves_each_process_one_job(site: Sit
     worker = site.supervise("--memory", "1", "--threads", threads).started()
     for number in range(2):
         site.dispatch(Brief(str(number)))
-        wait_for(lambda number=number: site.ledger("end", label=str(number)))
+        wait_until(lambda number=number: site.ledger("end", label=str(number)))
         done_by = site.ledger("end", label=str(number))[0]["pid"]
-        wait_for(lambda gone=done_by: worker.children and gone not in worker.children)
-        wait_for(lambda number=number: worker.log.count("worker started") >= (number + 2) * int(threads))
+        wait_until(lambda gone=done_by: worker.children and gone not in worker.children)
+        wait_until(lambda number=number: worker.log.count("worker started") >= (number + 2) * int(threads))
 
     assert len({line["pid"] for line in site.ledger("begin")}) == 2
     assert site.sizes() == (0, 0, 0, 0)

@@ -13,20 +13,21 @@ from pathlib import Path
 import pytest
 
 from tests.faults.app import Brief, Gated, Nap
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 def test_workers_pause_and_go_on_at_a_signal(site: Site) -> None:
     worker = site.supervise("--processes", "2").started()
     worker.process.send_signal(signal.SIGUSR2)
-    wait_for(lambda: "Workers paused until SIGCONT." in worker.log)
+    wait_until(lambda: "Workers paused until SIGCONT." in worker.log)
     time.sleep(0.3)  # the order is given in the turn that says so
 
     site.dispatch(Brief("one"))
     time.sleep(1)
     meanwhile = site.sizes()
     worker.process.send_signal(signal.SIGCONT)
-    wait_for(lambda: site.ledger("end"))
+    wait_until(lambda: site.ledger("end"))
 
     assert meanwhile == (1, 0, 0, 0)
     assert len(worker.children) == 2
@@ -35,7 +36,7 @@ def test_workers_pause_and_go_on_at_a_signal(site: Site) -> None:
 def test_a_restart_ends_the_command_after_the_current_job(site: Site) -> None:
     worker = site.supervise("--grace", "1").started()
     site.dispatch(Gated("one"))
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
     site.dispatch(Brief("next"))
 
     site.command("restart")
@@ -55,9 +56,9 @@ def test_a_restart_ends_the_command_after_the_current_job(site: Site) -> None:
 def test_a_signal_amid_a_restart_is_a_stop_with_its_grace(site: Site) -> None:
     worker = site.supervise("--grace", "0.5", "--processes", "2").started()
     site.dispatch(Gated("one"), Gated("two"))
-    wait_for(lambda: len(site.ledger("begin")) == 2)
+    wait_until(lambda: len(site.ledger("begin")) == 2)
     site.command("restart")
-    wait_for(lambda: "a restart was requested: waiting for 2 running jobs.\n" in worker.log)
+    wait_until(lambda: "a restart was requested: waiting for 2 running jobs.\n" in worker.log)
 
     worker.process.send_signal(signal.SIGTERM)
 
@@ -100,12 +101,12 @@ def test_a_worker_tells_once_that_maintenance_begins_and_that_it_is_over(site: S
     worker = site.supervise(FAULTS_MAINTENANCE=str(flag)).started()
     begins, ends = "The app is in maintenance mode (JOBS_MAINTENANCE)", "Maintenance has ended"
 
-    wait_for(lambda: begins in worker.log)
+    wait_until(lambda: begins in worker.log)
     time.sleep(2)  # it asks each second
     flag.unlink()
-    wait_for(lambda: ends in worker.log)
+    wait_until(lambda: ends in worker.log)
     site.dispatch(Brief("one"))
-    wait_for(lambda: site.ledger("end"))
+    wait_until(lambda: site.ledger("end"))
 
     assert (worker.log.count(begins), worker.log.count(ends)) == (1, 1)
 

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.faults.app import Brief, Gated, Nap
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 def at_every_start(folder: Path, code: str) -> dict[str, str]:
@@ -22,7 +23,7 @@ def test_without_sigalrm_limits_hold(site: Site, tmp_path: Path) -> None:
     site.dispatch(Brief("good"), Nap(30, tries=1, limit=1))
 
     worker = site.supervise()
-    wait_for(lambda: site.sizes() == (0, 0, 0, 1))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 1))
 
     (failed,) = site.failed()
     (begun,) = site.ledger("begin", job=failed.envelope.id)
@@ -90,16 +91,16 @@ def test_failing_to_spawn_a_successor_does_not_interrupt_a_draining_worker(site:
     site.environment.update(at_every_start(tmp_path, code))
     site.dispatch(Gated("long"))
     worker = site.supervise("--threads", "2", "--recycle", "2", "--grace", "0")
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     switch.touch()
     site.dispatch(*(Brief("short") for _ in range(3)))
-    wait_for(lambda: len(site.ledger("end", label="short")) == 3 or "No worker process can" in worker.log)
+    wait_until(lambda: len(site.ledger("end", label="short")) == 3 or "No worker process can" in worker.log)
     site.open_gate("long", 1)
 
     assert "Could not start a worker process" in worker.log
     assert "No worker process can" not in worker.log
-    assert wait_for(lambda: site.ledger("end", label="long"))
+    assert wait_until(lambda: site.ledger("end", label="long"))
 
 
 def test_gevent_is_refused_in_so_many_words(site: Site, tmp_path: Path) -> None:

@@ -16,9 +16,10 @@ import pytest
 from flask import Flask
 
 from flask_jobs import Jobs
+from tests.support.processes import wait_until
 
 from ..app import Gated
-from ..workers import Site, Worker, wait_for
+from ..workers import Site, Worker
 
 APP = """
 import json
@@ -180,9 +181,9 @@ def test_the_job_of_a_killed_worker_runs_again_without_another_load(shop: Shop) 
     worker = shop.work("--preload", "--processes", "2")
 
     for deaths in range(3):
-        wait_for(lambda count=deaths: len(shop.noted("waits")) > count)
+        wait_until(lambda count=deaths: len(shop.noted("waits")) > count)
         os.kill(shop.noted("waits")[-1][0], signal.SIGKILL)
-    wait_for(lambda: len(shop.noted("waits")) == 4)
+    wait_until(lambda: len(shop.noted("waits")) == 4)
 
     assert len(shop.noted("loads")) == 1
     assert "was ended by signal 9" in worker.log
@@ -193,7 +194,7 @@ def test_ten_idle_workers_take_less_than_half_of_the_memory(site: Site) -> None:
     memory = []
     for options in ([], ["--preload"]):
         worker = site.supervise("--processes", "10", *options)
-        wait_for(lambda worker=worker: worker.log.count("worker started") == 10, limit=60)
+        wait_until(lambda worker=worker: worker.log.count("worker started") == 10, within=60)
         command = psutil.Process(worker.pid)
         memory.append(sum(process.memory_full_info().pss for process in [command, *command.children()]))
         worker.end()
@@ -209,7 +210,7 @@ def test_a_forked_worker_takes_a_job_within_100_ms(site: Site) -> None:
 
     delays = []
     for label in labels:
-        (begin,) = wait_for(lambda label=label: site.ledger("begin", label=label))
+        (begin,) = wait_until(lambda label=label: site.ledger("begin", label=label))
         delays.append(begin["at"] - _started_at(begin["pid"]))
         site.open_gate(label, 1)
 
@@ -225,14 +226,14 @@ def _started_at(pid: int) -> float:
 def test_when_the_template_is_gone_one_worker_loads_the_app_and_leaves_another(shop: Shop) -> None:
     shop.dispatch("wait")
     worker = shop.work("--preload")
-    wait_for(lambda: shop.noted("waits"))
+    wait_until(lambda: shop.noted("waits"))
     (template,) = {child.pid for child in psutil.Process(worker.pid).children()} - {shop.noted("waits")[0][0]}
 
     os.kill(template, signal.SIGKILL)
     for deaths in range(3):
-        wait_for(lambda count=deaths: len(shop.noted("waits")) > count)
+        wait_until(lambda count=deaths: len(shop.noted("waits")) > count)
         os.kill(shop.noted("waits")[-1][0], signal.SIGKILL)
-    wait_for(lambda: len(shop.noted("waits")) == 4)
+    wait_until(lambda: len(shop.noted("waits")) == 4)
 
     assert len(shop.noted("loads")) == 2
     assert template not in [child.pid for child in psutil.Process(worker.pid).children()]
@@ -242,12 +243,12 @@ def test_changed_code_is_loaded_by_one_worker_and_forked_from_there(shop: Shop) 
     worker = shop.work("--preload", "--reload").started()
 
     (shop.folder / "texts.py").write_text("TEXT = 'new'\n")
-    wait_for(lambda: worker.log.count("worker started") == 2)
+    wait_until(lambda: worker.log.count("worker started") == 2)
     shop.dispatch("wait")
     for deaths in range(2):
-        wait_for(lambda count=deaths: len(shop.noted("waits")) > count)
+        wait_until(lambda count=deaths: len(shop.noted("waits")) > count)
         os.kill(shop.noted("waits")[-1][0], signal.SIGKILL)
-    wait_for(lambda: len(shop.noted("waits")) == 3)
+    wait_until(lambda: len(shop.noted("waits")) == 3)
 
     assert {text for _, text in shop.noted("waits")} == {"new"}
     assert shop.noted("loads") == []  # since the dispatch
@@ -255,7 +256,7 @@ def test_changed_code_is_loaded_by_one_worker_and_forked_from_there(shop: Shop) 
 
 def test_nothing_outlives_a_killed_supervisor(shop: Shop) -> None:
     worker = shop.work("--preload", "--processes", "2", "--grace", "0").started()
-    wait_for(lambda: worker.log.count("worker started") == 2)
+    wait_until(lambda: worker.log.count("worker started") == 2)
     children = psutil.Process(worker.pid).children()
 
     os.kill(worker.pid, signal.SIGKILL)

@@ -10,8 +10,8 @@ import time
 import pytest
 
 from tests.faults.app import Brief, Gated
-from tests.faults.workers import Site, wait_for
-from tests.support.processes import free_port
+from tests.faults.workers import Site
+from tests.support.processes import free_port, wait_until
 from tests.support.servers import redis_server
 
 
@@ -31,17 +31,17 @@ def test_probes_are_answered_at_once_while_all_workers_are_busy(site: Site) -> N
     port, heartbeat = free_port(), site.folder / "alive"
     site.dispatch(Gated("one"), Gated("two"))
     worker = site.supervise("--processes", "2", "--health-port", str(port), "--heartbeat", str(heartbeat))
-    wait_for(lambda: len(site.ledger("begin")) == 2)
-    wait_for(lambda: ask(port, "/popping") == (200, "All workers are fetching or running jobs."))
+    wait_until(lambda: len(site.ledger("begin")) == 2)
+    wait_until(lambda: ask(port, "/popping") == (200, "All workers are fetching or running jobs."))
 
     assert ask(port, "/live") == (200, "The supervisor is running.")
     assert ask(port, "/ready") == (200, "A worker has started, and the store is available.")
     assert min(_milliseconds(port) for _ in range(20)) < 100
-    wait_for(heartbeat.exists)
+    wait_until(heartbeat.exists)
     worker.process.send_signal(signal.SIGUSR2)
     site.open_gate("one", 1)
     site.open_gate("two", 1)
-    wait_for(lambda: ask(port, "/popping")[1].startswith("Workers 1, 2 fetch no jobs for now"))
+    wait_until(lambda: ask(port, "/popping")[1].startswith("Workers 1, 2 fetch no jobs for now"))
 
 
 def _milliseconds(port: int) -> float:
@@ -54,11 +54,11 @@ def _milliseconds(port: int) -> float:
 def test_a_worker_that_stands_still_is_told_within_15_seconds(site: Site) -> None:
     port = free_port()
     worker = site.supervise("--health-port", str(port)).started()
-    wait_for(lambda: ask(port, "/popping")[0] == 200)
+    wait_until(lambda: ask(port, "/popping")[0] == 200)
 
     os.kill(worker.children[0], signal.SIGSTOP)
 
-    wait_for(lambda: ask(port, "/popping")[0] == 503, limit=15)
+    wait_until(lambda: ask(port, "/popping")[0] == 503, within=15)
     assert "Worker 1 has fetched no jobs" in ask(port, "/popping")[1]
     assert ask(port, "/live")[0] == 200
 
@@ -68,8 +68,8 @@ def test_jobs_that_take_longer_than_a_worker_may_be_silent_raise_no_alarm(site: 
     port = free_port()
     site.dispatch(Gated("one"))
     site.supervise("--sleep", "0.1", "--health-port", str(port))
-    wait_for(lambda: site.ledger("begin"))
-    wait_for(lambda: ask(port, "/popping")[0] == 200)
+    wait_until(lambda: site.ledger("begin"))
+    wait_until(lambda: ask(port, "/popping")[0] == 200)
 
     answers, ends = set(), time.monotonic() + 13
     while time.monotonic() < ends:
@@ -88,13 +88,13 @@ def test_a_store_that_is_away_stops_the_popping_and_not_the_life(
     with redis_server(tmp_path_factory.mktemp("redis")) as server:
         site.name, site.connection = "redis", {"driver": "redis", "url": server.url}
         site.supervise("--health-port", str(port)).started()
-        wait_for(lambda: ask(port, "/popping")[0] == 200)
+        wait_until(lambda: ask(port, "/popping")[0] == 200)
         server.signal(signal.SIGSTOP) if is_frozen else server.stop()
 
-        wait_for(lambda: _lives(port) and ask(port, "/popping")[0] == 503, limit=30)
+        wait_until(lambda: _lives(port) and ask(port, "/popping")[0] == 503, within=30)
 
         server.signal(signal.SIGCONT) if is_frozen else server.start()
-        wait_for(lambda: ask(port, "/popping")[0] == 200, limit=30)
+        wait_until(lambda: ask(port, "/popping")[0] == 200, within=30)
 
 
 def _lives(port: int) -> bool:
@@ -108,11 +108,11 @@ def test_metrics_count_past_the_death_of_a_worker_and_tell_of_the_store(site: Si
     site.dispatch(Brief("one"))
     worker = site.supervise("--health-port", str(port)).started()
     done = 'flask_jobs_ended_total{name="faults.brief",outcome="done",queue="default"}'
-    wait_for(lambda: f"{done} 1.0" in ask(port, "/metrics")[1])
+    wait_until(lambda: f"{done} 1.0" in ask(port, "/metrics")[1])
 
     os.kill(worker.children[0], signal.SIGKILL)
     site.dispatch(Brief("two"))
 
-    wait_for(lambda: f"{done} 2.0" in ask(port, "/metrics")[1])
+    wait_until(lambda: f"{done} 2.0" in ask(port, "/metrics")[1])
     assert 'flask_jobs_wanted_processes{pool="default"} 1.0' in ask(port, "/metrics")[1]
-    wait_for(lambda: 'flask_jobs_queue_jobs{queue="default",state="ready"} 0.0' in ask(port, "/metrics")[1])
+    wait_until(lambda: 'flask_jobs_queue_jobs{queue="default",state="ready"} 0.0' in ask(port, "/metrics")[1])

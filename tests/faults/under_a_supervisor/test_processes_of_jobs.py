@@ -6,8 +6,10 @@ import signal
 
 import pytest
 
+from tests.support.processes import wait_until
+
 from ..hard_jobs import EndsItsForks, EndsItsProgram
-from ..workers import Site, wait_for
+from ..workers import Site
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
@@ -25,6 +27,6 @@ def test_a_program_that_a_job_starts_ends_when_it_is_asked_to(site: Site, thread
     site.supervise("--threads", threads, "--tries", "1").started()
 
     site.dispatch(EndsItsProgram())
-    wait_for(lambda: site.sizes()[:3] == (0, 0, 0))
+    wait_until(lambda: site.sizes()[:3] == (0, 0, 0))
 
     assert [line["code"] for line in site.ledger("program")] == [-signal.SIGTERM]

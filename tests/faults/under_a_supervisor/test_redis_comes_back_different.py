@@ -10,7 +10,8 @@ import pytest
 
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import free_port, redis_server
 
@@ -25,20 +26,20 @@ def test_a_worker_that_dies_while_redis_is_away_is_settled_for_when_it_is_back(s
         )
         worker = site.supervise("--processes", "2").started()
         kept, hit = site.dispatch(Gated("kept"), Hard("sleep", bad=1))
-        wait_for(lambda: len(site.ledger("begin")) == 2)
+        wait_until(lambda: len(site.ledger("begin")) == 2)
         (victim,) = site.ledger("begin", job=hit)
 
         server.stop()
         os.kill(victim["pid"], signal.SIGKILL)
         site.open_gate("kept", 1)
-        wait_for(lambda: site.ledger("end", job=kept) and "SIGKILL" in worker.log)
+        wait_until(lambda: site.ledger("end", job=kept) and "SIGKILL" in worker.log)
         server.start()
         server.client().script_flush()
         server.client().replicaof("127.0.0.1", free_port())
-        wait_for(lambda: "read-only" in worker.log or "refus" in worker.log.lower())
+        wait_until(lambda: "read-only" in worker.log or "refus" in worker.log.lower())
         server.client().replicaof("NO", "ONE")
-        wait_for(lambda: site.ledger("end", job=hit))
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.ledger("end", job=hit))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert [line["attempt"] for line in site.ledger("begin", job=kept)] == [1]
         assert [line["attempt"] for line in site.ledger("begin", job=hit)] == [1, 2]
@@ -57,14 +58,14 @@ def test_what_a_worker_has_finished_but_had_no_time_to_settle_is_settled_for_it(
         )
         worker = site.supervise().started()
         site.dispatch(Gated("one"))
-        wait_for(lambda: site.ledger("begin"))
+        wait_until(lambda: site.ledger("begin"))
         worker.send(signal.SIGTERM)
         server.stop()
         site.open_gate("one", 1)
-        wait_for(lambda: site.ledger("end") and "The store is unavailable" in worker.log)
+        wait_until(lambda: site.ledger("end") and "The store is unavailable" in worker.log)
 
         worker.send(signal.SIGTERM)
-        wait_for(lambda: not worker.children)
+        wait_until(lambda: not worker.children)
         was_waiting = worker.is_alive
         server.start()
 
@@ -83,7 +84,7 @@ def test_a_store_that_is_away_for_too_long_ends_the_command_with_a_code_of_its_o
         site.connection.update(driver="redis", url=f"{proxy.url}?socket_timeout=1", prefix="cut")
         worker = site.supervise("--processes", "2", "--give-up-after", "1")
         site.dispatch(Brief("one"))
-        wait_for(lambda: site.ledger("end") and site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.ledger("end") and site.sizes() == (0, 0, 0, 0))
 
         server.kill()
 
@@ -103,11 +104,11 @@ def test_what_a_dead_worker_held_does_not_keep_a_command_that_has_given_its_stor
         site.connection.update(driver="redis", url=f"{proxy.url}?socket_timeout=1", prefix="cut")
         worker = site.supervise("--give-up-after", "1")
         site.dispatch(Gated("one"))
-        (begun,) = wait_for(lambda: site.ledger("begin"))
+        (begun,) = wait_until(lambda: site.ledger("begin"))
 
         server.kill()
         os.kill(begun["pid"], signal.SIGKILL)
-        wait_for(lambda: "Giving up: the store has been unavailable" in worker.log)
+        wait_until(lambda: "Giving up: the store has been unavailable" in worker.log)
 
         assert worker.ended(8) == 3
         assert "they become available when their leases expire" in worker.log

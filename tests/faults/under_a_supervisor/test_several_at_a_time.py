@@ -9,7 +9,8 @@ import pytest
 
 from flask_jobs.driver.envelope import Counters
 from tests.faults.hard_jobs import Hard, SlowHook
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 
 
 def quick(amount: int) -> list[Hard]:
@@ -20,7 +21,7 @@ def warm(site: Site, *arguments: str) -> Worker:
     """A worker that knows how little time these jobs take."""
     worker = site.supervise(*arguments).started()
     site.dispatch(*quick(3))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0) and len(site.ledger("end")) == 3)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0) and len(site.ledger("end")) == 3)
     return worker
 
 
@@ -33,7 +34,7 @@ def test_a_worker_that_dies_amid_several_reruns_none_that_ended_and_charges_none
 
     ids = site.dispatch(*quick(2), Hard("die", tries=2), *quick(3))
     deadly = ids.pop(2)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 1))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 1))
 
     for job_id in ids:
         assert [line["attempt"] for line in site.ledger("begin", job=job_id)] == [1]
@@ -49,15 +50,15 @@ def test_what_was_taken_along_with_a_long_job_is_run_by_others_while_it_runs(sit
     site.connection["retry_after"] = 600
     worker = warm(site)
     ids = site.dispatch(*quick(2), Hard("sleep", seconds=600, bad=1), *quick(3))
-    (begun,) = wait_for(lambda: site.ledger("begin", job=ids[2]))
+    (begun,) = wait_until(lambda: site.ledger("begin", job=ids[2]))
 
     # What had ended is settled, and what waits is free, though the one worker there is runs on.
-    wait_for(lambda: site.sizes() == (3, 0, 1, 0))
+    wait_until(lambda: site.sizes() == (3, 0, 1, 0))
     other = site.supervise()
-    wait_for(lambda: site.sizes() == (0, 0, 1, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 1, 0))
     runs = {job_id: site.ledger("begin", job=job_id) for job_id in ids}
     os.kill(begun["pid"], signal.SIGKILL)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert {line["pid"] for job_id in ids[3:] for line in runs[job_id]} <= {*other.children}
     assert [[line["attempt"] for line in runs[job_id]] for job_id in ids] == [[1]] * 6
@@ -70,8 +71,8 @@ def test_workers_that_pause_keep_nothing_that_others_could_run(site: Site) -> No
     warm(site)
 
     site.dispatch(Hard("pause", bad=1), *quick(3))
-    wait_for(lambda: len(site.ledger("begin", label="pause")) == 1)
-    wait_for(lambda: site.sizes() == (3, 0, 0, 0))
+    wait_until(lambda: len(site.ledger("begin", label="pause")) == 1)
+    wait_until(lambda: site.sizes() == (3, 0, 0, 0))
 
     assert len(site.ledger("end")) == 3 + 1
 
@@ -80,7 +81,7 @@ def test_what_is_finished_does_not_wait_for_the_hook_of_a_job_whose_worker_died(
     site.supervise()
 
     site.dispatch(SlowHook(600, limit=600), *quick(1_000))
-    wait_for(lambda: site.ledger("hook begins"))
+    wait_until(lambda: site.ledger("hook begins"))
 
     ready, _, reserved, _ = site.sizes()
     assert (ready + len(site.ledger("end")), reserved) == (1_000, 0)
@@ -93,7 +94,7 @@ def test_what_is_looked_at_and_left_is_not_passed_by_for_a_later_queue(site_on_e
     site.dispatch(*[Hard("sleep in one", seconds=0.013, bad=1) for _ in range(40)])
 
     site.supervise("--queue", "high,default", "--processes", "3")
-    wait_for(lambda: len(site.ledger("end")) == 200)
+    wait_until(lambda: len(site.ledger("end")) == 200)
 
     # The last ones may be under way while others begin with the next queue.
     begun = [line["job"] for line in site.ledger("begin")][:150]

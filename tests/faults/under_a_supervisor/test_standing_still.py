@@ -13,7 +13,8 @@ import pytest
 
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
@@ -21,9 +22,9 @@ from tests.support.servers import own_prefix, required_redis
 def stop(pid: int) -> None:
     """Let the process stand still. The kernel takes it for stopped only when all its threads are."""
     os.kill(pid, signal.SIGSTOP)
-    wait_for(lambda: psutil.Process(pid).status() == psutil.STATUS_STOPPED)
+    wait_until(lambda: psutil.Process(pid).status() == psutil.STATUS_STOPPED)
     for thread in Path(f"/proc/{pid}/task").glob("*/stat"):
-        wait_for(lambda: thread.read_text().rpartition(") ")[2].startswith("T"))  # noqa: B023  # it is called here
+        wait_until(lambda: thread.read_text().rpartition(") ")[2].startswith("T"))  # noqa: B023  # it is called here
 
 
 def is_gone(pid: int) -> bool:
@@ -52,19 +53,19 @@ def test_a_worker_keeps_its_job_while_its_supervisor_stands_still(site: Site) ->
         supervisor = site.supervise().started()
         (child,) = supervisor.children
         (job_id,) = site.dispatch(Gated("one"))
-        wait_for(lambda: site.ledger("begin"))
+        wait_until(lambda: site.ledger("begin"))
         beside = site.work().started()  # it takes what looks abandoned
         proxy.delay = 0.3  # so that what the supervisor renews at once when it goes on comes after its look at leases
 
         stop(supervisor.pid)
         over = time.monotonic() + 1.5 * 5
-        wait_for(lambda: time.monotonic() > over)
+        wait_until(lambda: time.monotonic() > over)
         supervisor.process.send_signal(signal.SIGCONT)
         site.dispatch(Brief("next"))
-        wait_for(lambda: site.ledger("end", label="next"))
+        wait_until(lambda: site.ledger("end", label="next"))
         for attempt in (1, 2):
             site.open_gate("one", attempt)
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert [line["attempt"] for line in site.ledger("begin", job=job_id)] == [1]
         assert [line["pid"] for line in site.ledger("end", job=job_id)] == [child]
@@ -79,18 +80,18 @@ def test_a_job_that_arrives_when_its_lease_may_be_over_is_not_begun(site: Site) 
     site.connection["retry_after"] = 2.5
     supervisor = site.supervise().started()
     supervisor.process.send_signal(signal.SIGUSR2)
-    wait_for(lambda: "Workers paused until SIGCONT." in supervisor.log)
+    wait_until(lambda: "Workers paused until SIGCONT." in supervisor.log)
     site.dispatch(Hard("sleep", seconds=1))
     with site.driver() as driver, driver.engine.connect() as holder:
         holder.exec_driver_sql("BEGIN IMMEDIATE")
 
         supervisor.process.send_signal(signal.SIGCONT)
-        wait_for(lambda: "Workers resumed." in supervisor.log)
+        wait_until(lambda: "Workers resumed." in supervisor.log)
         over = time.monotonic() + 1.4 * 2.5
-        wait_for(lambda: time.monotonic() > over)
+        wait_until(lambda: time.monotonic() > over)
         holder.rollback()
-    wait_for(lambda: site.ledger("end"))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.ledger("end"))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     assert [line["attempt"] for line in site.ledger("begin")] == [1]
     assert "is being killed" not in supervisor.log
@@ -101,14 +102,14 @@ def test_a_stopped_worker_outlives_the_death_of_its_supervisor_until_its_job_is_
     supervisor = site.supervise().started()
     (child,) = supervisor.children
     (job_id,) = site.dispatch(Gated("one"))
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
     stop(child)
 
     supervisor.process.kill()
     supervisor.ended()
-    wait_for(lambda: "The supervisor has exited" in supervisor.log or is_gone(child))
+    wait_until(lambda: "The supervisor has exited" in supervisor.log or is_gone(child))
     site.open_gate("one", 1)
-    wait_for(lambda: is_gone(child))
+    wait_until(lambda: is_gone(child))
 
     assert [line["job"] for line in site.ledger("end")] == [job_id]
     assert site.sizes() == (0, 0, 0, 0)

@@ -12,7 +12,8 @@ import psutil
 import pytest
 
 from tests.faults.app import Brief
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 
 needs_forks = pytest.mark.skipif(sys.platform != "linux", reason="only on Linux is the first worker forked")
 
@@ -32,7 +33,7 @@ def left_behind(site: Site) -> list[int]:
 def starting(site: Site, who: str) -> int:
     """The process that has begun to load the app last."""
     file = site.folder / f"{who}-is-starting"
-    wait_for(lambda: file.exists() and file.read_text())
+    wait_until(lambda: file.exists() and file.read_text())
     return int(file.read_text())
 
 
@@ -63,7 +64,7 @@ def test_a_stop_at_any_instant_of_the_start_leaves_nothing_behind(site: Site) ->
     supervisors = [site.supervise("--processes", "2") for _ in range(3)]
     began = time.monotonic()
     for supervisor, instant in zip(supervisors, sorted(instants.uniform(0, 3) for _ in supervisors), strict=True):
-        wait_for(lambda instant=instant: time.monotonic() >= began + instant)
+        wait_until(lambda instant=instant: time.monotonic() >= began + instant)
         supervisor.process.send_signal(signal.SIGTERM)
 
     # Before Python has read the command it ends by the signal, as every process does.
@@ -96,7 +97,7 @@ def test_workers_that_are_killed_at_each_start_end_the_command(site: Site) -> No
 def test_a_worker_that_takes_too_long_to_start_is_ended_and_started_again(site: Site) -> None:
     supervisor = site.supervise("--start-timeout", "0.1")
 
-    wait_for(lambda: supervisor.log.count("is being killed: it was not ready in time") == 2, limit=60)
+    wait_until(lambda: supervisor.log.count("is being killed: it was not ready in time") == 2, within=60)
     supervisor.process.send_signal(signal.SIGTERM)
 
     assert supervisor.ended() == 0
@@ -104,7 +105,7 @@ def test_a_worker_that_takes_too_long_to_start_is_ended_and_started_again(site: 
 
 def waiting(supervisor: Worker) -> int:
     """The process that waits until its supervisor has loaded the app."""
-    (pid,) = wait_for(lambda: supervisor.children)
+    (pid,) = wait_until(lambda: supervisor.children)
     return pid
 
 
@@ -150,6 +151,6 @@ def test_the_first_worker_ends_with_a_supervisor_that_is_killed_while_it_loads_t
 
     os.kill(supervisor.pid, signal.SIGKILL)
 
-    wait_for(lambda: not left_behind(site))
+    wait_until(lambda: not left_behind(site))
     supervisor.ended()
     assert supervisor.log == supervisor.output == ""

@@ -10,10 +10,11 @@ import pytest
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Entry, Event, Release, Room
 from flask_jobs.testing.contract.support import pop_one
+from tests.support.processes import wait_until
 
 from ..app import Brief, jobs
 from ..hard_jobs import Hard
-from ..workers import Site, wait_for
+from ..workers import Site
 
 pytestmark = pytest.mark.slow
 
@@ -30,19 +31,19 @@ def wait_for_poll(site: Site) -> None:
         reservation = pop_one(driver, "unserved")
         stop(site, job_id)
         driver.settle([Ack(reservation)])
-        wait_for(lambda: driver.find_note("orders", f"stop/{job_id}") is None)
+        wait_until(lambda: driver.find_note("orders", f"stop/{job_id}") is None)
 
 
 def test_a_stopped_job_whose_worker_dies_fails(site_on_each_store: Site) -> None:
     site = site_on_each_store
     (job_id,) = site.dispatch(Hard("sleep", seconds=600, limit=0, bad=1))
     site.supervise()
-    (begun,) = wait_for(lambda: site.ledger("begin"))
+    (begun,) = wait_until(lambda: site.ledger("begin"))
 
     os.kill(begun["pid"], signal.SIGSTOP)  # so that it cannot react to the request
     stop(site, job_id)
     os.kill(begun["pid"], signal.SIGKILL)
-    wait_for(lambda: site.ledger("hook") or site.ledger("end"))
+    wait_until(lambda: site.ledger("hook") or site.ledger("end"))
 
     assert [hook["error"] for hook in site.ledger("hook")] == ["JobStopped"]
     assert (len(site.ledger("begin")), site.failed()[0].counters.attempts) == (1, 1)
@@ -61,7 +62,7 @@ def test_a_stopped_job_that_was_prefetched_and_returned_does_not_start(site_on_e
         wait_for_poll(site)
 
     site.command("resume", "default")
-    wait_for(lambda: site.ledger("hook") or site.ledger("end"))
+    wait_until(lambda: site.ledger("hook") or site.ledger("end"))
 
     assert [hook["error"] for hook in site.ledger("hook")] == ["JobStopped"]
     assert not site.ledger("begin")
@@ -76,7 +77,7 @@ def test_a_stopped_job_that_was_released_at_the_same_moment_does_not_wait_for_it
         driver.settle([Release(reservation, After(86_400), reservation.counters, entry)])
 
     site.supervise()
-    (hook,) = wait_for(lambda: site.ledger("hook"))
+    (hook,) = wait_until(lambda: site.ledger("hook"))
 
     assert hook["error"] == "JobStopped"
     assert not site.ledger("begin")

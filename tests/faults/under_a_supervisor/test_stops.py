@@ -10,7 +10,8 @@ import pytest
 from flask_jobs.driver.stored import State
 from tests.faults.app import Brief, Gated, Shelling
 from tests.faults.hard_jobs import Hard
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 
 @pytest.mark.alone
@@ -18,7 +19,7 @@ def test_ctrl_c_lets_the_job_and_what_it_started_complete(site: Site) -> None:
     busy = site.supervise()
     idle = site.supervise("--queue", "idle", "--sleep", "60").started()
     site.dispatch(Shelling())
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
     site.dispatch(Brief("next"))
 
     told = time.monotonic()
@@ -40,11 +41,11 @@ def test_ctrl_c_lets_the_job_and_what_it_started_complete(site: Site) -> None:
 def test_a_second_ctrl_c_puts_the_job_back_uncharged(site: Site, way: str) -> None:
     (job_id,) = site.dispatch(Hard(way))
     worker = site.supervise()
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     worker.send(signal.SIGINT)
     said = "Stopping: waiting up to 30 s for 1 running job; a second signal interrupts it.\n"
-    wait_for(lambda: said in worker.log)
+    wait_until(lambda: said in worker.log)
     still_there = worker.is_alive
     worker.send(signal.SIGINT)
     code = worker.ended(8)
@@ -66,7 +67,7 @@ def test_five_stops_with_a_short_grace_cost_a_job_none_of_its_tries(site: Site) 
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):
         worker = site.supervise("--tries", "2", "--grace", "1")
-        wait_for(lambda wanted=round_: len(site.ledger("begin")) == wanted)
+        wait_until(lambda wanted=round_: len(site.ledger("begin")) == wanted)
         worker.send(signal.SIGTERM)
         assert worker.ended(5) == 1
         assert f"--grace (1 s) has expired; interrupting [job:{job_id}] faults.gated. Increase it to let" in worker.log

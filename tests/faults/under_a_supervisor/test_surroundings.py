@@ -15,8 +15,7 @@ import pytest
 
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import FILE, DatabaseDriver, open_engine
-
-from ..workers import wait_for
+from tests.support.processes import wait_until
 
 APP = """
 import os
@@ -98,7 +97,7 @@ def test_a_closed_terminal_lets_the_job_at_work_end(shop: Path, options: tuple[s
     worker = subprocess.Popen(command("work", *options), cwd=shop, env=environment(), preexec_fn=log_in)
     os.close(device)
     try:
-        wait_for((shop / "begun").exists)
+        wait_until((shop / "begun").exists)
 
         os.close(terminal)
         worker.send_signal(signal.SIGHUP)  # as a shell sends it, too: that is no second request
@@ -120,7 +119,7 @@ def test_a_pipe_whose_reader_has_gone_fails_no_job(shop: Path) -> None:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
     ) as worker:
-        wait_for((shop / "begun").exists)
+        wait_until((shop / "begun").exists)
 
         assert worker.stdout is not None
         worker.stdout.close()
@@ -147,7 +146,7 @@ def test_workers_keep_no_file_of_the_program_that_has_started_the_command(shop: 
             command("work", "--stop-when-empty"), cwd=shop, env=environment(), pass_fds=[file.fileno()]
         )
     with supervisor:
-        wait_for((shop / "begun").exists)
+        wait_until((shop / "begun").exists)
         (worker,) = psutil.Process(supervisor.pid).children()
 
         holders = [pid for pid in (supervisor.pid, worker.pid) if lock in open_files(pid)]

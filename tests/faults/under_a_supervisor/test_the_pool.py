@@ -11,7 +11,8 @@ import pytest
 from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Hard
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 
 
 def zombies(worker: Worker) -> list[int]:
@@ -26,16 +27,16 @@ def test_a_pool_outlives_its_workers_and_they_do_not_outlive_it(site: Site, kill
     worker = site.supervise("--processes", "3").started()
     flowing = [job_id for _ in range(kills) for job_id in site.dispatch(*(Brief("flow", 0.05) for _ in range(20)))]
     for _ in range(kills):
-        before = wait_for(lambda: len(worker.children) == 3 and worker.children)
+        before = wait_until(lambda: len(worker.children) == 3 and worker.children)
         seen = len(site.ledger("begin"))
         os.kill(before[0], signal.SIGKILL)
-        wait_for(lambda gone=before[0]: gone not in worker.children and len(worker.children) == 3)
-        wait_for(lambda seen=seen: len(site.ledger("begin")) > seen or len(site.ledger("end")) >= len(flowing))
+        wait_until(lambda gone=before[0]: gone not in worker.children and len(worker.children) == 3)
+        wait_until(lambda seen=seen: len(site.ledger("begin")) > seen or len(site.ledger("end")) >= len(flowing))
     exiting = site.dispatch(Hard("sys.exit", tries=1), Hard("os._exit", tries=1))
-    wait_for(lambda: {failed.envelope.id for failed in site.failed()} == set(exiting))
-    wait_for(lambda: site.sizes()[:3] == (0, 0, 0), limit=60)
-    wait_for(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
-    wait_for(lambda: len(worker.children) == 3)
+    wait_until(lambda: {failed.envelope.id for failed in site.failed()} == set(exiting))
+    wait_until(lambda: site.sizes()[:3] == (0, 0, 0), within=60)
+    wait_until(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
+    wait_until(lambda: len(worker.children) == 3)
     left = zombies(worker)
 
     errors = {failed.envelope.id: (failed.error.type, failed.error.message) for failed in site.failed()}
@@ -48,14 +49,14 @@ def test_a_pool_outlives_its_workers_and_they_do_not_outlive_it(site: Site, kill
     assert left == []
 
     (last,) = site.dispatch(Gated("last"))
-    wait_for(lambda: site.ledger("begin", label="last"))
+    wait_until(lambda: site.ledger("begin", label="last"))
     orphans = worker.children
     worker.process.kill()
     worker.ended()
     site.dispatch(Brief("unserved"))
-    wait_for(lambda: sum(psutil.pid_exists(pid) for pid in orphans) == 1)
+    wait_until(lambda: sum(psutil.pid_exists(pid) for pid in orphans) == 1)
     site.open_gate("last", 1)
-    wait_for(lambda: not any(psutil.pid_exists(pid) for pid in orphans))
+    wait_until(lambda: not any(psutil.pid_exists(pid) for pid in orphans))
 
     assert [line["job"] for line in site.ledger("end", label="last")] == [last]
     assert site.sizes() == (1, 0, 0, 2)

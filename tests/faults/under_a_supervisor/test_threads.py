@@ -15,7 +15,8 @@ from flask_jobs.drivers.redis.scripts import load
 from flask_jobs.worker.outage import sleep
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import BesideOthers, Hard
-from tests.faults.workers import Site, Worker, wait_for
+from tests.faults.workers import Site, Worker
+from tests.support.processes import wait_until
 from tests.support.proxy import Proxy, proxy_to
 from tests.support.servers import own_prefix, required_redis
 
@@ -24,9 +25,9 @@ def test_each_thread_has_a_context_a_session_and_a_current_job_of_its_own(site: 
     worker = site.supervise("--threads", "3").started()
     labels = ["a", "b", "c"]
     ids = dict(zip(site.dispatch(*map(BesideOthers, labels)), labels, strict=True))
-    wait_for(lambda: len(site.ledger("in")) == 3)
+    wait_until(lambda: len(site.ledger("in")) == 3)
     (site.folder / "beside").touch()
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
     entered, left = site.ledger("in"), site.ledger("out")
     assert {line["pid"] for line in entered} == set(worker.children)
@@ -41,14 +42,14 @@ def test_a_thread_that_hangs_takes_its_process_and_charges_no_other(site: Site) 
     site.connection["retry_after"] = 600
     worker = site.supervise("--threads", "3", "--timeout", "30").started()
     hanging, *others = site.dispatch(Hard("sleep in one", tries=1, limit=1), Gated("one"), Gated("two"))
-    wait_for(lambda: len(site.ledger("begin")) == 3)
+    wait_until(lambda: len(site.ledger("begin")) == 3)
     (first,) = worker.children
 
-    wait_for(lambda: len(site.ledger("begin")) == 5)
+    wait_until(lambda: len(site.ledger("begin")) == 5)
     stored = [site.stored(job_id) for job_id in others]
     site.open_gate("one", 1)
     site.open_gate("two", 1)
-    wait_for(lambda: site.sizes() == (0, 0, 0, 1))
+    wait_until(lambda: site.sizes() == (0, 0, 0, 1))
 
     (failed,) = site.failed()
     assert failed.envelope.id == hanging
@@ -64,11 +65,11 @@ def test_a_limit_that_the_thread_heeds_lets_the_jobs_beside_it_end(site: Site) -
     worker = site.supervise("--threads", "2").started()
     (before,) = worker.children
     late, other = site.dispatch(Hard("sleep", tries=1, limit=1), Gated("one"))
-    wait_for(lambda: site.sizes() == (0, 0, 1, 1))
+    wait_until(lambda: site.sizes() == (0, 0, 1, 1))
     site.open_gate("one", 1)
-    wait_for(lambda: worker.children and before not in worker.children)
+    wait_until(lambda: worker.children and before not in worker.children)
     site.dispatch(Brief("next"))
-    wait_for(lambda: site.ledger("end", label="next"))
+    wait_until(lambda: site.ledger("end", label="next"))
 
     assert [failed.envelope.id for failed in site.failed()] == [late]
     assert [line["attempt"] for line in site.ledger("end", job=other)] == [1]
@@ -90,7 +91,7 @@ def warm(site: Site) -> Worker:
     """A worker whose threads know how long these jobs take, and so take what they want of the store together."""
     worker = site.supervise("--threads", "6").started()
     site.dispatch(*busy(18))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 0) and len(site.ledger("end")) == 18)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 0) and len(site.ledger("end")) == 18)
     return worker
 
 
@@ -126,13 +127,13 @@ def test_what_an_exchange_of_several_threads_leaves_behind_is_neither_lost_nor_r
         proxy.halt_at(5, carry_out=reached, matching=load("exchange").digest.encode())
         ids = site.dispatch(*busy(60))
         assert proxy.halted.wait(30)
-        wait_for(lambda: len(site.ledger("begin")) == len(site.ledger("end")))
+        wait_until(lambda: len(site.ledger("begin")) == len(site.ledger("end")))
         sleep(0.5, until=lambda: False)  # for what has written its end and has not quite ended
 
         os.kill(before, signal.SIGKILL)
-        wait_for(lambda: before not in worker.children)
+        wait_until(lambda: before not in worker.children)
         proxy.thaw()
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert ran_once(site, ids)
 
@@ -144,7 +145,7 @@ def test_an_answer_that_is_lost_to_several_threads_leaves_nothing_with_any_of_th
         proxy.lose_answer(5, matching=load("exchange").digest.encode())
 
         ids = site.dispatch(*busy(60))
-        wait_for(lambda: site.sizes() == (0, 0, 0, 0))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
         assert ran_once(site, ids)
 
@@ -159,15 +160,15 @@ def test_threads_that_are_killed_stopped_and_paused_lose_nothing_and_charge_only
     (before,) = worker.children
     ids = site.dispatch(*busy(120))
 
-    wait_for(lambda: len(site.ledger("end")) > 40)
+    wait_until(lambda: len(site.ledger("end")) > 40)
     os.kill(before, signal.SIGKILL)
-    wait_for(lambda: len({line["pid"] for line in site.ledger("begin")}) == 2)
+    wait_until(lambda: len({line["pid"] for line in site.ledger("begin")}) == 2)
     site.command("pause", "default")
-    wait_for(lambda: site.sizes()[2] == 0)
+    wait_until(lambda: site.sizes()[2] == 0)
     begun = len(site.ledger("begin"))
     waiting = [stored for job_id in ids if (stored := site.stored(job_id)) is not None]
     site.command("resume", "default")
-    wait_for(lambda: len(site.ledger("begin")) > begun)
+    wait_until(lambda: len(site.ledger("begin")) > begun)
     worker.send(signal.SIGTERM)
     assert worker.ended() == 0
     ready, _, reserved, failed = site.sizes()

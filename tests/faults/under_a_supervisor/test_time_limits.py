@@ -11,8 +11,9 @@ import sqlalchemy as sa
 from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated, Row
 from tests.faults.hard_jobs import Hard, HardToPutOff, Lifting
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
 from tests.support.databases import POSTGRESQL, an_apps_engine, own_database, required_server
+from tests.support.processes import wait_until
 
 NO_REACTION = "The attempt did not stop at its time limit of 1 s, so its worker process was killed."
 HARD = ["hold", "lock", "swallow errors", "swallow all"]
@@ -24,20 +25,20 @@ def test_a_limit_ends_native_code_waits_for_locks_and_bodies_that_catch_the_time
         site.config["SQLALCHEMY_DATABASE_URI"] = url.render_as_string(hide_password=False)
         site.connection["retry_after"] = 60
         worker = site.supervise("--processes", "4")
-        wait_for(lambda: worker.log.count("worker started") == 4, limit=60)  # they start in turn
+        wait_until(lambda: worker.log.count("worker started") == 4, within=60)  # they start in turn
         engine = an_apps_engine(url)
         with engine.begin() as holder:
             holder.execute(sa.insert(Row).values(id=1, text="one"))
         with engine.begin() as holder:
             holder.execute(sa.update(Row).values(number=5))
             ids = dict(zip(site.dispatch(*(Hard(way, tries=1, limit=1) for way in HARD)), HARD, strict=True))
-            wait_for(lambda: site.sizes() == (0, 0, 0, 4))
+            wait_until(lambda: site.sizes() == (0, 0, 0, 4))
         served = site.dispatch(*(Gated(f"after-{number}") for number in range(4)))
-        wait_for(lambda: len({line["pid"] for line in site.ledger("begin") if line["job"] in served}) == 4, limit=60)
+        wait_until(lambda: len({line["pid"] for line in site.ledger("begin") if line["job"] in served}) == 4, within=60)
         for number in range(4):
             site.open_gate(f"after-{number}", 1)
-        wait_for(lambda: site.sizes() == (0, 0, 0, 4))
-        wait_for(lambda: len(site.ledger("hook")) == 4)
+        wait_until(lambda: site.sizes() == (0, 0, 0, 4))
+        wait_until(lambda: len(site.ledger("hook")) == 4)
 
         took = {}
         for failed in site.failed():
@@ -53,7 +54,7 @@ def test_a_limit_ends_native_code_waits_for_locks_and_bodies_that_catch_the_time
                 assert failed.error.message == NO_REACTION == hook["message"]
                 ended = f"(pid {begun['pid']}) is being killed: a job did not end at its time limit; it was running "
                 assert f"{ended}[job:{failed.envelope.id}] faults.hard." in worker.log
-        wait_for(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
+        wait_until(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
         assert all(0.9 < seconds < 1 + 2 + 2 for seconds in took.values()), took
         assert set(took) == set(HARD)
         site.close()
@@ -86,13 +87,13 @@ def test_what_takes_long_to_load_is_not_ended_before_the_limit_of_its_job(site: 
 def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site) -> None:
     site.connection["retry_after"] = 60
     worker = site.supervise("--processes", "2")
-    wait_for(lambda: worker.log.count("worker started") == 2)
+    wait_until(lambda: worker.log.count("worker started") == 2)
 
     cases = [("sleep", 1), ("swallow all", 1), ("sleep", 2), ("swallow all", 2)]
     ids = site.dispatch(*(Hard(way, tries=tries, limit=1) for way, tries in cases))
-    wait_for(lambda: site.sizes() == (0, 0, 0, 4), limit=60)
-    wait_for(lambda: len(site.ledger("hook")) == 4)
-    wait_for(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
+    wait_until(lambda: site.sizes() == (0, 0, 0, 4), within=60)
+    wait_until(lambda: len(site.ledger("hook")) == 4)
+    wait_until(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
 
     for job_id, (way, tries) in zip(ids, cases, strict=True):
         (failed,) = [failed for failed in site.failed() if failed.envelope.id == job_id]
@@ -123,7 +124,7 @@ def test_asking_a_job_for_its_pause_is_under_its_time_limit(
     before = worker.children
 
     site.dispatch(HardToPutOff(way, when_failed=when_failed))
-    wait_for(site.failed, limit=20)
+    wait_until(site.failed, within=20)
 
     assert [failed.error.type for failed in site.failed()] == [error]
     assert way != "sys.exit" or worker.children == before

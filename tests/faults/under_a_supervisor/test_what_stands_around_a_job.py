@@ -9,7 +9,8 @@ import pytest
 
 from tests.faults.app import Brief, Callback, Exclusive, Member, OneOfAKind, jobs
 from tests.faults.hard_jobs import Hard
-from tests.faults.workers import Site, wait_for
+from tests.faults.workers import Site
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -24,23 +25,23 @@ def test_no_lock_key_member_or_link_waits_for_a_lease(site_on_each_store: Site) 
     with site.app.app_context():
         (holder,) = site.dispatch(Exclusive("holder"))
         unique = jobs.dispatch(OneOfAKind("one"))
-        wait_for(lambda: len(site.ledger("begin")) == 2)
+        wait_until(lambda: len(site.ledger("begin")) == 2)
         beside = jobs.dispatch(OneOfAKind("one"))
         (waiting,) = site.dispatch(Exclusive("next"))
         for line in site.ledger("begin"):
             os.kill(line["pid"], signal.SIGKILL)
 
-        wait_for(lambda: site.ledger("end", job=waiting))
-        wait_for(lambda: [failed.envelope.id for failed in site.failed()] == [unique.id])
+        wait_until(lambda: site.ledger("end", job=waiting))
+        wait_until(lambda: [failed.envelope.id for failed in site.failed()] == [unique.id])
         site.open_gate("one", 1)
         afterwards = jobs.dispatch(OneOfAKind("one"))
         batch = jobs.batch([Member("kill"), Member("well")], finally_=Callback("finally"), allow_failures=True)
         chain = [Brief("first link"), Hard("die", bad=1), Brief("last link")]
         jobs.chain(chain, catch=Brief("sorry"))
-        wait_for(lambda: site.ledger("end", label="last link"))
-        wait_for(lambda: site.ledger("callback", role="finally"))
-        wait_for(lambda: site.ledger("end", job=afterwards.id))
-        wait_for(lambda: site.sizes() == (0, 0, 0, 2))
+        wait_until(lambda: site.ledger("end", label="last link"))
+        wait_until(lambda: site.ledger("callback", role="finally"))
+        wait_until(lambda: site.ledger("end", job=afterwards.id))
+        wait_until(lambda: site.sizes() == (0, 0, 0, 2))
         state = batch.state()
 
     assert (beside.holder, bool(afterwards)) == (unique.id, True)

@@ -11,7 +11,7 @@ from flask_jobs.driver.envelope import Ack, Counters
 from flask_jobs.drivers.database import schema
 from flask_jobs.testing.contract.support import pop_one
 from tests.faults import workers
-from tests.faults.workers import wait_for
+from tests.support.processes import wait_until
 
 from . import app
 from .app import PAGE, ROWS, Entry, db, jobs
@@ -51,7 +51,7 @@ def survive_a_kill(shop, job_id, *, host_dies):
         shop.connection["retry_after"] = 3
         assert shop.work().ended() == -signal.SIGKILL
         del shop.connection["retry_after"]
-        wait_for(lambda: find(shop, job_id).state == "waiting")
+        wait_until(lambda: find(shop, job_id).state == "waiting")
     else:
         supervisor = shop.supervise()
         assert find(shop, job_id, wait=60).has_ended
@@ -114,7 +114,7 @@ def test_without_atomic_each_kill_repeats_at_most_one_page(shop):
 def test_a_stopping_worker_makes_the_job_yield_without_skipping_a_page(shop):
     (job_id,) = shop.dispatch(app.Fill(stop_at=4 * PAGE), max_attempts=1)
     worker = shop.work()
-    wait_for(lambda: shop.ledger("waiting"))
+    wait_until(lambda: shop.ledger("waiting"))
     worker.send(signal.SIGTERM)
     assert worker.ended() == 0
     assert (numbers(shop), shop.stored(job_id).counters) == (list(range(5 * PAGE)), Counters())
@@ -130,7 +130,7 @@ def freeze_past_the_lease(shop, moment):
     shop.connection["retry_after"] = 3
     frozen = shop.work("--stop-when-empty")
     del shop.connection["retry_after"]
-    wait_for(lambda: shop.ledger("frozen") and find(shop, job_id).state == "waiting")
+    wait_until(lambda: shop.ledger("frozen") and find(shop, job_id).state == "waiting")
     return job_id, frozen
 
 
@@ -150,7 +150,7 @@ def test_a_frozen_worker_commits_nothing_after_another_has_taken_over(shop):
 def test_a_step_frozen_between_update_and_commit_is_committed_once(shop):
     job_id, frozen = freeze_past_the_lease(shop, "commit")
     shop.work()
-    wait_for(lambda: find(shop, job_id).state == "running")
+    wait_until(lambda: find(shop, job_id).state == "running")
     frozen.send(signal.SIGCONT)
 
     assert find(shop, job_id, wait=60).state == "done"
@@ -166,7 +166,7 @@ def test_a_plain_job_is_rescued_without_the_records_table(shop):
 
     shop.dispatch(app.plain())
 
-    assert wait_for(shop.failed)[0].error.type.endswith("WorkerDied")
+    assert wait_until(shop.failed)[0].error.type.endswith("WorkerDied")
 
 
 @pytest.mark.slow
@@ -180,4 +180,4 @@ def test_the_leader_deletes_expired_records(shop):
 
         shop.supervise()
 
-        wait_for(lambda: driver.find_record(job_id) is None, limit=60)
+        wait_until(lambda: driver.find_record(job_id) is None, within=60)

@@ -20,7 +20,7 @@ from flask_jobs import (
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Event
 from tests.support.apps import Draft, note, worker
-from tests.support.servers import wait_until
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,8 @@ from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.fetcher import Fetcher, FetchRequest, FetchResult
 from flask_jobs.worker.stopping import StopReason
-from tests.unit.support.worker_harness import Bench, Store, eventually, lost
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, Store, lost
 
 QUEUES = ("default",)
 
@@ -88,7 +89,7 @@ def gathered(fetcher: Fetcher, store: Gate, *given: Sequence[Settlement]) -> lis
     assert store.came.acquire(timeout=10)
     for settlements in given:
         requesters.append(Requester(fetcher, *settlements))
-        eventually(lambda: bool(requesters[-1].tokens))
+        wait_until(lambda: bool(requesters[-1].tokens))
     return requesters
 
 
@@ -225,7 +226,7 @@ def test_what_one_puts_back_is_not_what_the_same_pop_brought_another(bench: Benc
     threads = [threading.Thread(target=lambda one=worker: stops.append(one.run()), daemon=True) for worker in workers]
     for number, thread in enumerate(threads):
         thread.start()
-        eventually(lambda number=number: board.view(number).pending_token is not None)
+        wait_until(lambda number=number: board.view(number).pending_token is not None)
     ended([first], held_up, 1)
     assert held_up.came.acquire(timeout=10)
     ids = [bench.store.add("demo") for _ in range(2)]
@@ -234,7 +235,7 @@ def test_what_one_puts_back_is_not_what_the_same_pop_brought_another(bench: Benc
     held_up.go.release(9)
     threads[1].join(10)
     assert begun.wait(10)
-    eventually(lambda: held_up.calls.count("recover") > 0)
+    wait_until(lambda: held_up.calls.count("recover") > 0)
     sizes = bench.store.size("default")
     may_end.set()
     threads[0].join(10)
@@ -253,7 +254,7 @@ def test_of_those_who_wait_for_work_one_watches_the_store(bench: Bench) -> None:
     ]
     for thread in threads:
         thread.start()
-    eventually(lambda: bench.store.calls == ["wait"])
+    wait_until(lambda: bench.store.calls == ["wait"])
 
     bench.store.add("demo")
     for thread in threads:
@@ -268,7 +269,7 @@ def test_who_waits_behind_the_one_who_watches_ends_in_time_and_when_told(bench: 
     fetcher, ends = Fetcher(bench.store, QUEUES), threading.Event()
     watching = threading.Thread(target=fetcher.wait, kwargs={"timeout": 60.0, "stopping": ends.is_set}, daemon=True)
     watching.start()
-    eventually(lambda: bench.store.calls == ["wait"])
+    wait_until(lambda: bench.store.calls == ["wait"])
 
     fetcher.wait(timeout=0.05, stopping=lambda: False)
     fetcher.wait(timeout=60.0, stopping=iter([False, True]).__next__)

@@ -15,7 +15,8 @@ from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.execution.runner import HeldJob
 from flask_jobs.job import Job
 from flask_jobs.worker.leases import LeaseRenewer
-from tests.unit.support.worker_harness import Bench, eventually, lost
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, lost
 
 from ..support.values import NOW, envelope, reservation
 
@@ -76,7 +77,7 @@ def test_a_renewed_lease_lasts_longer():
         lease = renewal.hold([held], sent=clock.monotonic())[0]
         ends = lease.lease_ends
 
-        eventually(lambda: clock.monotonic() > ends and not lease.has_expired)
+        wait_until(lambda: clock.monotonic() > ends and not lease.has_expired)
 
 
 class Away(MemoryDriver):
@@ -105,7 +106,7 @@ def test_leases_are_renewed_though_the_apps_logging_raises_when_that_failed_once
             lease = renewal.hold([held], sent=clock.monotonic())[0]
             ends = lease.lease_ends
 
-            eventually(lambda: lease.lease_ends > ends)
+            wait_until(lambda: lease.lease_ends > ends)
     finally:
         logger.removeFilter(cannot)
 
@@ -118,7 +119,7 @@ def test_the_lease_of_a_long_job_is_renewed(bench: Bench) -> None:
     def handle(self: Job) -> None:
         for _ in range(3):
             store.time += 0.2
-            eventually(lambda: store.find(job_id).leased_until > store.time + 0.2)
+            wait_until(lambda: store.find(job_id).leased_until > store.time + 0.2)
             found.extend(store.pop(["default"], "another", Room()).reservations)
 
     bench.knows("demo", handle)
@@ -132,7 +133,7 @@ def test_the_lease_of_a_long_job_is_renewed(bench: Bench) -> None:
 
 def test_without_renewal_the_lease_of_a_long_job_runs_out(live: Bench) -> None:
     live.knows(
-        "demo", lambda self: eventually(lambda: bool(live.store.pop(["default"], "another", Room()).reservations))
+        "demo", lambda self: wait_until(lambda: bool(live.store.pop(["default"], "another", Room()).reservations))
     )
     live.store.add("demo")
 
@@ -145,7 +146,7 @@ def test_without_renewal_the_lease_of_a_long_job_runs_out(live: Bench) -> None:
 def test_a_renewal_that_fails_is_tried_again(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     bench.store.retry_after = 0.3
     bench.store.before["renew"] = [lost(), StoreRefused("locked"), KeyError("a bug")]
-    bench.knows("demo", lambda self: eventually(lambda: bench.store.calls.count("renew") > 3))
+    bench.knows("demo", lambda self: wait_until(lambda: bench.store.calls.count("renew") > 3))
     bench.store.add("demo")
 
     bench.work()
@@ -161,7 +162,7 @@ def test_failed_renewals_are_retried_before_the_lease_expires(live: Bench) -> No
 
     def handle(self: Job) -> None:
         expires = live.store.find(job_id).leased_until
-        eventually(lambda: live.store.calls.count("renew") > 3)
+        wait_until(lambda: live.store.calls.count("renew") > 3)
         remaining.append(expires - clock.now())
 
     live.store.before["renew"] = [lost()] * 3
@@ -180,7 +181,7 @@ def test_a_lost_lease_is_logged_once(bench: Bench, caplog: pytest.LogCaptureFixt
     def handle(self: Job) -> None:
         bench.store.time += 100
         assert bench.store.pop(["default"], "successor", Room()).reservations
-        eventually(lambda: "lost its lease" in caplog.text)
+        wait_until(lambda: "lost its lease" in caplog.text)
         time.sleep(0.1)
 
     bench.knows("demo", handle)

@@ -12,7 +12,8 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
 from flask_jobs.worker.stopping import StopReason
-from tests.unit.support.worker_harness import Bench, aside, eventually, lost
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, aside, lost
 
 
 def test_a_pop_that_fails_is_tried_again_and_logged_once(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
@@ -57,7 +58,7 @@ def test_a_recovery_that_fails_is_tried_again(bench: Bench) -> None:
 def test_a_stop_ends_the_pauses_of_an_outage(bench: Bench) -> None:
     bench.store.before["pop"] = [lost()] * 1_000
     thread, ends, stop = aside(bench)
-    eventually(lambda: len(bench.store.calls) >= 4)
+    wait_until(lambda: len(bench.store.calls) >= 4)
 
     stop()
     thread.join(timeout=30)

@@ -18,7 +18,8 @@ from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.fetcher import MAX_PREFETCH, RunTimes
 from flask_jobs.worker.stopping import StopReason
 from flask_jobs.worker.worker import Worker
-from tests.unit.support.worker_harness import Bench, eventually, lost
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, lost
 
 
 @pytest.fixture
@@ -157,7 +158,7 @@ def test_a_failure_is_settled_at_once_with_what_ended_before_it(bench: Bench, wa
 
 def behind_a_long_one(bench: Bench, script: Script, until: Callable[[], bool]) -> list[str]:
     """Add a job that makes the mean known, one before the long one, the long one and three behind it."""
-    script.at[3] = lambda: eventually(until)
+    script.at[3] = lambda: wait_until(until)
     return [bench.store.add("demo") for _ in range(6)]
 
 
@@ -237,7 +238,7 @@ def test_what_was_finished_is_settled_once_though_the_answer_was_lost(bench: Ben
 def test_the_last_of_several_is_settled_for_when_it_takes_long(bench: Bench, watched: Watched) -> None:
     script = Script(bench)
     ids = [bench.store.add("demo") for _ in range(4)]
-    script.at[4] = lambda: eventually(lambda: bench.store.size("default") == Sizes(reserved=1))
+    script.at[4] = lambda: wait_until(lambda: bench.store.size("default") == Sizes(reserved=1))
 
     watched().run()
 
@@ -255,7 +256,7 @@ def test_a_failure_is_settled_before_jobs_that_were_settled_meanwhile_are_report
     heard: list[tuple[str, Sizes, JobStage]] = []
 
     def fail_late() -> None:
-        eventually(lambda: bench.store.size("default") == Sizes(reserved=1))
+        wait_until(lambda: bench.store.size("default") == Sizes(reserved=1))
         raise ValueError
 
     def hear(sender: object, job_id: str, **_: object) -> None:

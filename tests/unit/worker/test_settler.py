@@ -15,7 +15,8 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
 from flask_jobs.worker.stopping import StopReason
-from tests.unit.support.worker_harness import Bench, eventually, fail, lost
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, fail, lost
 
 
 def test_what_ended_well_is_settled_with_the_next_pop(bench: Bench) -> None:
@@ -164,7 +165,7 @@ def test_a_second_signal_gives_up_a_settlement_that_the_store_does_not_take(benc
         raise ValueError
 
     def signal_again() -> None:
-        eventually(lambda: "settle" in bench.store.calls)
+        wait_until(lambda: "settle" in bench.store.calls)
         os.kill(os.getpid(), signal.SIGTERM)
 
     bench.knows("demo", handle)

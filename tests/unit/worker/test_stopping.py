@@ -12,7 +12,8 @@ from flask_jobs.job import Job
 from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.stopping import StopReason, WorkerState, reason_to_stop
 from flask_jobs.worker.worker import Worker
-from tests.unit.support.worker_harness import Bench, aside, eventually
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, aside
 
 SETTINGS = WorkerSettings(("default",))
 
@@ -101,7 +102,7 @@ def test_max_time_ends_a_wait(bench: Bench) -> None:
 
 def test_a_waiting_worker_in_a_thread_ends_when_it_is_told(bench: Bench) -> None:
     thread, ends, stop = aside(bench, sleep=60)
-    eventually(lambda: bool(bench.store.waits))
+    wait_until(lambda: bool(bench.store.waits))
 
     stop()
     thread.join(timeout=5)

@@ -26,7 +26,8 @@ from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.scoreboard.writer import NullWriter
 from flask_jobs.worker.context import JobBudget, WorkerContext
 from flask_jobs.worker.stopping import StopReason
-from tests.unit.support.worker_harness import Bench, eventually, fail, lost
+from tests.support.processes import wait_until
+from tests.unit.support.worker_harness import Bench, fail, lost
 
 from ..support.values import NOW
 
@@ -439,7 +440,7 @@ def test_progress_is_written_at_most_twice_a_second_and_the_last_word_follows(li
     def handle(self: Job) -> None:
         for done in range(100):
             current_job.progress(done, 100)
-        eventually(lambda: len(written) == 2)
+        wait_until(lambda: len(written) == 2)
 
     live.knows("demo", handle)
     live.store.add("demo")

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from flask_jobs.drivers.memory.store import MemoryStore
 from flask_jobs.operations.notes.heartbeats import MARK_SECONDS, Marks, QueueHeartbeat, is_served
-from tests.unit.support.worker_harness import eventually
+from tests.support.processes import wait_until
 
 
 def test_a_queue_is_served_as_long_as_a_worker_reports_and_for_a_minute_more_at_most() -> None:
@@ -32,7 +32,7 @@ def test_a_queue_is_served_until_the_last_worker_that_stops_cleanly_has_signed_o
     store = MemoryStore()
     with QueueHeartbeat(store, ["mail", "default"]):
         with QueueHeartbeat(store, ["mail"]):
-            eventually(lambda: is_served(store, "default"))
+            wait_until(lambda: is_served(store, "default"))
             Marks(store).add("killed")
         was_served = [is_served(store, queue) for queue in ("mail", "default")]
 
