@@ -3,35 +3,39 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 DEMO_READY := $(VENV)/.demo-ready
+PYTEST := $(BIN)/python -m pytest
+# The tests that `test` and `test-system` divide between them.
+ROUTINE := not slow and not repeated and not alone and not volume
 WORKERS ?= 3
 # Number of benchmark runs per library.
 RUNS ?= 3
 # Tests start many processes, each of which would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all test-sample test-matrix test-quick test-volume chaos lint format types docs bench bench-quick lock clean
+.PHONY: demo test test-system test-all test-matrix chaos lint format types docs bench bench-quick lock clean
 
 demo: $(DEMO_READY)  ## Run the demo on SQLite
 	$(BIN)/python -m example_app.demo
 
-test: $(READY)  ## Run the driver contract on every store, and the other fast tests once
-	$(BIN)/python -m pytest -n $(WORKERS) -m "not slow and not volume and not alone and not repeated"
+test: $(READY)  ## Run the fast tests, and the driver contract once per store; TESTS limits the paths
+	$(PYTEST) -n $(WORKERS) -m "not system and $(ROUTINE)" $(TESTS)
 
-test-all: test  ## Also run slow tests, timing tests and the remaining store variants
-	$(BIN)/python -m pytest -n $(WORKERS) -m "(slow or repeated) and not volume and not alone"
-	$(BIN)/python -m pytest -m "alone and not volume"
+test-system: $(READY)  ## Run the tests that start processes or inject faults, and the contract variants
+	$(PYTEST) -n $(WORKERS) -m "system and $(ROUTINE)" $(TESTS)
 
-test-sample: $(READY)  ## Run a sample of each file's slow tests; JOBS_TEST_ROTATION selects which
-	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m sampled
+test-all: test test-system  ## Also run slow, repeated and timing tests; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
+ifeq ($(SAMPLE),1)
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m sampled
+else
+	$(PYTEST) -n $(WORKERS) -m "(slow or repeated) and not volume and not alone"
+	$(PYTEST) -m "alone and not volume"
+endif
+ifeq ($(VOLUME),1)
+	$(PYTEST) -m volume --timeout 1200
+endif
 
 test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions
 	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)"))
-
-test-quick: $(READY)  ## Run tests that need no server or subprocess
-	$(BIN)/python -m pytest -n $(WORKERS) -m "not slow and not volume and not alone and not repeated" tests/unit tests/testing example_app/tests
-
-test-volume: $(READY)  ## Run high-volume tests (slow)
-	$(BIN)/python -m pytest -m volume --timeout 1200
 
 chaos: $(READY)  ## Inject random faults under load for CHAOS_SECONDS per store; CHAOS_SEED repeats a run
 	CHAOS_SECONDS=$${CHAOS_SECONDS:-120} $(BIN)/python -m tests.chaos

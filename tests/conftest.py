@@ -15,6 +15,7 @@ from tests.support.apps import KINDS, Shop
 from tests.support.databases import Databases
 from tests.support.processes import running_tests
 from tests.support.ran_where import RanWhere
+from tests.support.system import SystemTests
 from tests.support.watchdog import Watchdog
 
 _run = ExitStack()
@@ -42,6 +43,7 @@ settings.load_profile("untimed")
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(RanWhere())
     config.pluginmanager.register(Watchdog())
+    config.pluginmanager.register(SystemTests())
     config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))
     _keep_files_in_memory()
     if not hasattr(config, "workerinput"):  # one of several processes shares the servers of the one that started it

@@ -113,7 +113,7 @@ class TestRabbitMqOverSqlite(OverDatabase, OnSqlite, WhatTheBrokerChanges):
     pass
 
 
-@pytest.mark.repeated
+@pytest.mark.slow
 class TestAllOfRabbitMqOverSqlite(
     OverDatabase,
     OnSqlite,
@@ -125,7 +125,7 @@ class TestAllOfRabbitMqOverSqlite(
     pass
 
 
-@pytest.mark.repeated
+@pytest.mark.slow
 class TestAllOfRabbitMqOverPostgresql(
     OverDatabase,
     AllButTheStore,
@@ -136,7 +136,7 @@ class TestAllOfRabbitMqOverPostgresql(
     server = POSTGRESQL
 
 
-@pytest.mark.repeated
+@pytest.mark.slow
 class TestAllOfRabbitMqOverRedis(OnRedis, AllButTheStore):
     @pytest.fixture
     def open_driver(self, redis_url, prefix, connect):
@@ -150,7 +150,7 @@ class TestAllOfRabbitMqOverRedis(OnRedis, AllButTheStore):
         return open_driver
 
 
-@pytest.mark.repeated
+@pytest.mark.slow
 class TestAllOfSqsOverSqlite(
     OverDatabase,
     OnSqlite,

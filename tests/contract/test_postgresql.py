@@ -13,6 +13,7 @@ class TestPostgresqlWithPsycopg(AllOfTheContract):
     python_driver = "postgresql+psycopg"
 
 
+@pytest.mark.system
 class TestPostgresqlWithPsycopg2(AllOfTheContract):
     server = POSTGRESQL
     python_driver = "postgresql+psycopg2"

@@ -105,6 +105,7 @@ class TestRedis(AllOnRedis):
     pass
 
 
+@pytest.mark.system
 class TestRedisByAClientThatSpeaksTheNewerProtocol(
     OnRedis,
     contract.RunsChainsContract,
@@ -122,6 +123,7 @@ class TestRedisByAClientThatSpeaksTheNewerProtocol(
         return redis.Redis.from_url(url, protocol=3)
 
 
+@pytest.mark.system
 class TestTheStoreOfAFullRedis(OnRedis, contract.StoreContract):
     """Locks, limits and counts are kept while the server refuses jobs, so that workers can go on and free memory."""
 

@@ -43,6 +43,7 @@ class TestSqliteWithItsWriteAheadLog(AllOnSqlite):
     pass
 
 
+@pytest.mark.system
 class TestSqliteInItsDefaultJournalMode(
     OnSqlite, Timed, contract.SettleContract, contract.CancelsWithinContract, InItsJournal
 ):

@@ -10,7 +10,7 @@ from tests.support.processes import wait_until
 from tests.support.sqs import own_sqs_queues
 
 
-@pytest.fixture(params=[own_queues, pytest.param(own_sqs_queues, marks=pytest.mark.repeated)], scope="module")
+@pytest.fixture(params=[own_queues, pytest.param(own_sqs_queues, marks=pytest.mark.slow)], scope="module")
 def queues(request):
     with request.param() as queues:
         yield queues

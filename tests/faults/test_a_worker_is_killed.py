@@ -5,15 +5,12 @@ from __future__ import annotations
 import signal
 import time
 
-import pytest
-
 from tests.support.processes import wait_until
 
 from .app import Gated
 from .workers import Site
 
 
-@pytest.mark.slow
 def test_the_job_of_a_killed_worker_is_run_again_after_its_lease(site: Site) -> None:
     site.connection["retry_after"] = 3
     site.open_gate("one", 2)

@@ -25,7 +25,7 @@ class Rotation:
         self._number = number
 
     def pytest_configure(self, config: pytest.Config) -> None:
-        config.addinivalue_line("markers", "sampled: a slow test that `make test-sample` runs in this rotation")
+        config.addinivalue_line("markers", "sampled: a slow test that `make test-all SAMPLE=1` runs in this rotation")
 
     def pytest_report_header(self) -> str:
         return f"Using {VARIABLE}={self._number}"

@@ -25,7 +25,7 @@ KINDS_FOR_OTHER_SESSIONS = ("plain", "step", "atomic", "forget_commit")
 
 
 def case(setup, *values):
-    """`make test` runs the cases on SQLite, and `make test-sample` all the others."""
+    """`make test` runs the cases on SQLite, and `make test-all SAMPLE=1` all the others."""
     marks = [pytest.mark.slow, pytest.mark.sampled] if setup in ON_SERVERS else []
     return pytest.param(setup, *values, marks=marks, id="-".join(str(value) for value in (setup, *values) if value))
 
