@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support import rotation
-from tests.support.apps import KINDS, Shop
+from tests.support.apps import KINDS, Shop, build_template_database
 from tests.support.databases import Databases
 from tests.support.processes import running_tests
 from tests.support.ran_where import RanWhere
@@ -76,6 +76,12 @@ def pytest_collection() -> Iterator[None]:
 def pytest_collection_finish() -> None:
     """Keep the options of this run from tests that start pytest themselves, with other plugins."""
     os.environ.pop("PYTEST_ADDOPTS", None)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _template_database() -> None:
+    """Build the template up front, so that no test's patches affect it and no test captures its log records."""
+    build_template_database()
 
 
 @pytest.fixture

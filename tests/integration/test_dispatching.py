@@ -160,6 +160,8 @@ def test_an_unknown_connection_is_named_with_those_that_exist(jobs_shop: Shop) -
 
 @pytest.mark.parametrize("queue", ["a:b", "a b", "", "ünï", "x" * 81, "a\n"])
 def test_a_queue_that_no_worker_could_serve_is_refused_before_anything_is_sent(jobs_shop: Shop, queue: str) -> None:
+    jobs_shop.drop_job_tables()
+
     with pytest.raises(InvalidArgument, match="is not a valid queue name"):
         jobs_shop.jobs.dispatch(Note("x"), queue=queue)
 
@@ -336,6 +338,7 @@ def test_a_dispatch_waits_for_the_commit_and_becomes_visible_with_it(each_shop: 
 
 
 def test_the_tables_are_made_in_the_apps_own_transaction_on_first_use(each_shop: Shop) -> None:
+    each_shop.drop_job_tables()
     each_shop.session.add(Order(state="paid"))
     each_shop.session.flush()  # holds the file's write lock, so that no second connection could make them
 

@@ -6,7 +6,9 @@ import json
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import sqlalchemy as sa
@@ -17,6 +19,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 from flask_jobs import Job, Jobs
 from flask_jobs.app_state import AppState
+from flask_jobs.drivers.database import DatabaseDriver, metadata, open_engine
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.settings import WorkerSettings
@@ -113,6 +116,18 @@ def attempts(word: str) -> int:
     return noted(current_app).count(word)
 
 
+@cache
+def build_template_database() -> bytes:
+    """Return a SQLite file with the app's tables and the job tables. Copying it is much faster than creating them."""
+    with TemporaryDirectory() as folder:
+        file = Path(folder) / "template.db"
+        driver = DatabaseDriver(open_engine(f"sqlite:///{file}"), wal=False)  # each test's driver sets the journal mode
+        driver.prepare()
+        Base.metadata.create_all(driver.engine)
+        driver.close()
+        return file.read_bytes()
+
+
 class Shop:
     """One app on a database file, with one kind of session and jobs of its own."""
 
@@ -120,6 +135,8 @@ class Shop:
         self.kind = kind
         self.file = folder / "shop.db"
         self.url = url or f"sqlite:///{self.file}"
+        if url is None and not self.file.exists():
+            self.file.write_bytes(build_template_database())
         self.app = Flask("shop", instance_path=str(folder / "instance"))
         self.app.config.update({"SECRET_KEY": "of the shop", "LEDGER": str(folder / "ledger"), **config})
         self._scoped: scoped_session[Session] | None = None
@@ -131,7 +148,8 @@ class Shop:
         self._register()
         self._connect()
         self.jobs.init_app(self.app)
-        Base.metadata.create_all(self.engine)
+        if url is not None:
+            Base.metadata.create_all(self.engine)
 
     def _register(self) -> None:
         for name, cls in JOBS.items():
@@ -177,6 +195,10 @@ class Shop:
         self.session.add(order)
         self.session.commit()
         return order
+
+    def drop_job_tables(self) -> None:
+        """Drop the job tables that came with the template, to test what happens on first use."""
+        metadata.drop_all(self.engine)
 
     def stored(self, file: Path | None = None) -> list[str]:
         """The names of the stored jobs as another connection sees them, in order of their push; none without tables."""

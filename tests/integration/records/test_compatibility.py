@@ -34,6 +34,7 @@ def old_shop(store, open_shop):
             url = stack.enter_context(database).render_as_string(False)
         shop = open_shop(url=url)
         stack.callback(shop.close)
+        shop.drop_job_tables()
         with shop.engine.begin() as connection:
             for statement in (ROOT / f"tests/stored/before-records/{store}.sql").read_text().splitlines():
                 connection.exec_driver_sql(statement)
