@@ -205,9 +205,12 @@ class Blocking(Job):
 class Shelling(Job):
     """Runs another program, which a signal to the whole process group ends, and goes on."""
 
+    def __init__(self, seconds: int = 3) -> None:
+        self.seconds = seconds
+
     def handle(self) -> None:
         with noted():
-            subprocess.run(["sleep", "3"], check=False)
+            subprocess.run(["sleep", str(self.seconds)], check=False)
             time.sleep(0.2)
 
 

@@ -7,7 +7,6 @@ import statistics
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs import clock
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Room
 from flask_jobs.driver.notes import Note
@@ -15,8 +14,6 @@ from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver, metadata, open_engine
 
 from .support import count, job, open_driver
-
-pytestmark = pytest.mark.alone
 
 MONTH = 30 * 86_400.0
 
@@ -37,30 +34,30 @@ def fill(driver, file, delayed, failed):
     connection.close()
 
 
-def seconds_of_a_pop(driver, amount):
-    """The median of popping and acking so many jobs one by one."""
-    driver.push([job() for _ in range(amount)])
-    taken = []
-    for _ in range(amount):
-        before = clock.monotonic()
+def count_steps_of_a_pop(file):
+    """Return the median number of instructions that SQLite's virtual machine executes for one pop."""
+    engine, steps, counts = open_engine(f"sqlite:///{file}"), [], []
+    sa.event.listen(engine, "connect", lambda raw, _: raw.set_progress_handler(lambda: steps.append(1), 1))
+    driver = DatabaseDriver(engine)
+    driver.push([job() for _ in range(20)])
+    for _ in range(20):
+        steps.clear()
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations
-        taken.append(clock.monotonic() - before)
+        counts.append(len(steps))
         driver.settle([Ack(reservation)])
-    return statistics.median(taken)
+    driver.close()
+    return statistics.median(counts)
 
 
 @pytest.mark.parametrize("amounts", AMOUNTS)
 def test_popping_is_as_quick_beside_many_delayed_and_failed_jobs(tmp_path, amounts):
-    empty, full = open_driver(tmp_path / "empty.db"), open_driver(tmp_path / "full.db")
+    full = open_driver(tmp_path / "full.db")
     fill(full, tmp_path / "full.db", *amounts)
-    seconds_of_a_pop(empty, 20), seconds_of_a_pop(full, 20)
 
-    alone, beside = seconds_of_a_pop(empty, 300), seconds_of_a_pop(full, 300)
+    alone, beside = count_steps_of_a_pop(tmp_path / "empty.db"), count_steps_of_a_pop(tmp_path / "full.db")
 
-    assert beside < 0.02
-    assert beside < 3 * alone
+    assert 0 < beside < 2 * alone
     assert full.size("default").delayed == amounts[0]
-    empty.close()
     full.close()
 
 

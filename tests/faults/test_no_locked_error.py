@@ -1,16 +1,17 @@
 """The app, its workers and their leases write to one SQLite file, and no call raises "database is locked"."""
 
+import re
 import sqlite3
 import threading
 
 import pytest
+import sqlalchemy as sa
 
 from flask_jobs import clock
 from flask_jobs.driver.envelope import Room
+from flask_jobs.drivers.database import DatabaseDriver, open_engine
 
 from .support import answer, job, open_driver, start
-
-pytestmark = pytest.mark.alone
 
 
 class WebThread:
@@ -53,6 +54,7 @@ def file(tmp_path):
 # SQLite serves those who wait for its lock in no order, so that on a busy machine a write may have bad luck: in the
 # usual run one in fifty may be slow, in the one that wants a machine for itself none.
 @pytest.mark.parametrize(("amount", "slow"), [(300, 0.02), pytest.param(2_000, 0.0, marks=pytest.mark.volume)])
+@pytest.mark.alone  # measures the latency of writes
 def test_workers_heartbeats_and_web_share_one_file(file, amount, slow):
     driver = open_driver(file)
     ids = [pushed.id for pushed in driver.push([job() for _ in range(amount)])]
@@ -69,6 +71,7 @@ def test_workers_heartbeats_and_web_share_one_file(file, amount, slow):
     driver.close()
 
 
+@pytest.mark.alone  # the writers must get the lock within SQLite's busy timeout
 def test_a_transaction_held_open_delays_the_others_and_breaks_none(file):
     driver = open_driver(file)
     driver.push([job(body="hold"), *(job() for _ in range(50))])
@@ -81,14 +84,18 @@ def test_a_transaction_held_open_delays_the_others_and_breaks_none(file):
 
 
 def test_an_idle_queue_is_polled_without_the_write_lock(file):
-    driver = open_driver(file)
+    engine, statements = open_engine(f"sqlite:///{file}"), []
+    sa.event.listen(engine, "connect", lambda raw, _: raw.set_trace_callback(statements.append))
+    driver = DatabaseDriver(engine)
+    driver.prepare()
+    statements.clear()
     writer = sqlite3.connect(file, isolation_level=None)
     writer.execute("BEGIN IMMEDIATE")
-    before = clock.monotonic()
 
     popped = driver.pop(["default"], "token", Room())
 
     assert popped.reservations == ()
-    assert clock.monotonic() - before < 1.0
+    assert statements
+    assert [text for text in statements if re.match("BEGIN IMMEDIATE|INSERT|UPDATE|DELETE", text)] == []
     writer.close()
     driver.close()

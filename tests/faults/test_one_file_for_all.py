@@ -14,8 +14,6 @@ from tests.support.processes import wait_until
 from .app import Count, Row, db, jobs
 from .workers import Site
 
-pytestmark = pytest.mark.alone
-
 
 class Web:
     """A thread of the app that writes a row and dispatches a job, again and again."""
@@ -86,6 +84,7 @@ def journal(site: Site) -> Any:
         pytest.param(False, 2_000, 5, marks=pytest.mark.volume),
     ],
 )
+@pytest.mark.alone  # measures the latency of writes
 def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool, amount: int, usual: float) -> None:
     site.connection.update(wal=wal, retry_after=10)
     prepare(site)
@@ -108,6 +107,7 @@ def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wal", [True, False])
+@pytest.mark.alone  # the transaction must end a second before the lease does
 def test_a_job_that_holds_a_transaction_open_delays_the_others_and_breaks_none(site: Site, wal: bool) -> None:
     site.connection.update(wal=wal, retry_after=4)
     prepare(site)

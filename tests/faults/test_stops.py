@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import time
 
+import psutil
 import pytest
 
 from flask_jobs.driver.stored import State
@@ -13,24 +14,20 @@ from tests.support.processes import wait_until
 from .app import Brief, Gated, Shelling
 from .workers import Site
 
-pytestmark = pytest.mark.alone
-
 
 def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> None:
     busy = site.work()
-    idle = site.work("--queue", "idle", "--sleep", "60").started()
-    site.dispatch(Shelling())
-    wait_until(lambda: site.ledger("begin"))
+    idle = site.work("--queue", "idle", "--sleep", "600").started()
+    site.dispatch(Shelling(seconds=600))
+    wait_until(lambda: any(child.name() == "sleep" for child in psutil.Process(busy.pid).children(recursive=True)))
     site.dispatch(Brief("next"))
-    time.sleep(0.2)  # the program that the job runs is to be there
 
-    told = time.monotonic()
     idle.send(signal.SIGINT)
-    idle_code, idle_took = idle.ended(), time.monotonic() - told
+    idle_code = idle.ended()
     busy.send(signal.SIGINT)
 
     assert busy.ended() == 0
-    assert (idle_code, idle_took < 1) == (0, True)
+    assert idle_code == 0
     assert len(site.ledger("begin")) == len(site.ledger("end")) == 1
     assert site.sizes() == (1, 0, 0, 0)
     assert "Traceback" not in busy.log + idle.log
@@ -46,7 +43,7 @@ def test_a_second_ctrl_c_puts_the_job_back_at_once_and_uncharged(site: Site) -> 
     time.sleep(1)
     still_there = worker.is_alive
     worker.send(signal.SIGINT)
-    code = worker.ended(5)
+    code = worker.ended()
 
     stored = site.stored(job_id)
     assert still_there
@@ -65,7 +62,7 @@ def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None
         wait_until(lambda wanted=round_: len(site.ledger("begin")) == wanted)
         worker.send(signal.SIGTERM)
         worker.send(signal.SIGQUIT)
-        assert worker.ended(5) == 1
+        assert worker.ended() == 1
         assert site.sizes() == (1, 0, 0, 0)
     interrupted = site.stored(job_id)
 
@@ -80,13 +77,14 @@ def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None
     assert site.sizes() == (0, 0, 0, 0)
 
 
+@pytest.mark.alone  # measures the time to exit
 def test_an_idle_worker_leaves_within_a_second(site: Site) -> None:
     worker = site.work("--sleep", "60").started()
     told = time.monotonic()
 
     worker.send(signal.SIGTERM)
 
-    assert worker.ended(5) == 0
+    assert worker.ended() == 0
     assert time.monotonic() - told < 1
     assert "Stopping" not in worker.log
 

@@ -9,8 +9,6 @@ from tests.support.processes import wait_until
 from .app import Nap
 from .workers import Site
 
-pytestmark = pytest.mark.alone
-
 
 @pytest.mark.parametrize("tries", [1, 2])
 def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site, tries: int) -> None:
@@ -28,5 +26,5 @@ def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site, tries: 
     assert "1 s" in failed.error.message
     assert [line["attempt"] for line in starts] == list(range(1, tries + 1))
     assert [line["error"] for line in site.ledger("hook")] == ["JobTimeout"]
-    assert failed.failed_at - starts[-1]["at"] < 1 + 2
+    assert failed.failed_at - starts[-1]["at"] < 25  # before the job would have finished or its lease expired
     assert site.ledger("end") == []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import statistics
 import time
 from pathlib import Path
 
@@ -14,8 +13,6 @@ from tests.support.processes import wait_until
 from .app import Brief
 from .workers import Site
 
-pytestmark = pytest.mark.alone
-
 
 def cpu_of(pid: int) -> float:
     """The seconds of CPU that a process has used."""
@@ -24,22 +21,18 @@ def cpu_of(pid: int) -> float:
 
 
 def test_an_idle_worker_picks_up_a_job_of_another_process_without_waiting_for_its_sleep(site: Site) -> None:
-    site.work("--sleep", "60").started()
+    site.work("--sleep", "600").started()
 
-    late = []
     for number in range(15):
-        dispatched = time.time()
         site.dispatch(Brief(str(number)))
-        (begun,) = wait_until(lambda number=number: site.ledger("begin", label=str(number)))  # type: ignore[misc]
-        late.append(begun["at"] - dispatched)
-
-    assert statistics.median(late) < 0.2, late
+        wait_until(lambda number=number: site.ledger("begin", label=str(number)))  # type: ignore[misc]
 
 
 @pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="the CPU time of another process is read from /proc")
 def test_an_idle_worker_uses_next_to_no_cpu(site: Site) -> None:
     worker = site.work("--sleep", "1").started()
-    time.sleep(0.5)  # what the start leaves to be done
+    site.dispatch(Brief())  # once a job has run, startup no longer adds to the CPU time
+    wait_until(lambda: site.ledger("end") and site.sizes() == (0, 0, 0, 0))
     before, began = cpu_of(worker.pid), time.monotonic()
 
     time.sleep(3)

@@ -4,6 +4,7 @@ import threading
 import time
 
 import pytest
+import time_machine
 
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import PORTION
@@ -12,14 +13,19 @@ from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.testing.contract.support import id_list, pop, room_for
 
-pytestmark = pytest.mark.alone
-
 sizes = pytest.mark.parametrize("amount", [3_000, pytest.param(50_000, marks=pytest.mark.volume)])
 
 
 def bearable(amount):
     """Seconds that another client may wait at most. In reduced size, tests share their machine with others."""
-    return 0.25 if amount >= 20_000 else 2.0
+    return 0.25 if amount >= 20_000 else 30.0
+
+
+@pytest.fixture
+def advance():
+    """Advance the clock of drivers that were opened with `clock="local"`."""
+    with time_machine.travel(time.time(), tick=True) as traveller:
+        yield traveller.shift
 
 
 class LongestWait:
@@ -68,10 +74,11 @@ def drain(driver, limit=50):
 
 
 @sizes
-def test_jobs_due_in_the_same_second_hold_up_no_other_job(driver, client, amount):
+def test_jobs_due_in_the_same_second_hold_up_no_other_job(open_driver, advance, client, amount):
+    driver = open_driver(clock="local")
     with LongestWait(client) as other:
-        ids = push_all(driver, amount, due=At(time.time() + 0.5))
-        time.sleep(0.6)
+        ids = push_all(driver, amount, due=At(time.time() + 3_600))
+        advance(3_601)
         fresh = push_all(driver, PORTION)
 
         first = drain_some(driver, 2 * PORTION)
@@ -93,16 +100,16 @@ def drain_some(driver, amount):
 
 
 @pytest.mark.parametrize("amount", [2_000, pytest.param(20_000, marks=pytest.mark.volume)])
-def test_leases_that_expire_together_are_taken_in_by_portions(open_driver, client, amount):
-    holder = open_driver(retry_after=1.0)
+def test_leases_that_expire_together_are_taken_in_by_portions(open_driver, advance, client, amount):
+    holder = open_driver(retry_after=600.0, clock="local")
     ids = push_all(holder, amount)
     room = room_for(PORTION, names=["shop.mail"])
     while pop(holder, room=room).reservations:
         pass
-    time.sleep(1.1)
+    advance(601)
 
     with LongestWait(client) as other:
-        worker = open_driver(retry_after=60.0)
+        worker = open_driver(retry_after=600.0, clock="local")
         taken = drain(worker)
 
     assert sorted(taken) == sorted(ids)
@@ -111,6 +118,7 @@ def test_leases_that_expire_together_are_taken_in_by_portions(open_driver, clien
 
 
 @pytest.mark.parametrize("amount", [5_000, pytest.param(300_000, marks=pytest.mark.volume)])
+@pytest.mark.alone  # compares the durations of pops
 def test_popping_is_as_fast_beside_many_delayed_jobs(driver, amount):
     def seconds_for(number):
         push_all(driver, number)

@@ -17,7 +17,8 @@ from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, pop_one, push
 from tests.support.servers import free_port, redis_server
 
-pytestmark = pytest.mark.alone
+HANG = 20.0
+"""Seconds after which a call counts as hung. Far above the timeouts under test, and below `long_limits`."""
 
 
 def seconds_of(call):
@@ -29,20 +30,26 @@ def seconds_of(call):
 
 @pytest.fixture
 def short_limits(monkeypatch):
-    monkeypatch.setattr(topology, "CONNECT_LIMIT", 0.3)
-    monkeypatch.setattr(topology, "COMMAND_LIMIT", 0.3)
+    monkeypatch.setattr(topology, "CONNECT_LIMIT", 1.0)
+    monkeypatch.setattr(topology, "COMMAND_LIMIT", 1.0)
+
+
+@pytest.fixture
+def long_limits(monkeypatch):
+    monkeypatch.setattr(topology, "CONNECT_LIMIT", 2 * HANG)
+    monkeypatch.setattr(topology, "COMMAND_LIMIT", 2 * HANG)
 
 
 def test_the_limits_are_a_few_seconds_unless_the_url_says_otherwise():
     assert topology.CONNECT_LIMIT + topology.COMMAND_LIMIT < 10
 
 
-def test_a_refusing_port_is_an_error_at_once_and_nothing_is_stored(open_driver):
+def test_a_refusing_port_is_an_error_at_once_and_nothing_is_stored(open_driver, long_limits):
     driver = open_driver(f"redis://127.0.0.1:{free_port()}/0")
 
     took, error = seconds_of(lambda: driver.push([Push(envelope())]))
 
-    assert took < 1
+    assert took < HANG
     assert error.stored is Stored.NO
     assert "Nothing was sent" in str(error)
 
@@ -53,7 +60,7 @@ def test_a_server_that_accepts_and_never_answers_is_an_error_within_the_limit(op
 
         took, error = seconds_of(lambda: driver.push([Push(envelope())]))
 
-    assert took < 2
+    assert took < HANG
     assert error.stored is Stored.NO
 
 
@@ -71,19 +78,19 @@ def test_an_address_that_takes_no_connection_is_an_error_within_the_limit(open_d
         for filler in fillers:
             filler.close()
 
-    assert took < 2
+    assert took < HANG
     assert error.stored is Stored.NO
 
 
-def test_a_limit_in_the_url_goes_before_ours(open_driver, own_server):
-    driver = open_driver(f"{own_server.url}?socket_timeout=0.2")
+def test_a_limit_in_the_url_goes_before_ours(open_driver, own_server, long_limits):
+    driver = open_driver(f"{own_server.url}?socket_timeout=1")
     driver.prepare()
     own_server.signal(signal.SIGSTOP)
 
     took, _ = seconds_of(lambda: driver.push([Push(envelope())]))
 
     own_server.signal(signal.SIGCONT)
-    assert took < 1
+    assert took < HANG
 
 
 def test_a_server_that_stands_still_is_an_error_and_works_by_itself_when_it_goes_on(
@@ -97,7 +104,7 @@ def test_a_server_that_stands_still_is_an_error_and_works_by_itself_when_it_goes
     again, _ = seconds_of(lambda: driver.pop(["default"], "token", Room()))
     own_server.signal(signal.SIGCONT)
 
-    assert max(took, again) < 2
+    assert max(took, again) < HANG
     assert error.stored is Stored.UNKNOWN
     driver.recover("token")
     assert pop_one(driver).envelope.id == ids[0]

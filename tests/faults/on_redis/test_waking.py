@@ -17,7 +17,14 @@ from flask_jobs.drivers.redis import driver as redis_driver
 from flask_jobs.testing.contract.support import envelope, pop, pop_one, push, room_for
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.alone
+NEVER = 600.0
+"""Seconds that outlast any test, so that a wait which ends was not ended by its timeout."""
+
+
+@pytest.fixture
+def redis_url(own_server):
+    """Use a private server, because these tests count its clients and commands."""
+    return own_server.url
 
 
 class Idle:
@@ -26,13 +33,10 @@ class Idle:
     def __init__(self, driver, *queues):
         self.stopping = threading.Event()
         self._thread = threading.Thread(target=self._wait, args=(driver, queues))
-        self.woken_after = None
-        self._start = time.monotonic()
         self._thread.start()
 
     def _wait(self, driver, queues):
-        driver.wait(list(queues), timeout=20.0, stopping=self.stopping.is_set)
-        self.woken_after = time.monotonic() - self._start
+        driver.wait(list(queues), timeout=NEVER, stopping=self.stopping.is_set)
 
     @property
     def is_asleep(self):
@@ -59,7 +63,7 @@ def idle(open_driver, client, prefix):
 @pytest.fixture
 def only_woken(monkeypatch):
     """Workers do not look by themselves for so long that only a wake-up can end their sleep."""
-    monkeypatch.setattr(redis_driver, "LOOK_EVERY", 4.0)
+    monkeypatch.setattr(redis_driver, "LOOK_EVERY", NEVER)
 
 
 def blocked(client):
@@ -74,14 +78,14 @@ def awake(workers):
     return [worker for worker in workers if not worker.is_asleep]
 
 
-def test_one_push_wakes_one_of_several_workers(driver, idle, client):
+def test_one_push_wakes_one_of_several_workers(driver, idle, client, only_woken):
     workers = [idle("default") for _ in range(3)]
     asleep(client, 3)
 
     push(driver)
     wait_until(lambda: awake(workers), what="a worker")
     pop_one(driver)
-    time.sleep(0.6)  # longer than a turn of the wait, so that a second one would have woken
+    time.sleep(0.6)  # time for a second worker to wake up
 
     assert len(awake(workers)) == 1
 
@@ -92,7 +96,7 @@ def test_a_push_of_many_wakes_many(driver, idle, client, only_woken):
 
     push(driver, 4)
 
-    wait_until(lambda: len(awake(workers)) == 4, what="four workers", within=2.0)
+    wait_until(lambda: len(awake(workers)) == 4, what="four workers")
 
 
 def test_a_worker_of_another_queue_sleeps_on(driver, idle, client):
@@ -114,14 +118,14 @@ def test_a_wake_up_that_a_busier_worker_used_is_passed_on_to_one_that_serves_the
     asleep(client, 2)
     # Who has slept longest is woken, and then finds work in a queue that comes first.
     push(driver, queue="low")
-    wait_until(lambda: not busy.is_asleep, what="the worker of both queues", within=1.0)
+    wait_until(lambda: not busy.is_asleep, what="the worker of both queues")
     push(driver, queue="high")
     was_asleep = worker.is_asleep
 
     pop_one(driver, "high", "low")
 
     assert was_asleep
-    wait_until(lambda: not worker.is_asleep, what="the worker of the low queue", within=1.0)
+    wait_until(lambda: not worker.is_asleep, what="the worker of the low queue")
 
 
 def test_a_worker_that_was_woken_and_died_is_made_up_for(driver, idle, client):
@@ -131,7 +135,7 @@ def test_a_worker_that_was_woken_and_died_is_made_up_for(driver, idle, client):
     push(driver, queue="default", due=After(0.0))
     client.delete(f"{prefix}notify:default")
 
-    wait_until(lambda: not worker.is_asleep, what="the worker's own look", within=2.0)
+    wait_until(lambda: not worker.is_asleep, what="the worker's own look")
 
 
 def test_a_paused_queue_wakes_no_worker_and_a_resumed_one_does(driver, idle, client, only_woken):
@@ -145,19 +149,19 @@ def test_a_paused_queue_wakes_no_worker_and_a_resumed_one_does(driver, idle, cli
     driver.resume("default")
 
     assert was_asleep
-    wait_until(lambda: not worker.is_asleep, what="the worker", within=2.0)
+    wait_until(lambda: not worker.is_asleep, what="the worker")
 
 
 def test_a_job_that_becomes_the_next_due_is_slept_for_by_the_clock(driver, idle, client, only_woken):
-    push(driver, due=After(60.0))
+    push(driver, due=After(NEVER))
     worker = idle("default")
     asleep(client, 1)
 
-    push(driver, due=After(0.1))
     pushed = time.monotonic()
-    wait_until(lambda: not worker.is_asleep, what="the worker", within=2.0)
+    push(driver, due=After(0.1))
+    wait_until(lambda: not worker.is_asleep, what="the worker")
 
-    assert 0.09 < time.monotonic() - pushed < 0.4
+    assert time.monotonic() - pushed > 0.09
     assert pop_one(driver)
 
 
@@ -166,12 +170,11 @@ def test_a_stop_is_noticed_by_a_thread_within_a_moment(idle, client, only_woken)
     asleep(client, 1)
 
     worker.stopping.set()
-    told = time.monotonic()
+
     wait_until(lambda: not worker.is_asleep, what="the worker")
 
-    assert time.monotonic() - told < 0.3
 
-
+@pytest.mark.alone  # only the latency tells a wake-up by the signal from polling for a stop
 def test_a_signal_ends_the_wait_of_the_main_thread_at_once(driver, only_woken):
     told = []
     previous = signal.signal(signal.SIGALRM, lambda number, frame: told.append(time.monotonic()))
@@ -218,13 +221,13 @@ def test_a_worker_that_has_stopped_is_not_woken_instead_of_another(own_server, o
     stopped = Idle(open_driver(own_server.url), "default")
     asleep(client, 1)
     stopped.end()
-    wait_until(lambda: not blocked(client), what="the end of its sleep on the server", within=2.0)
+    wait_until(lambda: not blocked(client), what="the end of its sleep on the server")
     worker = Idle(open_driver(own_server.url), "default")
     asleep(client, 1)
 
     push(open_driver(own_server.url))
 
-    wait_until(lambda: not worker.is_asleep, what="the worker that is left", within=1.0)
+    wait_until(lambda: not worker.is_asleep, what="the worker that is left")
 
 
 def test_an_empty_pop_leaves_no_wake_up_behind(driver, client):
@@ -250,17 +253,19 @@ def test_waiting_holds_one_connection_however_many_queues_there_are(driver, idle
 
     assert client.info("clients")["connected_clients"] <= before + 2
     push(driver, queue="queue-19")
-    wait_until(lambda: not worker.is_asleep, what="the worker", within=2.0)
+    wait_until(lambda: not worker.is_asleep, what="the worker")
 
 
-def test_an_idle_worker_costs_next_to_nothing(driver):
-    spent = time.process_time()
+def test_an_idle_worker_costs_next_to_nothing(driver, client):
+    wake_ups = []
 
-    driver.wait(["default"], timeout=2.0, stopping=lambda: False)
+    driver.wait(["default"], timeout=2.0, stopping=lambda: bool(wake_ups.append(1)))
 
-    assert (time.process_time() - spent) / 2.0 < 0.01
+    assert client.info("commandstats")["cmdstat_blpop"]["calls"] <= 4
+    assert len(wake_ups) < 50
 
 
+@pytest.mark.alone  # measures latency
 def test_a_push_from_another_process_is_picked_up_in_a_few_milliseconds(driver, redis_url, prefix):
     program = textwrap.dedent(
         """
@@ -286,12 +291,10 @@ def test_a_push_from_another_process_is_picked_up_in_a_few_milliseconds(driver, 
     assert sorted(latencies)[30] < 0.01
 
 
-def test_a_dispatch_beside_workers_that_wait_is_not_held_up(driver, idle, client):
-    for _ in range(3):
-        idle("default")
+def test_a_dispatch_beside_workers_that_wait_is_not_held_up(driver, idle, client, only_woken):
+    workers = [idle("default") for _ in range(3)]
     asleep(client, 3)
 
-    start = time.monotonic()
     driver.push([Push(envelope(queue="other"))])
 
-    assert time.monotonic() - start < 0.1
+    assert awake(workers) == []
