@@ -13,6 +13,7 @@ IS_SYSTEM = {
     "tests/acceptance/": True,
     "tests/acceptance/cli/": False,
     "tests/acceptance/cli/test_cli_reload.py": True,
+    "tests/acceptance/cli/test_cli_status.py": True,
     "tests/acceptance/cli/test_cli_work.py": True,
     "tests/acceptance/cli/test_cli_workers.py": True,
     "tests/acceptance/test_selections.py": False,
