@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support import rotation
-from tests.support.apps import KINDS, Shop, build_template_database
+from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
 from tests.support.processes import running_tests
 from tests.support.ran_where import RanWhere
@@ -85,13 +85,13 @@ def _template_database() -> None:
 
 
 @pytest.fixture
-def open_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
-    shops: list[Shop] = []
+def open_shop(tmp_path: Path) -> Iterator[Callable[..., InProcessShop]]:
+    shops: list[InProcessShop] = []
 
-    def open_(kind: str = "flask_sqlalchemy", **config: object) -> Shop:
+    def open_(kind: str = "flask_sqlalchemy", **config: object) -> InProcessShop:
         folder = tmp_path / f"shop{len(shops)}"
         folder.mkdir()
-        shops.append(Shop(kind, folder, **config))
+        shops.append(InProcessShop(kind, folder, **config))
         return shops[-1]
 
     yield open_
@@ -100,7 +100,7 @@ def open_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
 
 
 @pytest.fixture
-def jobs_shop(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def jobs_shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
     """A shop, within an app context."""
     shop = open_shop()
     with shop.context():
@@ -108,7 +108,7 @@ def jobs_shop(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
 
 
 @pytest.fixture(params=KINDS)
-def each_shop(request: pytest.FixtureRequest, open_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def each_shop(request: pytest.FixtureRequest, open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
     """A shop on each kind of session, within an app context."""
     shop = open_shop(request.param)
     with shop.context():

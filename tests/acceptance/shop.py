@@ -24,7 +24,7 @@ ORDER = {"name": "Ada Holm", "email": "ada@mail.example", "country": "SE", "quan
 
 
 @dataclass
-class Shop:
+class ExampleShop:
     """A shop in a folder: this process is its web server, its commands run as processes."""
 
     folder: Path

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.shop import ORDER, Shop, kill
+from tests.acceptance.shop import ORDER, ExampleShop, kill
 from tests.acceptance.test_example_app_on_servers import post
 from tests.support.processes import wait_until
 
@@ -21,7 +21,7 @@ from tests.support.processes import wait_until
 class ProcessManager:
     """Keeps `flask jobs work` running as systemd does, and keeps what it has said."""
 
-    def __init__(self, shop: Shop) -> None:
+    def __init__(self, shop: ExampleShop) -> None:
         self.codes: list[int] = []
         self.said = ""
         self._shop = shop
@@ -58,7 +58,7 @@ class ProcessManager:
 
 
 @contextmanager
-def customers(shop: Shop, every: float) -> Iterator[list[int]]:
+def customers(shop: ExampleShop, every: float) -> Iterator[list[int]]:
     """Orders that come in all the while; gives the status of each answer."""
     answers: list[int] = []
     is_open = threading.Event()
@@ -87,7 +87,7 @@ def customers(shop: Shop, every: float) -> Iterator[list[int]]:
 def test_deploys_under_load_fail_no_request_spend_no_attempt_and_lose_no_job(
     tmp_path: Path, deploys: int, every: float, orders_every: float
 ) -> None:
-    shop = Shop(tmp_path)
+    shop = ExampleShop(tmp_path)
     manager = ProcessManager(shop)
     try:
         with customers(shop, orders_every) as answers:

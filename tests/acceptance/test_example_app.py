@@ -14,13 +14,13 @@ import pytest
 
 from example_app.extensions import db
 from example_app.models import Customer, Order
-from tests.acceptance.shop import Shop, kill
+from tests.acceptance.shop import ExampleShop, kill
 from tests.support.processes import wait_until
 
 
 @pytest.fixture
-def shop(tmp_path: Path) -> Iterator[Shop]:
-    shop = Shop(tmp_path)
+def shop(tmp_path: Path) -> Iterator[ExampleShop]:
+    shop = ExampleShop(tmp_path)
     yield shop
     shop.close()
 
@@ -34,7 +34,7 @@ def started() -> Iterator[list[subprocess.Popen[str]]]:
         kill(process)
 
 
-def test_the_worker_sees_the_order_as_it_is_when_the_job_runs(shop: Shop) -> None:
+def test_the_worker_sees_the_order_as_it_is_when_the_job_runs(shop: ExampleShop) -> None:
     shop.order()
     with shop.app.app_context():
         db.session.query(Customer).update({"name": "Ada Holm-Berg"})
@@ -47,7 +47,7 @@ def test_the_worker_sees_the_order_as_it_is_when_the_job_runs(shop: Shop) -> Non
 
 @pytest.mark.parametrize(("done", "folder", "left"), [(0, "invoices", 2), (2, "labels", 1)])
 def test_a_worker_killed_in_the_middle_of_an_order_changes_nothing(
-    shop: Shop, started: list[subprocess.Popen[str]], done: int, folder: str, left: int
+    shop: ExampleShop, started: list[subprocess.Popen[str]], done: int, folder: str, left: int
 ) -> None:
     shop.order()
     if done:
@@ -68,7 +68,7 @@ def test_a_worker_killed_in_the_middle_of_an_order_changes_nothing(
     assert shop.documents("labels") == ["order-00001.txt"]
 
 
-def test_a_failed_job_is_explained_and_its_retry_brings_the_rest_of_the_order_along(shop: Shop) -> None:
+def test_a_failed_job_is_explained_and_its_retry_brings_the_rest_of_the_order_along(shop: ExampleShop) -> None:
     shop.order(country="DR")
     shop.flask("jobs", "work", "--stop-when-empty", "--backoff", "0")
     (failed,) = json.loads(shop.flask("jobs", "failed", "--json"))["failed"]
@@ -87,7 +87,7 @@ def test_a_failed_job_is_explained_and_its_retry_brings_the_rest_of_the_order_al
 
 
 def test_one_label_is_printed_at_a_time_and_who_waits_can_be_told_for_whom(
-    shop: Shop, started: list[subprocess.Popen[str]]
+    shop: ExampleShop, started: list[subprocess.Popen[str]]
 ) -> None:
     shop.order()
     shop.order()
@@ -107,7 +107,7 @@ def test_one_label_is_printed_at_a_time_and_who_waits_can_be_told_for_whom(
     assert shop.documents("labels") == ["order-00001.txt", "order-00002.txt"]
 
 
-def test_a_report_asked_for_twice_is_written_once(shop: Shop) -> None:
+def test_a_report_asked_for_twice_is_written_once(shop: ExampleShop) -> None:
     client = shop.app.test_client()
     client.post("/reports")
     page = client.post("/reports", follow_redirects=True).text
@@ -121,7 +121,7 @@ def test_a_report_asked_for_twice_is_written_once(shop: Shop) -> None:
     assert "A worker will write the report" in again
 
 
-def test_statements_are_sent_to_all_that_can_be_reached_and_the_page_shows_it(shop: Shop) -> None:
+def test_statements_are_sent_to_all_that_can_be_reached_and_the_page_shows_it(shop: ExampleShop) -> None:
     shop.order(name="Ada Holm", email="ada@mail.example")
     shop.order(name="Bo Kern", email="full@mail.example")
     with shop.app.app_context():
@@ -143,7 +143,7 @@ def test_statements_are_sent_to_all_that_can_be_reached_and_the_page_shows_it(sh
     assert "1 of 2 statements were sent, 1 could not be sent" in sink.mails[1]
 
 
-def test_an_order_that_is_gone_fails_its_invoice_at_once(shop: Shop) -> None:
+def test_an_order_that_is_gone_fails_its_invoice_at_once(shop: ExampleShop) -> None:
     shop.order()
     with shop.app.app_context():
         db.session.delete(db.session.get(Order, 1))
@@ -156,7 +156,7 @@ def test_an_order_that_is_gone_fails_its_invoice_at_once(shop: Shop) -> None:
     assert failed["error"]["type"].endswith("ModelNotFound")
 
 
-def test_mail_goes_to_an_smtp_server_where_one_is_configured(shop: Shop) -> None:
+def test_mail_goes_to_an_smtp_server_where_one_is_configured(shop: ExampleShop) -> None:
     with SmtpSink() as sink:
         shop.settings["FLASK_SHOP_MAIL"] = f"smtp://127.0.0.1:{sink.port}"
         shop.order()
@@ -170,7 +170,7 @@ def test_mail_goes_to_an_smtp_server_where_one_is_configured(shop: Shop) -> None
 
 def test_web_server_and_workers_may_start_at_the_same_time_in_an_empty_folder(tmp_path: Path) -> None:
     (tmp_path / "first").mkdir()
-    shop = Shop(tmp_path / "first")  # only lends its way of starting processes
+    shop = ExampleShop(tmp_path / "first")  # only lends its way of starting processes
     shop.folder = tmp_path / "second"
     processes = [shop.start("jobs", "work", "--in-process", "--stop-when-empty") for _ in range(3)]
 

@@ -17,7 +17,7 @@ from werkzeug.serving import make_server
 
 from example_app.extensions import db
 from flask_jobs.cli import jobs_cli
-from tests.acceptance.shop import ORDER, Shop
+from tests.acceptance.shop import ORDER, ExampleShop
 from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
 from tests.support.leftovers import keys_left, tables_left
 from tests.support.processes import wait_until
@@ -25,56 +25,56 @@ from tests.support.servers import own_prefix, required_redis
 
 
 @contextmanager
-def kept_in_sqlite(folder: Path) -> Iterator[Shop]:
-    yield Shop(folder)
+def kept_in_sqlite(folder: Path) -> Iterator[ExampleShop]:
+    yield ExampleShop(folder)
 
 
 @contextmanager
-def kept_in_postgresql(folder: Path) -> Iterator[Shop]:
+def kept_in_postgresql(folder: Path) -> Iterator[ExampleShop]:
     with own_database(required_server(POSTGRESQL), f"flask_jobs_shop_{os.getpid()}") as url:
-        yield Shop(folder, {"FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False)})
+        yield ExampleShop(folder, {"FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False)})
 
 
 @contextmanager
-def kept_in_mariadb(folder: Path) -> Iterator[Shop]:
+def kept_in_mariadb(folder: Path) -> Iterator[ExampleShop]:
     with own_database(required_server(MARIADB), f"flask_jobs_shop_{os.getpid()}") as url:
-        yield Shop(folder, {"FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False)})
+        yield ExampleShop(folder, {"FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False)})
 
 
 @contextmanager
-def kept_in_redis(folder: Path) -> Iterator[Shop]:
+def kept_in_redis(folder: Path) -> Iterator[ExampleShop]:
     url = required_redis()
     with own_prefix(url) as prefix:
         # The last two only keep the test to itself on a server that it shares.
         address = {"FLASK_JOBS_CONNECTIONS__redis__url": url, "FLASK_JOBS_CONNECTIONS__redis__prefix": prefix}
-        yield Shop(folder, {"FLASK_JOBS_DEFAULT": "redis", **address})
+        yield ExampleShop(folder, {"FLASK_JOBS_DEFAULT": "redis", **address})
 
 
 @pytest.fixture(params=[kept_in_sqlite, kept_in_postgresql, kept_in_mariadb, kept_in_redis])
-def shop(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Shop]:
-    kept_in: Callable[[Path], AbstractContextManager[Shop]] = request.param
+def shop(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ExampleShop]:
+    kept_in: Callable[[Path], AbstractContextManager[ExampleShop]] = request.param
     with kept_in(tmp_path) as shop:
         yield shop
         shop.close()
 
 
-def command(shop: Shop, *arguments: str) -> str:
+def command(shop: ExampleShop, *arguments: str) -> str:
     """What a command on jobs prints, run in the process of the web server."""
     result = shop.app.test_cli_runner().invoke(jobs_cli, arguments)
     assert result.exit_code == 0, result.output
     return result.stdout
 
 
-def stored(shop: Shop) -> list[dict[str, Any]]:
+def stored(shop: ExampleShop) -> list[dict[str, Any]]:
     jobs: list[dict[str, Any]] = json.loads(command(shop, "list", "--json"))["jobs"]
     return jobs
 
 
-def has_tables(shop: Shop) -> bool:
+def has_tables(shop: ExampleShop) -> bool:
     return "FLASK_JOBS_DEFAULT" not in shop.settings
 
 
-def post(shop: Shop, path: str, document: object) -> int:
+def post(shop: ExampleShop, path: str, document: object) -> int:
     """Send a document to the shop over HTTP, and return the status of its answer."""
     server = make_server("127.0.0.1", 0, shop.app)
     thread = threading.Thread(target=server.handle_request)
@@ -88,7 +88,7 @@ def post(shop: Shop, path: str, document: object) -> int:
     return status
 
 
-def left_behind(shop: Shop) -> set[str]:
+def left_behind(shop: ExampleShop) -> set[str]:
     """Where jobs, waiting or failed, are still stored."""
     if has_tables(shop):
         return set(tables_left(shop.app.config["SQLALCHEMY_DATABASE_URI"]))
@@ -97,7 +97,7 @@ def left_behind(shop: Shop) -> set[str]:
     )
 
 
-def test_an_order_over_http_is_fulfilled_by_a_worker_of_another_process_and_nothing_is_left(shop: Shop) -> None:
+def test_an_order_over_http_is_fulfilled_by_a_worker_of_another_process_and_nothing_is_left(shop: ExampleShop) -> None:
     if has_tables(shop):
         command(shop, "init-db")
     worker = shop.start("jobs", "work", "--queue", "default,low")

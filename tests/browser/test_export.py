@@ -11,14 +11,14 @@ import pytest
 from playwright.sync_api import expect
 
 from example_app.demo.shopping import add_past_orders
-from tests.acceptance.shop import Shop, kill
+from tests.acceptance.shop import ExampleShop, kill
 from tests.support.browsers import served
 
 from .conftest import Open
 
 
 @contextmanager
-def working(shop: Shop, *, seconds_per_page: int) -> Iterator[None]:
+def working(shop: ExampleShop, *, seconds_per_page: int) -> Iterator[None]:
     worker = shop.start("jobs", "work", "--queue", "low", FLASK_SHOP_EXPORT_SECONDS=str(seconds_per_page))
     try:
         yield
@@ -30,7 +30,7 @@ def working(shop: Shop, *, seconds_per_page: int) -> Iterator[None]:
 @pytest.mark.timeout(300)
 def test_an_export_shows_progress_is_cancelled_and_resumes_to_a_download(open_page: Open, tmp_path: Path) -> None:
     lease = {"FLASK_JOBS_CONNECTIONS__database__retry_after": "90"}
-    with closing(Shop(tmp_path, lease)) as shop, served(shop.app) as address:
+    with closing(ExampleShop(tmp_path, lease)) as shop, served(shop.app) as address:
         add_past_orders(tmp_path, 4_000)
         page = open_page(address)
         page.get_by_role("button", name="Export all orders").click()

@@ -13,7 +13,7 @@ import time_machine
 
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
-from tests.support.apps import Note, Shop, worker
+from tests.support.apps import InProcessShop, Note, worker
 from tests.support.processes import wait_until
 
 FUTURE = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
@@ -38,7 +38,7 @@ each_instant = pytest.mark.parametrize("at", [FUTURE, PAST], ids=["future", "pas
 
 
 @pytest.fixture
-def shop(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
     shop = open_shop(TESTING=True)
     with shop.context():
         yield shop
@@ -46,7 +46,7 @@ def shop(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
 
 @each_freeze
 @each_instant
-def test_a_delayed_job_runs_when_the_tests_clock_says_so(shop: Shop, freeze: Freeze, at: dt.datetime) -> None:
+def test_a_delayed_job_runs_when_the_tests_clock_says_so(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
     with freeze(at) as move:
         shop.jobs.dispatch(Note("sqlite"), delay=3_600)
         shop.work()
@@ -62,7 +62,7 @@ def test_a_delayed_job_runs_when_the_tests_clock_says_so(shop: Shop, freeze: Fre
 
 @each_freeze
 @each_instant
-def test_the_fake_runs_it_when_the_tests_clock_says_so(shop: Shop, freeze: Freeze, at: dt.datetime) -> None:
+def test_the_fake_runs_it_when_the_tests_clock_says_so(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
     with freeze(at) as move, shop.jobs.fake() as queue:
         shop.jobs.dispatch(Note("fake"), delay=3_600)
         assert queue.drain() == []
@@ -73,7 +73,7 @@ def test_the_fake_runs_it_when_the_tests_clock_says_so(shop: Shop, freeze: Freez
 
 
 @each_freeze
-def test_sync_does_not_wait_for_any_clock(shop: Shop, freeze: Freeze) -> None:
+def test_sync_does_not_wait_for_any_clock(shop: InProcessShop, freeze: Freeze) -> None:
     with freeze(FUTURE):
         shop.jobs.dispatch(Note("sync"), delay=3_600, connection="sync")
 
@@ -83,7 +83,7 @@ def test_sync_does_not_wait_for_any_clock(shop: Shop, freeze: Freeze) -> None:
 @each_freeze
 @each_instant
 def test_a_worker_thread_starts_works_and_stops_under_a_frozen_clock(
-    shop: Shop, freeze: Freeze, at: dt.datetime
+    shop: InProcessShop, freeze: Freeze, at: dt.datetime
 ) -> None:
     with freeze(at):
         running = worker(shop.app, stop_when_empty=False)
@@ -100,7 +100,7 @@ def test_a_worker_thread_starts_works_and_stops_under_a_frozen_clock(
 
 @each_freeze
 @each_instant
-def test_after_the_freeze_the_store_is_as_good_as_before(shop: Shop, freeze: Freeze, at: dt.datetime) -> None:
+def test_after_the_freeze_the_store_is_as_good_as_before(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
     with freeze(at):
         shop.jobs.dispatch(Note("frozen"))
         shop.work()
@@ -115,7 +115,7 @@ def test_after_the_freeze_the_store_is_as_good_as_before(shop: Shop, freeze: Fre
 
 @each_freeze
 def test_a_lease_is_never_written_by_a_frozen_clock_unless_testing(
-    open_shop: Callable[..., Shop], freeze: Freeze
+    open_shop: Callable[..., InProcessShop], freeze: Freeze
 ) -> None:
     shop = open_shop(TESTING=False)
     real = time.time()
@@ -137,7 +137,7 @@ def test_a_lease_is_never_written_by_a_frozen_clock_unless_testing(
     ],
 )
 def test_the_clock_is_the_tests_while_testing_unless_it_is_set(
-    open_shop: Callable[..., Shop], config: dict[str, Any], is_local: bool
+    open_shop: Callable[..., InProcessShop], config: dict[str, Any], is_local: bool
 ) -> None:
     shop = open_shop(**config)
     with shop.context(), time_machine.travel(FUTURE, tick=False):
@@ -148,7 +148,7 @@ def test_the_clock_is_the_tests_while_testing_unless_it_is_set(
 
 
 @each_freeze
-def test_ids_made_under_a_frozen_clock_are_still_different(shop: Shop, freeze: Freeze) -> None:
+def test_ids_made_under_a_frozen_clock_are_still_different(shop: InProcessShop, freeze: Freeze) -> None:
     with freeze(FUTURE):
         answers = shop.jobs.dispatch_many(Note("x") for _ in range(5_000))
 

@@ -15,7 +15,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 from flask_jobs import Jobs, ModelNotFound
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.testing import FakeQueue
-from tests.support.apps import KINDS, Note, Order, Ship, Shop, worker
+from tests.support.apps import KINDS, InProcessShop, Note, Order, Ship, worker
 from tests.support.processes import wait_until
 
 CONNECTIONS = ("database", "apart", "sync", "fake")
@@ -24,7 +24,7 @@ CONNECTIONS = ("database", "apart", "sync", "fake")
 class Line:
     """A shop and one connection of it: its dispatches go there, and `ran` is what has come of them."""
 
-    def __init__(self, shop: Shop, connection: str, stack: ExitStack) -> None:
+    def __init__(self, shop: InProcessShop, connection: str, stack: ExitStack) -> None:
         self.shop = shop
         self.connection = connection
         self._queue: FakeQueue | None = None
@@ -55,7 +55,7 @@ class Line:
 
 
 @pytest.fixture(params=[(kind, name) for kind in KINDS for name in CONNECTIONS], ids="-".join)
-def line(request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., Shop]) -> Iterator[Line]:
+def line(request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., InProcessShop]) -> Iterator[Line]:
     kind, connection = request.param
     apart = {"apart": {"driver": "database", "url": f"sqlite:///{tmp_path / 'shop0' / 'apart.db'}"}}
     with ExitStack() as stack:
@@ -199,8 +199,8 @@ class Counted:
 
 @pytest.fixture(params=["database", "apart"])
 def eager(
-    request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., Shop]
-) -> Iterator[tuple[Shop, str, Counted]]:
+    request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., InProcessShop]
+) -> Iterator[tuple[InProcessShop, str, Counted]]:
     """A shop, a connection of it, and a worker that looks at it all the time."""
     apart = {"apart": {"driver": "database", "url": f"sqlite:///{tmp_path / 'shop0' / 'apart.db'}"}}
     shop = open_shop(JOBS_CONNECTIONS=apart)
@@ -216,11 +216,11 @@ def eager(
     assert not thread.is_alive()
 
 
-def is_empty(shop: Shop, connection: str) -> bool:
+def is_empty(shop: InProcessShop, connection: str) -> bool:
     return shop.driver(connection).size("default") == Sizes()
 
 
-def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[Shop, str, Counted]) -> None:
+def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[InProcessShop, str, Counted]) -> None:
     shop, connection, counted = eager
 
     for number in range(20):
@@ -240,7 +240,7 @@ def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[Shop, str, Count
 
 
 @pytest.mark.parametrize("eager", ["apart"], indirect=True)
-def test_without_waiting_for_the_commit_the_missing_row_is_a_failure(eager: tuple[Shop, str, Counted]) -> None:
+def test_without_waiting_for_the_commit_the_missing_row_is_a_failure(eager: tuple[InProcessShop, str, Counted]) -> None:
     shop, connection, _ = eager
 
     with shop.context():

@@ -9,7 +9,7 @@ import pytest
 from flask import g
 
 from flask_jobs import Job, current_job
-from tests.support.apps import Shop, note
+from tests.support.apps import InProcessShop, note
 
 ROUNDS = 100
 locale: ContextVar[str] = ContextVar("locale", default="none")
@@ -57,7 +57,7 @@ class Read(Job):
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop) -> Shop:
+def shop(jobs_shop: InProcessShop) -> InProcessShop:
     jobs_shop.jobs.register("write")(Write)
     jobs_shop.jobs.register("read")(Read)
     return jobs_shop
@@ -68,7 +68,7 @@ def ends() -> list[str]:
     return [["return", "raise", "release", "fail"][number % 4] if number % 50 else "hang" for number in range(ROUNDS)]
 
 
-def test_a_worker_shows_no_job_anything_of_another(shop: Shop) -> None:
+def test_a_worker_shows_no_job_anything_of_another(shop: InProcessShop) -> None:
     shop.jobs.dispatch_many(job for end in ends() for job in (Write(end), Read()))
 
     shop.work()
@@ -78,7 +78,7 @@ def test_a_worker_shows_no_job_anything_of_another(shop: Shop) -> None:
     assert shop.driver().size("default").delayed == sum(ends().count(end) for end in ("raise", "release", "hang"))
 
 
-def test_the_fake_shows_no_job_anything_of_another(shop: Shop) -> None:
+def test_the_fake_shows_no_job_anything_of_another(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         shop.jobs.dispatch_many(job for end in ends() for job in (Write(end), Read()))
         queue.drain(limit=2 * ROUNDS + 1)
@@ -86,7 +86,7 @@ def test_the_fake_shows_no_job_anything_of_another(shop: Shop) -> None:
     assert shop.noted == ["clean"] * ROUNDS
 
 
-def test_a_sync_job_shows_nothing_to_the_next_nor_to_its_caller(shop: Shop) -> None:
+def test_a_sync_job_shows_nothing_to_the_next_nor_to_its_caller(shop: InProcessShop) -> None:
     for end in ("return", "raise", "release", "fail") * 25:
         try:
             shop.jobs.dispatch(Write(end), connection="sync")
@@ -102,7 +102,7 @@ def test_a_sync_job_shows_nothing_to_the_next_nor_to_its_caller(shop: Shop) -> N
 
 @pytest.mark.parametrize("connection", ["sync", "database", "fake"])
 def test_nothing_of_the_dispatching_request_travels_with_the_job(
-    open_shop: Callable[..., Shop], connection: str
+    open_shop: Callable[..., InProcessShop], connection: str
 ) -> None:
     shop = open_shop()
     shop.jobs.register("read")(Read)

@@ -21,7 +21,7 @@ from flask_jobs import (
     job_processing,
     job_released,
 )
-from tests.support.apps import Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Draft, InProcessShop, Note, Order, Ship, Tidy, note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
@@ -83,7 +83,7 @@ SESSIONS: list[Any] = []
 class Send:
     """Dispatches to one connection."""
 
-    shop: Shop
+    shop: InProcessShop
     connection: str
 
     def __call__(self, *jobs: Job) -> None:
@@ -116,25 +116,25 @@ def detached(cls: type[Any]) -> Any:
     return row
 
 
-def commit(shop: Shop, send: Send) -> None:
+def commit(shop: InProcessShop, send: Send) -> None:
     shop.session.add(Order(state="route"))
     send(Write("first"), Write("second"))
     shop.session.commit()
 
 
-def rollback(shop: Shop, send: Send) -> None:
+def rollback(shop: InProcessShop, send: Send) -> None:
     shop.session.add(Order(state="route"))
     send(Write("first"), Write("second"))
     shop.session.rollback()
 
 
-def failure(shop: Shop, send: Send) -> None:
+def failure(shop: InProcessShop, send: Send) -> None:
     job = Write("bad", failures=1)
     job.max_attempts = 1
     send(Write("before"), job, Write("behind"))
 
 
-def failure_after_commit(shop: Shop, send: Send) -> None:
+def failure_after_commit(shop: InProcessShop, send: Send) -> None:
     job = Write("bad", failures=1)
     job.max_attempts = 1
     shop.session.add(Order(state="route"))
@@ -142,51 +142,51 @@ def failure_after_commit(shop: Shop, send: Send) -> None:
     shop.session.commit()
 
 
-def missing(shop: Shop, send: Send) -> None:
+def missing(shop: InProcessShop, send: Send) -> None:
     send(Ship(detached(Order)))
 
 
-def missing_quietly(shop: Shop, send: Send) -> None:
+def missing_quietly(shop: InProcessShop, send: Send) -> None:
     send(Tidy(detached(Draft)))
 
 
-def model(shop: Shop, send: Send) -> None:
+def model(shop: InProcessShop, send: Send) -> None:
     send(Ship(shop.add_order("fresh")))
 
 
-def retries(shop: Shop, send: Send) -> None:
+def retries(shop: InProcessShop, send: Send) -> None:
     send(Write("flaky", failures=2))
 
 
-def exhausted(shop: Shop, send: Send) -> None:
+def exhausted(shop: InProcessShop, send: Send) -> None:
     send(Write("hopeless", failures=9))
 
 
-def release(shop: Shop, send: Send) -> None:
+def release(shop: InProcessShop, send: Send) -> None:
     send(Again())
 
 
-def chain(shop: Shop, send: Send) -> None:
+def chain(shop: InProcessShop, send: Send) -> None:
     send.chain([Write("1"), Write("2"), once(Write("3", failures=1)), Write("4")], catch=Note("sorry"))
 
 
-def chain_to_the_end(shop: Shop, send: Send) -> None:
+def chain_to_the_end(shop: InProcessShop, send: Send) -> None:
     shop.session.add(Order(state="route"))
     send.chain([Write("1"), Ship(shop.add_order("fresh")), Note("3")], catch=Note("sorry"))
     shop.session.commit()
 
 
-def batch(shop: Shop, send: Send) -> None:
+def batch(shop: InProcessShop, send: Send) -> None:
     members = [Write("1"), once(Write("2", failures=1)), Write("3"), Write("4"), Write("5")]
     send.batch(members, then=Note("then"), catch=Note("catch"), finally_=Note("finally"))
 
 
-def batch_with_failures(shop: Shop, send: Send) -> None:
+def batch_with_failures(shop: InProcessShop, send: Send) -> None:
     members = [Write("1"), once(Write("2", failures=1)), Write("3"), Tidy(detached(Draft)), Write("5")]
     send.batch(members, allow_failures=True, then=Note("then"), catch=Note("catch"), finally_=Note("finally"))
 
 
-def unique(shop: Shop, send: Send) -> None:
+def unique(shop: InProcessShop, send: Send) -> None:
     send(Alone("a"), Alone("a"), Alone("b"))
 
 
@@ -196,7 +196,7 @@ def once(job: Write) -> Write:
     return job
 
 
-def note_only(shop: Shop, send: Send) -> None:
+def note_only(shop: InProcessShop, send: Send) -> None:
     send(Note("child"))
 
 
@@ -241,14 +241,14 @@ NOT_REPEATED = {
 """Steps in which a job would be tried again, and what sync does instead: it runs each job once."""
 
 
-def play(shop: Shop, connection: str) -> Mapping[str, Account]:
+def play(shop: InProcessShop, connection: str) -> Mapping[str, Account]:
     """Each step of the scenario on a connection, and what it left behind."""
     for name, cls in {"write": Write, "again": Again, "alone": Alone}.items():
         shop.jobs.register(name)(cls)
     return {step.__name__: account(shop, connection, step) for step in SCENARIO}
 
 
-def account(shop: Shop, connection: str, step: Callable[..., None]) -> Account:
+def account(shop: InProcessShop, connection: str, step: Callable[..., None]) -> Account:
     heard: list[tuple[str, str, int]] = []
     error: str | None = None
     before = len(shop.noted), len(rows(shop))
@@ -275,14 +275,14 @@ def hearing(heard: list[tuple[str, str, int]], name: str) -> Callable[..., None]
     return lambda sender, **facts: heard.append((name, facts["job_name"], facts["attempt"]))
 
 
-def rows(shop: Shop) -> list[str]:
+def rows(shop: InProcessShop) -> list[str]:
     with shop.engine.connect() as connection:
         return list(connection.execute(sa.text("SELECT state FROM orders ORDER BY id")).scalars())
 
 
 @pytest.fixture
 def accounts(
-    open_shop: Callable[..., Shop], request: pytest.FixtureRequest
+    open_shop: Callable[..., InProcessShop], request: pytest.FixtureRequest
 ) -> Iterator[Callable[[str], Mapping[str, Account]]]:
     with ExitStack() as stack:
 

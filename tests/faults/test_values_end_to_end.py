@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job, UnserializableJob
-from tests.support.apps import Order, Shop, note
+from tests.support.apps import InProcessShop, Order, note
 from tests.support.values import REFUSED, VALUES, Echo, same
 
 MAKE = dict(VALUES)
@@ -39,13 +39,13 @@ class Parcel(Job):
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop) -> Shop:
+def shop(jobs_shop: InProcessShop) -> InProcessShop:
     for name, cls in {"compare": Compare, "parcel": Parcel, "echo": Echo}.items():
         jobs_shop.jobs.register(name)(cls)
     return jobs_shop
 
 
-def run(shop: Shop, connection: str, *jobs: Job) -> None:
+def run(shop: InProcessShop, connection: str, *jobs: Job) -> None:
     if connection != "fake":
         shop.jobs.dispatch_many(jobs, connection=connection)
         shop.work()
@@ -56,7 +56,7 @@ def run(shop: Shop, connection: str, *jobs: Job) -> None:
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_every_value_arrives_equal_in_value_and_type(shop: Shop, connection: str) -> None:
+def test_every_value_arrives_equal_in_value_and_type(shop: InProcessShop, connection: str) -> None:
     # Hints are found where a constructor is written, so those of the parent are said again.
     Compare.__init__.__annotations__["value"] = Echo.__init__.__annotations__["value"]
 
@@ -66,7 +66,7 @@ def test_every_value_arrives_equal_in_value_and_type(shop: Shop, connection: str
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_rows_in_a_list_arrive_loaded_and_one_row_is_one_object(shop: Shop, connection: str) -> None:
+def test_rows_in_a_list_arrive_loaded_and_one_row_is_one_object(shop: InProcessShop, connection: str) -> None:
     order = shop.add_order("paid")
 
     run(shop, connection, Parcel([order, order, {"of": 2}]))
@@ -75,7 +75,7 @@ def test_rows_in_a_list_arrive_loaded_and_one_row_is_one_object(shop: Shop, conn
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_anything_else_raises_at_the_dispatch_naming_the_argument(shop: Shop, connection: str) -> None:
+def test_anything_else_raises_at_the_dispatch_naming_the_argument(shop: InProcessShop, connection: str) -> None:
     for _, make in REFUSED:
         with pytest.raises(UnserializableJob, match=r"^echo cannot be stored: value"):
             run(shop, connection, Echo(make()))
@@ -84,7 +84,9 @@ def test_anything_else_raises_at_the_dispatch_naming_the_argument(shop: Shop, co
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_what_is_changed_after_the_dispatch_does_not_travel(open_shop: Callable[..., Shop], connection: str) -> None:
+def test_what_is_changed_after_the_dispatch_does_not_travel(
+    open_shop: Callable[..., InProcessShop], connection: str
+) -> None:
     shop = open_shop()
     shop.jobs.register("parcel")(Parcel)
     with shop.context():

@@ -16,7 +16,7 @@ from werkzeug.datastructures import FileStorage
 
 from flask_jobs import UnrebuildableJob, UnserializableJob
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 T = TypeVar("T")
 
@@ -39,14 +39,14 @@ class Page(pydantic.BaseModel, Generic[T]):
 Items = pydantic.RootModel[list[Item]]
 
 
-def echo_task(shop: Shop, kind: object) -> Any:
+def echo_task(shop: InProcessShop, kind: object) -> Any:
     def echo(value: kind) -> kind:
         return value
 
     return shop.jobs.task("echo", keep_result=60)(echo)
 
 
-def round_trip(shop: Shop, value: object) -> Any:
+def round_trip(shop: InProcessShop, value: object) -> Any:
     dispatched = shop.jobs.dispatch(echo_task(shop, type(value))(value))
     shop.jobs.work_one().assert_done()
     return shop.jobs.find_job(dispatched).value
@@ -60,14 +60,14 @@ def round_trip(shop: Shop, value: object) -> Any:
         Items([Item(unitPrice=1)]),
     ],
 )
-def test_a_pydantic_model_is_restored_exactly(jobs_shop: Shop, model: pydantic.BaseModel) -> None:
+def test_a_pydantic_model_is_restored_exactly(jobs_shop: InProcessShop, model: pydantic.BaseModel) -> None:
     restored = round_trip(jobs_shop, model)
 
     assert restored == model
     assert restored.model_dump(exclude_unset=True) == model.model_dump(exclude_unset=True)
 
 
-def test_a_new_field_of_a_model_needs_a_default(jobs_shop: Shop) -> None:
+def test_a_new_field_of_a_model_needs_a_default(jobs_shop: InProcessShop) -> None:
     jobs = jobs_shop.jobs
     first, _ = jobs.dispatch_many([echo_task(jobs_shop, Item)(Item(unitPrice=1))] * 2)
 
@@ -95,7 +95,9 @@ class Tax(BaseModel):
     return module.Invoice, module.Tax
 
 
-def test_forward_references_are_resolved_without_a_validation(jobs_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forward_references_are_resolved_without_a_validation(
+    jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     invoice, _ = define_invoice(monkeypatch)
     dispatched = jobs_shop.jobs.dispatch(echo_task(jobs_shop, invoice)(invoice(lines=[{"tax": {"percent": 19}}])))
 
@@ -106,13 +108,13 @@ def test_forward_references_are_resolved_without_a_validation(jobs_shop: Shop, m
     assert jobs_shop.jobs.find_job(dispatched).value.lines[0].tax == tax(percent=19)
 
 
-def test_paths_need_no_annotation(jobs_shop: Shop) -> None:
+def test_paths_need_no_annotation(jobs_shop: InProcessShop) -> None:
     value = {Path("a"): [Path("/srv/ü\udcff.csv")]}
 
     assert round_trip(jobs_shop, value) == value
 
 
-def test_the_command_line_builds_models_and_paths(jobs_shop: Shop) -> None:
+def test_the_command_line_builds_models_and_paths(jobs_shop: InProcessShop) -> None:
     seen = []
 
     @jobs_shop.jobs.task("save", connection="sync")
@@ -126,19 +128,19 @@ def test_the_command_line_builds_models_and_paths(jobs_shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("base", [Path, os.PathLike])
-def test_the_codec_of_a_base_class_is_used(jobs_shop: Shop, base: type) -> None:
+def test_the_codec_of_a_base_class_is_used(jobs_shop: InProcessShop, base: type) -> None:
     jobs_shop.jobs.codec(base, "upload", lambda path: path.name, lambda name: Path("/uploads", name))
 
     assert round_trip(jobs_shop, Path("a.csv")) == Path("/uploads/a.csv")
 
 
-def test_a_codec_applies_to_dict_keys(jobs_shop: Shop) -> None:
+def test_a_codec_applies_to_dict_keys(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(pydantic.SecretStr, "secret", lambda secret: secret.get_secret_value(), pydantic.SecretStr)
 
     assert round_trip(jobs_shop, {pydantic.SecretStr("a"): 1}) == {pydantic.SecretStr("a"): 1}
 
 
-def test_a_codec_for_dates_does_not_truncate_datetimes(jobs_shop: Shop) -> None:
+def test_a_codec_for_dates_does_not_truncate_datetimes(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(dt.date, "day", dt.date.toordinal, dt.date.fromordinal)
 
     assert round_trip(jobs_shop, dt.datetime(2030, 1, 1, 9)) == dt.datetime(2030, 1, 1, 9)
@@ -154,19 +156,19 @@ class SalePrice(Price):
     discount: int = dataclasses.field(default=0, compare=False)
 
 
-def test_a_dataclass_keeps_the_fields_that_an_inherited_codec_drops(jobs_shop: Shop) -> None:
+def test_a_dataclass_keeps_the_fields_that_an_inherited_codec_drops(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(Price, "price", lambda price: price.cents, SalePrice)
 
     assert round_trip(jobs_shop, SalePrice(1000, discount=300)).discount == 300
 
 
-def test_a_datetime_keeps_the_time_that_an_inherited_codec_drops(jobs_shop: Shop) -> None:
+def test_a_datetime_keeps_the_time_that_an_inherited_codec_drops(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(dt.date, "day", dt.date.toordinal, dt.datetime.fromordinal)
 
     assert round_trip(jobs_shop, dt.datetime(2030, 1, 1, 9)) == dt.datetime(2030, 1, 1, 9)
 
 
-def test_an_inherited_codec_that_restores_all_fields_is_used(jobs_shop: Shop) -> None:
+def test_an_inherited_codec_that_restores_all_fields_is_used(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(Price, "price", dataclasses.astuple, lambda fields: SalePrice(*fields))
 
     dispatched = jobs_shop.jobs.dispatch(echo_task(jobs_shop, SalePrice)(SalePrice(1000, discount=300)))
@@ -174,7 +176,7 @@ def test_an_inherited_codec_that_restores_all_fields_is_used(jobs_shop: Shop) ->
     assert '"$codec":["price"' in jobs_shop.jobs.driver().find(dispatched.id).envelope.body
 
 
-def test_an_inherited_codec_that_drops_fields_warns_if_there_is_no_alternative(jobs_shop: Shop) -> None:
+def test_an_inherited_codec_that_drops_fields_warns_if_there_is_no_alternative(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(Price, "price", lambda price: price.cents, SalePrice)
 
     with pytest.warns(RuntimeWarning, match="'price' does not restore all fields of SalePrice"):
@@ -183,7 +185,7 @@ def test_an_inherited_codec_that_drops_fields_warns_if_there_is_no_alternative(j
     jobs_shop.jobs.work_one().assert_done()
 
 
-def test_a_codec_that_cannot_apply_is_an_error(jobs_shop: Shop) -> None:
+def test_a_codec_that_cannot_apply_is_an_error(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(pydantic.BaseModel, "model", dict, dict)
 
     with pytest.raises(UnserializableJob, match="codec 'model' of its base class"):
@@ -204,7 +206,7 @@ class Named(Protocol):
 
 
 @pytest.mark.parametrize("cls", [Address, Closable, Named])
-def test_a_codec_for_a_typeddict_or_protocol_warns_and_affects_no_value(jobs_shop: Shop, cls: type) -> None:
+def test_a_codec_for_a_typeddict_or_protocol_warns_and_affects_no_value(jobs_shop: InProcessShop, cls: type) -> None:
     with pytest.warns(UserWarning, match="codec 'needless' never applies") as warned:
         jobs_shop.jobs.codec(cls, "needless", dict, dict)
     value = {"address": Address(city="Paris"), "days": {dt.date(2030, 1, 1): {1}}}
@@ -213,7 +215,7 @@ def test_a_codec_for_a_typeddict_or_protocol_warns_and_affects_no_value(jobs_sho
     assert warned[0].filename == __file__
 
 
-def test_the_advice_fits_the_value(jobs_shop: Shop) -> None:
+def test_the_advice_fits_the_value(jobs_shop: InProcessShop) -> None:
     echo = echo_task(jobs_shop, object)
     advice = {
         "Pass str": lazy_gettext("Hello"),

@@ -13,7 +13,7 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from tests.support.apps import Note, Order, Shop, note
+from tests.support.apps import InProcessShop, Note, Order, note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
@@ -46,7 +46,9 @@ def shop(request, tmp_path):
             case ["redis"]:
                 prefix = stack.enter_context(own_prefix(required_redis()))
                 connection = {"driver": "redis", "url": required_redis(), "prefix": prefix}
-        shop = Shop("flask_sqlalchemy", tmp_path, url=url, JOBS_CONNECTIONS={"main": connection}, JOBS_DEFAULT="main")
+        shop = InProcessShop(
+            "flask_sqlalchemy", tmp_path, url=url, JOBS_CONNECTIONS={"main": connection}, JOBS_DEFAULT="main"
+        )
         shop.jobs.register("reminder")(Reminder)
         stack.callback(shop.close)
         stack.enter_context(shop.context())

@@ -11,19 +11,19 @@ from flask import g
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.jobs.edit import retry_edited
-from tests.support.apps import Order, Shop
+from tests.support.apps import InProcessShop, Order
 
 tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
 
 
 @pytest.fixture
-def carrying(jobs_shop: Shop) -> Shop:
+def carrying(jobs_shop: InProcessShop) -> InProcessShop:
     jobs_shop.jobs.carry("tenant", tenant.get, tenant.set)
     jobs_shop.jobs.carry("request", lambda: g.get("request"), lambda value: setattr(g, "request", value))
     return jobs_shop
 
 
-def test_classes_tasks_and_jobs_of_jobs_carry_the_values_of_the_first_dispatch(carrying: Shop) -> None:
+def test_classes_tasks_and_jobs_of_jobs_carry_the_values_of_the_first_dispatch(carrying: InProcessShop) -> None:
     seen: list[Any] = []
     jobs = carrying.jobs
     second = jobs.task("second")(lambda: seen.append(("second", tenant.get(), g.request)))
@@ -46,7 +46,7 @@ def test_classes_tasks_and_jobs_of_jobs_carry_the_values_of_the_first_dispatch(c
     assert (tenant.get(), g.get("request")) == (None, None)
 
 
-def test_failed_is_called_with_the_values_and_a_job_without_any_has_none(carrying: Shop) -> None:
+def test_failed_is_called_with_the_values_and_a_job_without_any_has_none(carrying: InProcessShop) -> None:
     seen: list[Any] = []
 
     class Broken(Job):
@@ -69,7 +69,7 @@ def test_failed_is_called_with_the_values_and_a_job_without_any_has_none(carryin
     assert seen == ["acme", None]
 
 
-def test_the_values_are_set_before_the_rows_of_a_job_are_loaded(carrying: Shop, monkeypatch: Any) -> None:
+def test_the_values_are_set_before_the_rows_of_a_job_are_loaded(carrying: InProcessShop, monkeypatch: Any) -> None:
     loaded_for: list[Any] = []
     serializer = carrying.state.serializer
     load = serializer.references.load
@@ -87,7 +87,9 @@ def test_the_values_are_set_before_the_rows_of_a_job_are_loaded(carrying: Shop, 
     assert loaded_for == ["acme"]
 
 
-def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of_the_operator(carrying: Shop) -> None:
+def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of_the_operator(
+    carrying: InProcessShop,
+) -> None:
     seen: list[Any] = []
 
     class Divide(Job):
@@ -120,7 +122,7 @@ def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of
     assert seen == [("acme", None, 0.5)]
 
 
-def test_a_value_that_cannot_be_set_fails_the_attempt(jobs_shop: Shop) -> None:
+def test_a_value_that_cannot_be_set_fails_the_attempt(jobs_shop: InProcessShop) -> None:
     def restore(value: Any) -> None:
         raise LookupError(f"no tenant {value}")
 
@@ -129,7 +131,7 @@ def test_a_value_that_cannot_be_set_fails_the_attempt(jobs_shop: Shop) -> None:
     jobs_shop.jobs.run(jobs_shop.jobs.task("task")(lambda: None)()).assert_released()
 
 
-def test_what_cannot_be_carried_is_refused(jobs_shop: Shop) -> None:
+def test_what_cannot_be_carried_is_refused(jobs_shop: InProcessShop) -> None:
     jobs = jobs_shop.jobs
     task = jobs.task("task")(lambda: None)
     jobs.carry("tenant", lambda: ["acme"], tenant.set)  # type: ignore[arg-type, return-value]

@@ -12,11 +12,11 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.driver.stored import FailedJob
 from flask_jobs.operations.jobs.edit import retry_edited
-from tests.support.apps import Burst, Shop
+from tests.support.apps import Burst, InProcessShop
 
 
 @pytest.fixture
-def shop(open_shop: Callable[..., Shop]) -> Any:
+def shop(open_shop: Callable[..., InProcessShop]) -> Any:
     shop = open_shop()
     with shop.context():
         shop.jobs.dispatch(Burst("one"))
@@ -24,13 +24,13 @@ def shop(open_shop: Callable[..., Shop]) -> Any:
         yield shop
 
 
-def retry(shop: Shop, failed: FailedJob) -> str:
+def retry(shop: InProcessShop, failed: FailedJob) -> str:
     return retry_edited(
         BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver()), failed, {"word": "two"}
     )
 
 
-def test_a_form_that_is_sent_twice_makes_one_job(shop: Shop) -> None:
+def test_a_form_that_is_sent_twice_makes_one_job(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
 
     first, second = retry(shop, failed), retry(shop, failed)
@@ -40,7 +40,7 @@ def test_a_form_that_is_sent_twice_makes_one_job(shop: Shop) -> None:
     assert shop.driver().failed() == []
 
 
-def test_a_form_that_is_sent_again_after_the_job_has_ended_makes_no_other_one(shop: Shop) -> None:
+def test_a_form_that_is_sent_again_after_the_job_has_ended_makes_no_other_one(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
     retry(shop, failed)
     shop.work()
@@ -52,7 +52,7 @@ def test_a_form_that_is_sent_again_after_the_job_has_ended_makes_no_other_one(sh
     assert len(shop.noted) == noted
 
 
-def test_a_job_that_was_retried_in_the_meantime_is_not_retried_again(shop: Shop) -> None:
+def test_a_job_that_was_retried_in_the_meantime_is_not_retried_again(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
     shop.driver().retry(failed.envelope.id, new_id())
 

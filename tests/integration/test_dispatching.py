@@ -31,9 +31,9 @@ from flask_jobs import (
     job_dispatched,
 )
 from flask_jobs.driver.stored import State
-from tests.support.apps import Burst, Note, Order, Ship, Shop
+from tests.support.apps import Burst, InProcessShop, Note, Order, Ship
 
-Open = Callable[..., Shop]
+Open = Callable[..., InProcessShop]
 TWO = {"JOBS_CONNECTIONS": {"other": {"driver": "database", "url": None, "queue": "others"}}}
 
 
@@ -60,7 +60,7 @@ def nightly(day: str) -> None:
 # Where a job goes
 
 
-def test_a_job_goes_to_the_default_connection_and_its_queue(jobs_shop: Shop) -> None:
+def test_a_job_goes_to_the_default_connection_and_its_queue(jobs_shop: InProcessShop) -> None:
     answer = jobs_shop.jobs.dispatch(Note("x"))
 
     assert answer.status is Status.PUSHED
@@ -140,7 +140,7 @@ def test_waiting_for_the_commit_is_what_the_call_says_else_the_class_else_the_co
 
 @pytest.mark.parametrize(("call", "own", "status"), [(None, True, Status.PUSHED), (True, None, Status.DEFERRED)])
 def test_a_transaction_that_only_read_is_waited_for_only_if_the_call_says_so(
-    each_shop: Shop, call: bool | None, own: bool | None, status: Status
+    each_shop: InProcessShop, call: bool | None, own: bool | None, status: Status
 ) -> None:
     each_shop.add_order()
     order = each_shop.session.scalars(sa.select(Order)).one()
@@ -153,13 +153,15 @@ def test_a_transaction_that_only_read_is_waited_for_only_if_the_call_says_so(
     assert answer.status is status
 
 
-def test_an_unknown_connection_is_named_with_those_that_exist(jobs_shop: Shop) -> None:
+def test_an_unknown_connection_is_named_with_those_that_exist(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match=r"no connection 'redsi'; the choices are database, redis, sync"):
         jobs_shop.jobs.dispatch(Note("x"), connection="redsi")
 
 
 @pytest.mark.parametrize("queue", ["a:b", "a b", "", "ünï", "x" * 81, "a\n"])
-def test_a_queue_that_no_worker_could_serve_is_refused_before_anything_is_sent(jobs_shop: Shop, queue: str) -> None:
+def test_a_queue_that_no_worker_could_serve_is_refused_before_anything_is_sent(
+    jobs_shop: InProcessShop, queue: str
+) -> None:
     jobs_shop.drop_job_tables()
 
     with pytest.raises(InvalidArgument, match="is not a valid queue name"):
@@ -172,7 +174,7 @@ def test_a_queue_that_no_worker_could_serve_is_refused_before_anything_is_sent(j
 
 
 @pytest.mark.parametrize("delay", [90, 90.0, dt.timedelta(seconds=90)])
-def test_a_delay_is_counted_from_the_dispatch(jobs_shop: Shop, delay: Any) -> None:
+def test_a_delay_is_counted_from_the_dispatch(jobs_shop: InProcessShop, delay: Any) -> None:
     before = time.time()
 
     answer = jobs_shop.jobs.dispatch(Note("x"), delay=delay)
@@ -182,7 +184,7 @@ def test_a_delay_is_counted_from_the_dispatch(jobs_shop: Shop, delay: Any) -> No
     assert before + 89.9 <= stored.due <= time.time() + 90.1
 
 
-def test_an_aware_datetime_is_the_instant_itself(jobs_shop: Shop) -> None:
+def test_an_aware_datetime_is_the_instant_itself(jobs_shop: InProcessShop) -> None:
     zone = dt.timezone(dt.timedelta(hours=5, minutes=45))
     when = dt.datetime(2099, 1, 31, 12, 0, tzinfo=zone)
 
@@ -203,14 +205,14 @@ def test_an_aware_datetime_is_the_instant_itself(jobs_shop: Shop) -> None:
         (True, "seconds or a timedelta, not bool"),
     ],
 )
-def test_a_delay_that_means_nothing_is_refused(jobs_shop: Shop, delay: Any, message: str) -> None:
+def test_a_delay_that_means_nothing_is_refused(jobs_shop: InProcessShop, delay: Any, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message):
         jobs_shop.jobs.dispatch(Note("x"), delay=delay)
 
     assert jobs_shop.stored() == []
 
 
-def test_a_job_sent_to_the_front_is_run_first(jobs_shop: Shop) -> None:
+def test_a_job_sent_to_the_front_is_run_first(jobs_shop: InProcessShop) -> None:
     for word in ("first", "second"):
         jobs_shop.jobs.dispatch(Note(word))
     jobs_shop.jobs.dispatch(Note("urgent"), front=True)
@@ -223,7 +225,7 @@ def test_a_job_sent_to_the_front_is_run_first(jobs_shop: Shop) -> None:
 # Once by its id
 
 
-def test_a_repeated_id_is_stored_and_told_of_once(jobs_shop: Shop) -> None:
+def test_a_repeated_id_is_stored_and_told_of_once(jobs_shop: InProcessShop) -> None:
     identity = uuid.uuid4()
 
     with signals(job_dispatched) as heard:
@@ -235,7 +237,7 @@ def test_a_repeated_id_is_stored_and_told_of_once(jobs_shop: Shop) -> None:
     assert len(heard) == 1
 
 
-def test_an_id_is_known_after_its_job_has_ended(jobs_shop: Shop) -> None:
+def test_an_id_is_known_after_its_job_has_ended(jobs_shop: InProcessShop) -> None:
     identity = uuid.uuid4()
     jobs_shop.jobs.dispatch(Note("x"), id=identity)
     jobs_shop.work()
@@ -246,7 +248,7 @@ def test_an_id_is_known_after_its_job_has_ended(jobs_shop: Shop) -> None:
     assert jobs_shop.noted == ["x"]
 
 
-def test_a_repeated_id_in_a_transaction_is_stored_and_told_of_once(each_shop: Shop) -> None:
+def test_a_repeated_id_in_a_transaction_is_stored_and_told_of_once(each_shop: InProcessShop) -> None:
     identity = uuid.uuid4()
     each_shop.jobs.dispatch(Note("x"), id=identity)
 
@@ -260,7 +262,7 @@ def test_a_repeated_id_in_a_transaction_is_stored_and_told_of_once(each_shop: Sh
 
 
 @pytest.mark.parametrize("given", ["order-7", 7, ""])
-def test_an_id_that_is_no_uuid_is_refused(jobs_shop: Shop, given: Any) -> None:
+def test_an_id_that_is_no_uuid_is_refused(jobs_shop: InProcessShop, given: Any) -> None:
     with pytest.raises(InvalidArgument, match="is not a valid job id"):
         jobs_shop.jobs.dispatch(Note("x"), id=given)
 
@@ -268,7 +270,7 @@ def test_an_id_that_is_no_uuid_is_refused(jobs_shop: Shop, given: Any) -> None:
 # Many at once
 
 
-def test_many_jobs_are_stored_in_order_in_one_transaction(jobs_shop: Shop) -> None:
+def test_many_jobs_are_stored_in_order_in_one_transaction(jobs_shop: InProcessShop) -> None:
     answers = jobs_shop.jobs.dispatch_many((Note(str(n)) for n in range(2_500)), queue="bulk")
 
     assert len({answer.id for answer in answers}) == 2_500
@@ -277,7 +279,7 @@ def test_many_jobs_are_stored_in_order_in_one_transaction(jobs_shop: Shop) -> No
     assert jobs_shop.noted == ["0", "1", "2"]
 
 
-def test_if_one_of_many_cannot_be_stored_none_is(jobs_shop: Shop) -> None:
+def test_if_one_of_many_cannot_be_stored_none_is(jobs_shop: InProcessShop) -> None:
     with pytest.raises(UnserializableJob, match=r"note cannot be stored: word"):
         jobs_shop.jobs.dispatch_many([Note("good"), Note(object())])  # type: ignore[arg-type]
 
@@ -296,7 +298,7 @@ def test_many_jobs_of_several_connections_are_told_apart(open_shop: Open) -> Non
     assert queues == ["default", "others", "default"]
 
 
-def test_of_many_jobs_those_wait_that_have_to(jobs_shop: Shop) -> None:
+def test_of_many_jobs_those_wait_that_have_to(jobs_shop: InProcessShop) -> None:
     at_once = Note("now")
     at_once.connection, at_once.after_commit = "sync", False
     jobs_shop.session.add(Order())
@@ -307,7 +309,7 @@ def test_of_many_jobs_those_wait_that_have_to(jobs_shop: Shop) -> None:
     assert jobs_shop.noted == ["now"]
 
 
-def test_jobs_whose_making_is_the_first_use_of_the_session_wait_for_its_commit(each_shop: Shop) -> None:
+def test_jobs_whose_making_is_the_first_use_of_the_session_wait_for_its_commit(each_shop: InProcessShop) -> None:
     def ordered() -> Iterator[Job]:
         for state in ("paid", "sent"):
             order = Order(state=state)
@@ -325,7 +327,7 @@ def test_jobs_whose_making_is_the_first_use_of_the_session_wait_for_its_commit(e
 # With the transaction
 
 
-def test_a_dispatch_waits_for_the_commit_and_becomes_visible_with_it(each_shop: Shop) -> None:
+def test_a_dispatch_waits_for_the_commit_and_becomes_visible_with_it(each_shop: InProcessShop) -> None:
     each_shop.session.add(Order(state="paid"))
     answer = each_shop.jobs.dispatch(Note("x"))
 
@@ -337,7 +339,7 @@ def test_a_dispatch_waits_for_the_commit_and_becomes_visible_with_it(each_shop: 
     assert [facts["job_id"] for facts in heard] == [answer.id]
 
 
-def test_the_tables_are_made_in_the_apps_own_transaction_on_first_use(each_shop: Shop) -> None:
+def test_the_tables_are_made_in_the_apps_own_transaction_on_first_use(each_shop: InProcessShop) -> None:
     each_shop.drop_job_tables()
     each_shop.session.add(Order(state="paid"))
     each_shop.session.flush()  # holds the file's write lock, so that no second connection could make them
@@ -350,7 +352,7 @@ def test_the_tables_are_made_in_the_apps_own_transaction_on_first_use(each_shop:
     assert each_shop.noted == ["x"]
 
 
-def test_job_and_data_are_committed_together_or_not_at_all(each_shop: Shop) -> None:
+def test_job_and_data_are_committed_together_or_not_at_all(each_shop: InProcessShop) -> None:
     seen: list[tuple[int, int]] = []
 
     def look(connection: sa.Connection) -> None:
@@ -377,7 +379,9 @@ def test_job_and_data_are_committed_together_or_not_at_all(each_shop: Shop) -> N
 
 
 @pytest.mark.parametrize("end", ["rollback", "close"])
-def test_a_job_goes_away_with_its_transaction(each_shop: Shop, end: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_job_goes_away_with_its_transaction(
+    each_shop: InProcessShop, end: str, caplog: pytest.LogCaptureFixture
+) -> None:
     each_shop.session.add(Order(state="paid"))
     answers = [each_shop.jobs.dispatch(Note(word)) for word in ("x", "y")]
 
@@ -393,7 +397,7 @@ def test_a_job_goes_away_with_its_transaction(each_shop: Shop, end: str, caplog:
     assert answers[1].id in lines[0]
 
 
-def test_a_savepoint_that_is_first_in_its_transaction_does_not_commit_it(each_shop: Shop) -> None:
+def test_a_savepoint_that_is_first_in_its_transaction_does_not_commit_it(each_shop: InProcessShop) -> None:
     with each_shop.session.begin_nested():
         each_shop.session.add(Order(state="paid"))
         each_shop.jobs.dispatch(Note("x"))
@@ -405,7 +409,7 @@ def test_a_savepoint_that_is_first_in_its_transaction_does_not_commit_it(each_sh
     assert each_shop.stored() == []
 
 
-def test_within_after_commit_every_dispatch_waits_for_the_next_commit(each_shop: Shop) -> None:
+def test_within_after_commit_every_dispatch_waits_for_the_next_commit(each_shop: InProcessShop) -> None:
     with each_shop.jobs.after_commit():
         answers = [each_shop.jobs.dispatch(Note("x")), *each_shop.jobs.dispatch_many([Note("y")])]
         exempt = each_shop.jobs.dispatch(Note("now"), after_commit=False)
@@ -472,7 +476,7 @@ def test_making_the_driver_outside_a_context_leaves_the_threads_session_alone(op
     assert shop.rows("SELECT state FROM orders") == [("kept",)]
 
 
-def test_a_dispatch_runs_no_teardown_functions(each_shop: Shop) -> None:
+def test_a_dispatch_runs_no_teardown_functions(each_shop: InProcessShop) -> None:
     torn_down: list[object] = []
     each_shop.app.teardown_appcontext(torn_down.append)
 
@@ -508,7 +512,7 @@ def test_sessions_are_found_that_are_initialised_within_a_context(tmp_path: Path
 
 
 @pytest.fixture
-def broken(open_shop: Open, tmp_path: Path) -> Iterator[Shop]:
+def broken(open_shop: Open, tmp_path: Path) -> Iterator[InProcessShop]:
     """A shop with a connection on a file that is no database, and a good one beside it."""
     (tmp_path / "bad.db").write_text("this is no database, " * 100)
     shop = open_shop(JOBS_CONNECTIONS={**at(tmp_path, "bad"), **at(tmp_path, "good")})
@@ -516,7 +520,7 @@ def broken(open_shop: Open, tmp_path: Path) -> Iterator[Shop]:
         yield shop
 
 
-def test_one_error_names_every_job_that_is_not_stored_and_the_rest_is(broken: Shop) -> None:
+def test_one_error_names_every_job_that_is_not_stored_and_the_rest_is(broken: InProcessShop) -> None:
     broken.session.add(Order(state="paid"))
     lost = [broken.jobs.dispatch(Note(word), connection="bad") for word in ("a", "b")]
     kept = [broken.jobs.dispatch(Note("c"), connection="good"), broken.jobs.dispatch(Note("d"))]
@@ -535,7 +539,9 @@ def test_one_error_names_every_job_that_is_not_stored_and_the_rest_is(broken: Sh
     assert broken.driver("good").size("default").ready == 1
 
 
-def test_the_recovery_log_has_what_is_needed_to_push_again(broken: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_recovery_log_has_what_is_needed_to_push_again(
+    broken: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     broken.session.add(Order())
     broken.jobs.dispatch(Note("again"), connection="bad", queue="letters")
     with pytest.raises(PushFailed) as caught, caplog.at_level(logging.ERROR, "flask_jobs.recovery"):
@@ -554,7 +560,7 @@ def test_the_recovery_log_has_what_is_needed_to_push_again(broken: Shop, caplog:
 
 
 @pytest.fixture
-def lenient(open_shop: Open, tmp_path: Path) -> Iterator[Shop]:
+def lenient(open_shop: Open, tmp_path: Path) -> Iterator[InProcessShop]:
     """A shop that leaves to the log what it cannot store after a commit."""
     (tmp_path / "bad.db").write_text("this is no database, " * 100)
     shop = open_shop(JOBS_CONNECTIONS=at(tmp_path, "bad", push_failed="log"))
@@ -562,7 +568,9 @@ def lenient(open_shop: Open, tmp_path: Path) -> Iterator[Shop]:
         yield shop
 
 
-def test_a_commit_returns_where_lost_jobs_are_left_to_the_log(lenient: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_commit_returns_where_lost_jobs_are_left_to_the_log(
+    lenient: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     lenient.session.add(Order(state="paid"))
     answer = lenient.jobs.dispatch(Note("x"), connection="bad")
 
@@ -575,7 +583,7 @@ def test_a_commit_returns_where_lost_jobs_are_left_to_the_log(lenient: Shop, cap
 
 @pytest.mark.parametrize("case", ["sensitive", "no log"])
 def test_a_commit_raises_all_the_same_for_what_the_log_cannot_hold(
-    lenient: Shop, caplog: pytest.LogCaptureFixture, case: str
+    lenient: InProcessShop, caplog: pytest.LogCaptureFixture, case: str
 ) -> None:
     job = type("Secret", (Note,), {"sensitive": ("word",)} if case == "sensitive" else {})
     lenient.jobs.register("secret")(job)
@@ -589,7 +597,9 @@ def test_a_commit_raises_all_the_same_for_what_the_log_cannot_hold(
     assert caught.value.ids == (answer.id,)
 
 
-def test_a_sensitive_job_is_only_named_in_the_recovery_log(broken: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_sensitive_job_is_only_named_in_the_recovery_log(
+    broken: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     class Secret(Note):
         sensitive = ("word",)
 
@@ -607,7 +617,7 @@ def test_a_sensitive_job_is_only_named_in_the_recovery_log(broken: Shop, caplog:
 
 @pytest.mark.parametrize("role", ["catch", "then", "finally_"])
 def test_a_sensitive_callback_keeps_its_workflow_out_of_the_recovery_log(
-    broken: Shop, caplog: pytest.LogCaptureFixture, role: str
+    broken: InProcessShop, caplog: pytest.LogCaptureFixture, role: str
 ) -> None:
     secret = type("Secret", (Note,), {"sensitive": ("word",)})
     broken.jobs.register("secret")(secret)
@@ -633,7 +643,9 @@ def test_a_directory_that_is_missing_is_a_failed_push_as_well(open_shop: Open, t
     assert caught.value.ids == (answer.id,)
 
 
-def test_a_sync_job_that_fails_after_the_commit_raises_its_own_error_and_the_others_run(jobs_shop: Shop) -> None:
+def test_a_sync_job_that_fails_after_the_commit_raises_its_own_error_and_the_others_run(
+    jobs_shop: InProcessShop,
+) -> None:
     jobs_shop.session.add(Order(state="paid"))
     answers = jobs_shop.jobs.dispatch_many([Burst("one"), Note("two"), Burst("three")], connection="sync")
 
@@ -648,7 +660,7 @@ def test_a_sync_job_that_fails_after_the_commit_raises_its_own_error_and_the_oth
     jobs_shop.session.commit()
 
 
-def test_an_unsendable_and_a_failing_job_of_one_commit_are_both_reported(broken: Shop) -> None:
+def test_an_unsendable_and_a_failing_job_of_one_commit_are_both_reported(broken: InProcessShop) -> None:
     broken.session.add(Order())
     broken.jobs.dispatch(Burst("sync"), connection="sync")
     lost = broken.jobs.dispatch(Note("x"), connection="bad")
@@ -675,12 +687,12 @@ def test_an_app_without_jobs_is_named() -> None:
         Jobs().dispatch(Note("x"))
 
 
-def test_an_app_of_another_jobs_object_is_named(jobs_shop: Shop) -> None:
+def test_an_app_of_another_jobs_object_is_named(jobs_shop: InProcessShop) -> None:
     with pytest.raises(ConfigurationError, match="'shop' was initialised with a different Jobs object"):
         Jobs().dispatch(Note("x"))
 
 
-def test_an_app_is_given_its_jobs_once(jobs_shop: Shop) -> None:
+def test_an_app_is_given_its_jobs_once(jobs_shop: InProcessShop) -> None:
     with pytest.raises(ConfigurationError, match="is already initialised"):
         Jobs().init_app(jobs_shop.app)
 
@@ -732,7 +744,7 @@ def test_jobs_outlive_a_change_of_the_secret_key(open_shop: Open) -> None:
     shop = open_shop(SECRET_KEY="old")
     with shop.context():
         shop.jobs.dispatch(Note("x"))
-    later = Shop("flask_sqlalchemy", shop.file.parent, SECRET_KEY="new", SECRET_KEY_FALLBACKS=["old"])
+    later = InProcessShop("flask_sqlalchemy", shop.file.parent, SECRET_KEY="new", SECRET_KEY_FALLBACKS=["old"])
 
     later.work()
     later.close()
@@ -748,7 +760,7 @@ def test_a_payload_beyond_the_limit_is_refused_with_both_sizes(open_shop: Open) 
     assert shop.stored() == []
 
 
-def test_a_job_that_does_nothing_is_refused_before_anything_is_stored(jobs_shop: Shop) -> None:
+def test_a_job_that_does_nothing_is_refused_before_anything_is_stored(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.register("send-letter")
     class SendLetter(Job):
         def perform(self) -> None: ...
@@ -759,7 +771,7 @@ def test_a_job_that_does_nothing_is_refused_before_anything_is_stored(jobs_shop:
     assert jobs_shop.stored() == []
 
 
-def test_an_unregistered_job_is_refused_with_what_to_write(jobs_shop: Shop) -> None:
+def test_an_unregistered_job_is_refused_with_what_to_write(jobs_shop: InProcessShop) -> None:
     class SendLetter(Job):
         pass
 
@@ -776,12 +788,12 @@ def test_an_unregistered_job_is_refused_with_what_to_write(jobs_shop: Shop) -> N
         (lambda shop: "note", r"this is an object of type str"),
     ],
 )
-def test_what_is_no_job_is_refused_with_what_to_write(jobs_shop: Shop, make: Any, message: str) -> None:
+def test_what_is_no_job_is_refused_with_what_to_write(jobs_shop: InProcessShop, make: Any, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message):
         jobs_shop.jobs.dispatch(make(jobs_shop))
 
 
-def test_a_row_that_was_never_flushed_is_refused(each_shop: Shop) -> None:
+def test_a_row_that_was_never_flushed_is_refused(each_shop: InProcessShop) -> None:
     order = Order()
     each_shop.session.add(order)
 
@@ -789,7 +801,7 @@ def test_a_row_that_was_never_flushed_is_refused(each_shop: Shop) -> None:
         each_shop.jobs.dispatch(Ship(order))
 
 
-def test_a_job_with_an_impossible_option_is_refused(jobs_shop: Shop) -> None:
+def test_a_job_with_an_impossible_option_is_refused(jobs_shop: InProcessShop) -> None:
     job = Note("x")
     job.timeout = -1
 
@@ -797,7 +809,7 @@ def test_a_job_with_an_impossible_option_is_refused(jobs_shop: Shop) -> None:
         jobs_shop.jobs.dispatch(job)
 
 
-def test_an_option_that_only_equals_one_that_passed_is_refused(jobs_shop: Shop) -> None:
+def test_an_option_that_only_equals_one_that_passed_is_refused(jobs_shop: InProcessShop) -> None:
     fine, wrong = Note("x"), Note("x")
     fine.max_attempts, wrong.max_attempts = 1, True
     jobs_shop.jobs.dispatch(fine)
@@ -806,7 +818,7 @@ def test_an_option_that_only_equals_one_that_passed_is_refused(jobs_shop: Shop) 
         jobs_shop.jobs.dispatch(wrong)
 
 
-def test_an_option_that_was_changed_after_it_passed_is_checked_again(jobs_shop: Shop) -> None:
+def test_an_option_that_was_changed_after_it_passed_is_checked_again(jobs_shop: InProcessShop) -> None:
     pauses: list[Any] = [1, 2]
     job = Note("x")
     job.backoff = pauses
@@ -822,7 +834,7 @@ def test_an_option_that_was_changed_after_it_passed_is_checked_again(jobs_shop: 
 
 @pytest.mark.parametrize("deferred", [False, True])
 def test_an_in_memory_database_is_refused_at_the_dispatch(tmp_path: Path, deferred: bool) -> None:
-    shop = Shop("flask_sqlalchemy", tmp_path, url="sqlite://")
+    shop = InProcessShop("flask_sqlalchemy", tmp_path, url="sqlite://")
     with shop.context():
         if deferred:
             shop.session.add(Order())
@@ -835,7 +847,7 @@ def test_an_in_memory_database_is_refused_at_the_dispatch(tmp_path: Path, deferr
 
 
 def test_init_app_does_not_mind_an_in_memory_database_and_the_fake_works_on_it(tmp_path: Path) -> None:
-    shop = Shop("flask_sqlalchemy", tmp_path, url="sqlite://")
+    shop = InProcessShop("flask_sqlalchemy", tmp_path, url="sqlite://")
     with shop.context():
         Order.metadata.create_all(shop.engine)
         order = shop.add_order("paid")
@@ -901,7 +913,7 @@ def test_a_full_disk_is_named_and_nothing_is_half_written(open_shop: Open, tmp_p
     assert shop.stored(tmp_path / "small.db") == ["note"]
 
 
-def test_a_full_disk_within_the_apps_transaction_rolls_it_back_whole(each_shop: Shop) -> None:
+def test_a_full_disk_within_the_apps_transaction_rolls_it_back_whole(each_shop: InProcessShop) -> None:
     each_shop.jobs.dispatch(Note("first"))
     each_shop.session.close()
     sa.event.listen(each_shop.engine, "connect", lambda raw, record: raw.execute("PRAGMA max_page_count = 40"))
@@ -943,7 +955,9 @@ def test_a_database_that_stays_locked_is_named(open_shop: Open, tmp_path: Path) 
         lambda jobs, first: jobs.cancel(first, after_commit=False),
     ],
 )
-def test_what_would_wait_for_the_callers_own_lock_on_sqlite_is_refused_at_once(jobs_shop: Shop, call: Any) -> None:
+def test_what_would_wait_for_the_callers_own_lock_on_sqlite_is_refused_at_once(
+    jobs_shop: InProcessShop, call: Any
+) -> None:
     first = jobs_shop.jobs.dispatch(Note("first"))
     jobs_shop.session.add(Order())
     jobs_shop.session.flush()
@@ -959,7 +973,7 @@ def test_what_would_wait_for_the_callers_own_lock_on_sqlite_is_refused_at_once(j
     assert answer
 
 
-def test_a_select_for_update_locks_nothing_on_sqlite_and_lets_a_job_through(jobs_shop: Shop) -> None:
+def test_a_select_for_update_locks_nothing_on_sqlite_and_lets_a_job_through(jobs_shop: InProcessShop) -> None:
     jobs_shop.session.scalars(sa.select(Order).with_for_update()).all()
 
     assert jobs_shop.jobs.dispatch(Note("x"), after_commit=False).status is Status.PUSHED

@@ -13,7 +13,7 @@ from flask_jobs import InvalidArgument, Job, ReleaseJob, current_job
 from flask_jobs._internal.ids import new_id
 from flask_jobs.control import JobInterrupted
 from flask_jobs.testing import FakeQueue
-from tests.support.apps import Burst, Note, Ship, Shop, attempts, note
+from tests.support.apps import Burst, InProcessShop, Note, Ship, attempts, note
 
 PAST = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
 
@@ -23,13 +23,13 @@ class Code(Note):
 
 
 @pytest.fixture
-def queue(jobs_shop: Shop) -> Iterator[FakeQueue]:
+def queue(jobs_shop: InProcessShop) -> Iterator[FakeQueue]:
     jobs_shop.jobs.register("code")(Code)
     with jobs_shop.jobs.fake() as queue:
         yield queue
 
 
-def test_a_worker_skips_an_expired_job_even_if_its_row_is_gone(jobs_shop: Shop) -> None:
+def test_a_worker_skips_an_expired_job_even_if_its_row_is_gone(jobs_shop: InProcessShop) -> None:
     order = jobs_shop.add_order()
     late = jobs_shop.jobs.dispatch_many([Note("late"), Ship(order)], expires=PAST)
     jobs_shop.jobs.dispatch(Note("in time"), expires=dt.timedelta(hours=1))
@@ -41,7 +41,9 @@ def test_a_worker_skips_an_expired_job_even_if_its_row_is_gone(jobs_shop: Shop) 
     assert [jobs_shop.jobs.find_job(job).state for job in late] == ["ended", "ended"]
 
 
-def test_seconds_count_from_the_due_time_and_a_dispatch_overrides_the_class(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_seconds_count_from_the_due_time_and_a_dispatch_overrides_the_class(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     jobs_shop.jobs.dispatch(Code("late"))
     jobs_shop.jobs.dispatch(Code("delayed"), delay=600)
     jobs_shop.jobs.dispatch(Code("overridden"), expires=3600)
@@ -52,7 +54,7 @@ def test_seconds_count_from_the_due_time_and_a_dispatch_overrides_the_class(jobs
     assert sorted(jobs_shop.noted) == ["delayed", "new", "overridden"]
 
 
-def test_batch_members_and_scheduled_jobs_expire(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_batch_members_and_scheduled_jobs_expire(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.schedule(every=3600, job=Code("scheduled"))
     batch = jobs_shop.jobs.batch([Code("late"), Note("plain")])
     queue.travel(3 * 3600)
@@ -63,7 +65,9 @@ def test_batch_members_and_scheduled_jobs_expire(jobs_shop: Shop, queue: FakeQue
 
 
 @pytest.mark.parametrize("error", [ValueError, JobInterrupted])
-def test_a_job_that_has_started_does_not_expire(jobs_shop: Shop, queue: FakeQueue, error: type[BaseException]) -> None:
+def test_a_job_that_has_started_does_not_expire(
+    jobs_shop: InProcessShop, queue: FakeQueue, error: type[BaseException]
+) -> None:
     @jobs_shop.jobs.task("flaky", expires=60, backoff=0)
     def flaky() -> None:
         note("ran")
@@ -78,7 +82,7 @@ def test_a_job_that_has_started_does_not_expire(jobs_shop: Shop, queue: FakeQueu
     assert attempts("ran") == 2
 
 
-def test_a_job_that_has_yielded_does_not_expire(jobs_shop: Shop) -> None:
+def test_a_job_that_has_yielded_does_not_expire(jobs_shop: InProcessShop) -> None:
     with time_machine.travel(PAST) as traveller:
 
         @jobs_shop.jobs.task("long", expires=60)
@@ -91,7 +95,7 @@ def test_a_job_that_has_yielded_does_not_expire(jobs_shop: Shop) -> None:
     assert jobs_shop.noted == ["finished"]
 
 
-def test_a_retry_by_an_operator_ignores_the_expiry(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_retry_by_an_operator_ignores_the_expiry(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     job = jobs_shop.jobs.dispatch(Burst("ran", times=1), expires=60, max_attempts=1)
     queue.drain()
     queue.travel(600)
@@ -101,7 +105,7 @@ def test_a_retry_by_an_operator_ignores_the_expiry(jobs_shop: Shop, queue: FakeQ
     assert attempts("ran") == 2
 
 
-def test_chains_and_callbacks_refuse_a_job_that_expires(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_chains_and_callbacks_refuse_a_job_that_expires(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     with pytest.raises(InvalidArgument, match="Code sets expires"):
         jobs_shop.jobs.chain([Code("first"), Note("second")])
     with pytest.raises(InvalidArgument, match="Code sets expires"):
@@ -111,12 +115,12 @@ def test_chains_and_callbacks_refuse_a_job_that_expires(jobs_shop: Shop, queue: 
 
 
 @pytest.mark.parametrize("value", [0, -1, True, "soon", float("nan"), dt.datetime(2030, 1, 1)])
-def test_an_invalid_expiry_is_refused(jobs_shop: Shop, value: object) -> None:
+def test_an_invalid_expiry_is_refused(jobs_shop: InProcessShop, value: object) -> None:
     with pytest.raises(InvalidArgument, match="expires"):
         jobs_shop.jobs.dispatch(Note("never"), expires=value)
 
 
-def test_a_field_named_expires_is_not_the_option(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_field_named_expires_is_not_the_option(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     @jobs_shop.jobs.register("voucher")
     @dataclass(slots=True)
     class Voucher(Job):
@@ -147,7 +151,9 @@ class Blocks:
 
 @pytest.mark.parametrize("times", [1, 30])
 @pytest.mark.parametrize("spend_attempt", [False, True])
-def test_a_job_that_middleware_has_only_released_expires(jobs_shop: Shop, queue: FakeQueue, times, spend_attempt):
+def test_a_job_that_middleware_has_only_released_expires(
+    jobs_shop: InProcessShop, queue: FakeQueue, times, spend_attempt
+):
     middleware = [Blocks(times, spend_attempt=spend_attempt)]
     task = jobs_shop.jobs.task("blocked", expires=60, max_attempts=99, middleware=middleware)(lambda: note("sent"))
 

@@ -12,7 +12,7 @@ from werkzeug.local import LocalProxy
 
 from flask_jobs import InvalidArgument, Job, Jobs, TaskOptions, WithoutOverlapping
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Shop, note
+from tests.support.apps import InProcessShop, Note, note
 
 INVALID = {
     "max_attempts": "5",
@@ -46,11 +46,11 @@ def job_with(**members: Any) -> type[Job]:
     return type("Export", (Job,), {"handle": lambda self: note("export"), **members})
 
 
-def invoke(shop: Shop, *words: str) -> Any:
+def invoke(shop: InProcessShop, *words: str) -> Any:
     return shop.app.test_cli_runner().invoke(jobs_cli, words, catch_exceptions=False)
 
 
-def assert_worker_runs_other_jobs(shop: Shop) -> None:
+def assert_worker_runs_other_jobs(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Note("other"))
 
     assert invoke(shop, "work", "--once").exit_code == 0
@@ -59,7 +59,7 @@ def assert_worker_runs_other_jobs(shop: Shop) -> None:
 
 @pytest.mark.parametrize(("option", "value"), INVALID.items())
 def test_an_invalid_option_warns_at_registration_and_fails_only_its_own_dispatch(
-    jobs_shop: Shop, option: str, value: object
+    jobs_shop: InProcessShop, option: str, value: object
 ) -> None:
     with pytest.warns(UserWarning, match=rf"Job 'reports.export': export\.{option}\b") as warned:
 
@@ -73,7 +73,7 @@ def test_an_invalid_option_warns_at_registration_and_fails_only_its_own_dispatch
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_an_invalid_option_that_dispatches_override_or_accept_only_warns(jobs_shop: Shop) -> None:
+def test_an_invalid_option_that_dispatches_override_or_accept_only_warns(jobs_shop: InProcessShop) -> None:
     with pytest.warns(UserWarning, match="Export.(queue|after_commit)") as warned:
         export = jobs_shop.jobs.register("export")(job_with(queue="not valid", after_commit=1))
 
@@ -86,7 +86,7 @@ def test_an_invalid_option_that_dispatches_override_or_accept_only_warns(jobs_sh
     [property(lambda self: 1), functools.cached_property(lambda self: 1)],
     ids=["property", "cached_property"],
 )
-def test_computed_options_keep_no_worker_from_starting(jobs_shop: Shop, computed: object) -> None:
+def test_computed_options_keep_no_worker_from_starting(jobs_shop: InProcessShop, computed: object) -> None:
     export = job_with()
     for option in INVALID:
         setattr(export, option, computed)
@@ -96,20 +96,22 @@ def test_computed_options_keep_no_worker_from_starting(jobs_shop: Shop, computed
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_a_class_property_that_needs_a_request_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
+def test_a_class_property_that_needs_a_request_keeps_no_worker_from_starting(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("export")(job_with(**dict.fromkeys(INVALID, ClassProperty())))
 
     assert invoke(jobs_shop, "check").exit_code == 0
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_a_timedelta_as_timeout_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
+def test_a_timedelta_as_timeout_keeps_no_worker_from_starting(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("export")(job_with(timeout=dt.timedelta(minutes=10)))
 
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_a_read_only_property_for_a_constructor_argument_keeps_no_worker_from_starting(jobs_shop: Shop) -> None:
+def test_a_read_only_property_for_a_constructor_argument_keeps_no_worker_from_starting(
+    jobs_shop: InProcessShop,
+) -> None:
     @jobs_shop.jobs.register("export")
     class Export(Job):
         timeout = property(lambda self: self.seconds)
@@ -136,7 +138,7 @@ def test_the_typed_options_are_those_that_a_task_accepts() -> None:
     )
 
 
-def assert_runs_as_a_plain_job(shop: Shop, job: Job) -> None:
+def assert_runs_as_a_plain_job(shop: InProcessShop, job: Job) -> None:
     with shop.jobs.fake() as queue:
         shop.jobs.dispatch(job)
         queue.travel(60)
@@ -148,7 +150,7 @@ def assert_runs_as_a_plain_job(shop: Shop, job: Job) -> None:
 
 @pytest.mark.parametrize(("name", "value"), LATER_OPTIONS.items())
 def test_a_class_attribute_that_is_a_constructor_argument_is_not_an_option(
-    jobs_shop: Shop, name: str, value: object
+    jobs_shop: InProcessShop, name: str, value: object
 ) -> None:
     constructors = {
         "expires": lambda self, expires=None: None,
@@ -164,7 +166,7 @@ def test_a_class_attribute_that_is_a_constructor_argument_is_not_an_option(
 
 @pytest.mark.parametrize("name", LATER_OPTIONS)
 def test_a_class_attribute_that_is_invalid_for_a_later_option_is_ignored_with_a_warning(
-    jobs_shop: Shop, name: str
+    jobs_shop: InProcessShop, name: str
 ) -> None:
     with pytest.warns(UserWarning, match=rf"Job 'export': Export\.{name} .* ignored"):
         export = jobs_shop.jobs.register("export")(job_with(**{name: INVALID[name]}))
@@ -174,7 +176,7 @@ def test_a_class_attribute_that_is_invalid_for_a_later_option_is_ignored_with_a_
     assert (checked.exit_code, checked.output.startswith(f"Warning: Export.{name} ")) == (0, True)
 
 
-def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: Shop) -> None:
+def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: InProcessShop) -> None:
     task = jobs_shop.jobs.task("export", keep_result=60)(lambda keep_result: keep_result)
     dispatched = jobs_shop.jobs.dispatch(task("value"))
     jobs_shop.jobs.work_one()

@@ -7,13 +7,13 @@ from collections.abc import Callable
 import pytest
 
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 
-Rotation = tuple[Shop, Shop, str]
+Rotation = tuple[InProcessShop, InProcessShop, str]
 
 
 @pytest.fixture
-def rotation(open_shop: Callable[..., Shop]) -> Rotation:
+def rotation(open_shop: Callable[..., InProcessShop]) -> Rotation:
     """The old and the new app on one database, and the id of a job signed with the new key."""
     old = open_shop(SECRET_KEY="old")
     new = open_shop(url=old.url, SECRET_KEY="new", SECRET_KEY_FALLBACKS=["old"])
@@ -52,7 +52,7 @@ def test_a_job_that_no_worker_can_verify_fails_after_ten_releases_without_runnin
 
 
 def test_a_worker_with_the_new_key_as_a_fallback_runs_the_job_at_once(
-    rotation: Rotation, open_shop: Callable[..., Shop]
+    rotation: Rotation, open_shop: Callable[..., InProcessShop]
 ) -> None:
     prepared = open_shop(url=rotation[0].url, SECRET_KEY="old", SECRET_KEY_FALLBACKS=["new"])
 

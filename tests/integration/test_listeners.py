@@ -21,7 +21,7 @@ from flask_jobs import (
     worker_idle,
     worker_started,
 )
-from tests.support.apps import Burst, Note, Order, Shop, note
+from tests.support.apps import Burst, InProcessShop, Note, Order, note
 
 
 class Service:
@@ -34,7 +34,7 @@ def order_placed() -> Signal:
 
 
 @pytest.fixture
-def welcome(jobs_shop: Shop, order_placed: Signal) -> Any:
+def welcome(jobs_shop: InProcessShop, order_placed: Signal) -> Any:
     """A listener that notes what it was given."""
 
     @jobs_shop.jobs.listen(order_placed, "welcome")
@@ -45,7 +45,7 @@ def welcome(jobs_shop: Shop, order_placed: Signal) -> Any:
 
 
 def test_a_listener_runs_in_a_worker_with_the_row_that_sent_and_what_it_names(
-    each_shop: Shop, order_placed: Signal
+    each_shop: InProcessShop, order_placed: Signal
 ) -> None:
     @each_shop.jobs.listen(order_placed, "welcome", queue="mail")
     def welcome(order: Order, coupon: str, *, percent: int = 5, friend: Order | None = None) -> None:
@@ -62,7 +62,7 @@ def test_a_listener_runs_in_a_worker_with_the_row_that_sent_and_what_it_names(
 
 
 def test_a_listener_with_further_arguments_takes_all_that_the_signal_brings(
-    jobs_shop: Shop, order_placed: Signal
+    jobs_shop: InProcessShop, order_placed: Signal
 ) -> None:
     @jobs_shop.jobs.listen(order_placed, "record")
     def record(sender: object, /, **facts: object) -> None:
@@ -74,7 +74,7 @@ def test_a_listener_with_further_arguments_takes_all_that_the_signal_brings(
     assert jobs_shop.noted == ["None [('coupon', 'TEA'), ('percent', 5)]"]
 
 
-def test_a_listener_is_a_task_that_can_be_called_and_dispatched_by_hand(jobs_shop: Shop, welcome: Any) -> None:
+def test_a_listener_is_a_task_that_can_be_called_and_dispatched_by_hand(jobs_shop: InProcessShop, welcome: Any) -> None:
     welcome.call(None, "TEA")
     jobs_shop.jobs.dispatch(welcome(None, "JAM", percent=3))
 
@@ -83,7 +83,7 @@ def test_a_listener_is_a_task_that_can_be_called_and_dispatched_by_hand(jobs_sho
 
 
 def test_a_listener_waits_for_the_commit_and_goes_with_a_rollback(
-    jobs_shop: Shop, order_placed: Signal, welcome: Any
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     order = jobs_shop.add_order()
     order.state = "cancelled"
@@ -99,7 +99,9 @@ def test_a_listener_waits_for_the_commit_and_goes_with_a_rollback(
     assert jobs_shop.noted == ["paid JAM 0"]
 
 
-def test_a_listener_on_a_sync_connection_runs_while_the_signal_is_sent(jobs_shop: Shop, order_placed: Signal) -> None:
+def test_a_listener_on_a_sync_connection_runs_while_the_signal_is_sent(
+    jobs_shop: InProcessShop, order_placed: Signal
+) -> None:
     @jobs_shop.jobs.listen(order_placed, "welcome", connection="sync")
     def welcome(order: Order) -> None:
         note(order.state)
@@ -109,7 +111,7 @@ def test_a_listener_on_a_sync_connection_runs_while_the_signal_is_sent(jobs_shop
     assert jobs_shop.noted == ["placed"]
 
 
-def test_the_fake_records_what_listeners_dispatch(jobs_shop: Shop, order_placed: Signal, welcome: Any) -> None:
+def test_the_fake_records_what_listeners_dispatch(jobs_shop: InProcessShop, order_placed: Signal, welcome: Any) -> None:
     with jobs_shop.jobs.fake() as queue:
         order_placed.send(jobs_shop.add_order("placed"), coupon="TEA")
 
@@ -118,7 +120,7 @@ def test_the_fake_records_what_listeners_dispatch(jobs_shop: Shop, order_placed:
     assert jobs_shop.noted == ["placed TEA 0"]
 
 
-def test_a_listener_hears_one_sender_alone_if_it_is_told_to(jobs_shop: Shop, order_placed: Signal) -> None:
+def test_a_listener_hears_one_sender_alone_if_it_is_told_to(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     first, second = jobs_shop.add_order("first"), jobs_shop.add_order("second")
 
     @jobs_shop.jobs.listen(order_placed, "welcome", sender=first)
@@ -139,7 +141,7 @@ def test_a_listener_hears_one_sender_alone_if_it_is_told_to(jobs_shop: Shop, ord
     "sender", [Service(), Service, lambda: current_app, lambda: current_app._get_current_object()], ids=range(4)
 )
 def test_a_sender_that_cannot_be_stored_is_none_to_the_listener(
-    jobs_shop: Shop, order_placed: Signal, welcome: Any, sender: Any
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any, sender: Any
 ) -> None:
     order_placed.send(sender() if not isinstance(sender, type | Service) else sender, coupon="TEA")
 
@@ -147,7 +149,9 @@ def test_a_sender_that_cannot_be_stored_is_none_to_the_listener(
     assert jobs_shop.noted == ["None TEA 0"]
 
 
-def test_a_proxy_stands_for_the_row_that_it_leads_to(jobs_shop: Shop, order_placed: Signal, welcome: Any) -> None:
+def test_a_proxy_stands_for_the_row_that_it_leads_to(
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
+) -> None:
     order = jobs_shop.add_order("placed")
 
     order_placed.send(LocalProxy(lambda: order), coupon="TEA")
@@ -157,14 +161,14 @@ def test_a_proxy_stands_for_the_row_that_it_leads_to(jobs_shop: Shop, order_plac
 
 
 def test_a_row_that_cannot_be_referred_to_is_refused_where_the_signal_is_sent(
-    jobs_shop: Shop, order_placed: Signal, welcome: Any
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     with pytest.raises(UnserializableJob, match="welcome cannot be stored: order is a new Order"):
         order_placed.send(Order(), coupon="TEA")
 
 
 def test_a_model_without_a_stored_name_is_refused_where_the_signal_is_sent(
-    order_placed: Signal, jobs_shop: Shop
+    order_placed: Signal, jobs_shop: InProcessShop
 ) -> None:
     jobs_shop.jobs = Jobs(session=jobs_shop.session)
     app = Flask("nameless", instance_path=jobs_shop.app.instance_path)
@@ -180,7 +184,7 @@ def test_a_model_without_a_stored_name_is_refused_where_the_signal_is_sent(
 
 
 def test_an_argument_that_cannot_be_stored_is_refused_where_the_signal_is_sent(
-    jobs_shop: Shop, order_placed: Signal, welcome: Any
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     with pytest.raises(UnserializableJob, match="welcome cannot be stored: coupon is of type Service"):
         order_placed.send(None, coupon=Service())
@@ -201,7 +205,7 @@ def test_a_listener_that_forgets_the_sender_is_told_to_take_it_first(order_place
 # What cannot listen
 
 
-def test_a_function_without_a_place_for_the_sender_is_refused(jobs_shop: Shop, order_placed: Signal) -> None:
+def test_a_function_without_a_place_for_the_sender_is_refused(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     with pytest.raises(InvalidArgument, match="must take the sender first"):
 
         @jobs_shop.jobs.listen(order_placed, "nothing")
@@ -213,19 +217,19 @@ def test_a_function_without_a_place_for_the_sender_is_refused(jobs_shop: Shop, o
         def keywords(*, coupon: str) -> None: ...
 
 
-def test_what_no_store_takes_is_refused_by_name(jobs_shop: Shop) -> None:
+def test_what_no_store_takes_is_refused_by_name(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="cannot take error and job"):
 
         @jobs_shop.jobs.listen(job_failed, "page")
         def page(app: None, job: object, error: object) -> None: ...
 
 
-def test_a_job_cannot_listen_to_what_it_would_bring_about(jobs_shop: Shop) -> None:
+def test_a_job_cannot_listen_to_what_it_would_bring_about(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match=r"worker_idle\.connect"):
         jobs_shop.jobs.listen(worker_idle, "idle")
 
 
-def test_what_is_no_signal_is_refused(jobs_shop: Shop) -> None:
+def test_what_is_no_signal_is_refused(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="takes a blinker signal and a name"):
         jobs_shop.jobs.listen("order-placed", "welcome")  # type: ignore[arg-type]
 
@@ -234,7 +238,7 @@ def test_what_is_no_signal_is_refused(jobs_shop: Shop) -> None:
 
 
 @pytest.fixture
-def two_apps(open_shop: Callable[..., Shop]) -> tuple[Shop, Flask]:
+def two_apps(open_shop: Callable[..., InProcessShop]) -> tuple[InProcessShop, Flask]:
     """A shop, and a second app of the same `Jobs` with jobs in a file of its own."""
     shop = open_shop()
     other = Flask("other", instance_path=f"{shop.app.instance_path}-other")
@@ -249,7 +253,7 @@ def waiting(app: Flask) -> list[str]:
 
 
 def test_a_listener_dispatches_for_the_app_that_sends_in_any_context(
-    two_apps: tuple[Shop, Flask], order_placed: Signal
+    two_apps: tuple[InProcessShop, Flask], order_placed: Signal
 ) -> None:
     shop, other = two_apps
 
@@ -266,7 +270,9 @@ def test_a_listener_dispatches_for_the_app_that_sends_in_any_context(
     other.extensions["flask_jobs"].connections.close()
 
 
-def test_a_signal_of_a_worker_reaches_the_listener_in_the_workers_own_app(two_apps: tuple[Shop, Flask]) -> None:
+def test_a_signal_of_a_worker_reaches_the_listener_in_the_workers_own_app(
+    two_apps: tuple[InProcessShop, Flask],
+) -> None:
     shop, other = two_apps
 
     @shop.jobs.listen(job_failed, "page")
@@ -284,7 +290,9 @@ def test_a_signal_of_a_worker_reaches_the_listener_in_the_workers_own_app(two_ap
     other.extensions["flask_jobs"].connections.close()
 
 
-def test_an_app_that_is_not_connected_is_left_alone(jobs_shop: Shop, order_placed: Signal, welcome: Any) -> None:
+def test_an_app_that_is_not_connected_is_left_alone(
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
+) -> None:
     stranger = Flask("stranger")
     own = Flask("own")
     Jobs(own)
@@ -296,7 +304,9 @@ def test_an_app_that_is_not_connected_is_left_alone(jobs_shop: Shop, order_place
     assert jobs_shop.stored() == []
 
 
-def test_a_signal_without_any_app_says_what_is_missing(open_shop: Callable[..., Shop], order_placed: Signal) -> None:
+def test_a_signal_without_any_app_says_what_is_missing(
+    open_shop: Callable[..., InProcessShop], order_placed: Signal
+) -> None:
     shop = open_shop()
 
     @shop.jobs.listen(order_placed, "welcome")
@@ -306,7 +316,7 @@ def test_a_signal_without_any_app_says_what_is_missing(open_shop: Callable[..., 
         order_placed.send(None)
 
 
-def test_a_signal_amid_a_transaction_leaves_the_transaction_as_it_is(two_apps: tuple[Shop, Flask]) -> None:
+def test_a_signal_amid_a_transaction_leaves_the_transaction_as_it_is(two_apps: tuple[InProcessShop, Flask]) -> None:
     shop, other = two_apps
 
     @shop.jobs.listen(worker_started, "started")
@@ -329,13 +339,13 @@ def test_a_signal_amid_a_transaction_leaves_the_transaction_as_it_is(two_apps: t
 # Listeners to what happens to jobs
 
 
-def work_off(shop: Shop) -> None:
+def work_off(shop: InProcessShop) -> None:
     """Run what is dispatched, and what is dispatched when that is told of; not without end."""
     for _ in range(5):
         shop.work(max_jobs=50)
 
 
-def test_listeners_do_not_hear_of_the_jobs_of_each_other(jobs_shop: Shop) -> None:
+def test_listeners_do_not_hear_of_the_jobs_of_each_other(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.listen(job_processed, "first")
     def first(app: None, job_name: str) -> None:
         note(f"first heard of {job_name}")
@@ -356,7 +366,7 @@ def test_listeners_do_not_hear_of_the_jobs_of_each_other(jobs_shop: Shop) -> Non
 
 
 def test_listeners_hear_of_the_jobs_of_listeners_to_other_signals(
-    jobs_shop: Shop, order_placed: Signal, welcome: Any
+    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     @jobs_shop.jobs.listen(job_processed, "audit")
     def audit(app: None, job_name: str) -> None:
@@ -368,7 +378,7 @@ def test_listeners_hear_of_the_jobs_of_listeners_to_other_signals(
     assert jobs_shop.noted == ["None TEA 0", "welcome is done"]
 
 
-def test_a_listener_to_a_job_that_waited_for_a_commit_is_stored_after_it(jobs_shop: Shop) -> None:
+def test_a_listener_to_a_job_that_waited_for_a_commit_is_stored_after_it(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.listen(job_dispatched, "audit")
     def audit(app: None, job_name: str) -> None:
         note(f"{job_name} is on its way")
@@ -384,7 +394,7 @@ def test_a_listener_to_a_job_that_waited_for_a_commit_is_stored_after_it(jobs_sh
 # How long
 
 
-def test_a_module_that_is_loaded_again_replaces_its_listeners(jobs_shop: Shop, order_placed: Signal) -> None:
+def test_a_module_that_is_loaded_again_replaces_its_listeners(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     def load(version: int) -> None:
         def welcome(sender: None) -> None:
             note(f"version {version}")

@@ -12,7 +12,7 @@ import pytest
 
 from flask_jobs import Job, Limit, RateLimited
 from flask_jobs._internal import log
-from tests.support.apps import Note, Ship, Shop
+from tests.support.apps import InProcessShop, Note, Ship
 
 
 class Bank:
@@ -44,7 +44,7 @@ def story(caplog: pytest.LogCaptureFixture, level: str) -> list[str]:
 
 
 def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
-    jobs_shop: Shop, caplog: pytest.LogCaptureFixture
+    jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
 ) -> None:
     shop = jobs_shop
     shop.jobs.register("charge")(Charge)
@@ -85,7 +85,7 @@ def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
 
 
 def test_a_failure_in_a_file_that_has_changed_since_the_start_asks_for_a_restart(
-    jobs_shop: Shop, caplog: pytest.LogCaptureFixture, tmp_path: Path
+    jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     payments = tmp_path / "payments.py"
     payments.write_text("def pay():\n    raise KeyError('amount')\n")
@@ -107,7 +107,9 @@ def test_a_failure_in_a_file_that_has_changed_since_the_start_asks_for_a_restart
     assert after == f"{before} ({payments} has changed since the app was loaded: restart to run the new code)"
 
 
-def test_an_error_of_the_library_about_a_job_is_one_line(jobs_shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_error_of_the_library_about_a_job_is_one_line(
+    jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     shop = jobs_shop
     order = shop.add_order()
     shop.jobs.dispatch(Ship(order))

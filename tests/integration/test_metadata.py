@@ -13,7 +13,7 @@ from blinker import Signal
 from flask_jobs import InvalidArgument, Job, Jobs, ModelNotFound, UnserializableJob
 from flask_jobs.cli import jobs_cli
 from flask_jobs.control import JobTimeout
-from tests.support.apps import Draft, Order, Ship, Shop, Tidy
+from tests.support.apps import Draft, InProcessShop, Order, Ship, Tidy
 
 
 class Plain(Job):
@@ -42,7 +42,9 @@ KINDS: dict[str, Callable[[Jobs], Job]] = {
 
 
 @pytest.mark.parametrize("make", KINDS.values(), ids=KINDS)
-def test_a_dispatch_may_have_its_own_options_for_any_kind_of_job(jobs_shop: Shop, make: Callable[[Jobs], Job]) -> None:
+def test_a_dispatch_may_have_its_own_options_for_any_kind_of_job(
+    jobs_shop: InProcessShop, make: Callable[[Jobs], Job]
+) -> None:
     job = make(jobs_shop.jobs)
     with jobs_shop.jobs.fake() as queue:
         jobs_shop.jobs.dispatch(job, max_attempts=2, backoff=[7, 8])
@@ -55,7 +57,7 @@ def test_a_dispatch_may_have_its_own_options_for_any_kind_of_job(jobs_shop: Shop
     second.assert_failed()
 
 
-def test_the_time_limit_of_a_dispatch_replaces_that_of_the_job(jobs_shop: Shop) -> None:
+def test_the_time_limit_of_a_dispatch_replaces_that_of_the_job(jobs_shop: InProcessShop) -> None:
     def wait() -> None:
         time.sleep(5)
 
@@ -75,7 +77,7 @@ def test_the_time_limit_of_a_dispatch_replaces_that_of_the_job(jobs_shop: Shop) 
         ({"backoff": lambda attempt: attempt}, "a function cannot be stored"),
     ],
 )
-def test_options_that_mean_nothing_are_refused(jobs_shop: Shop, options: Any, message: str) -> None:
+def test_options_that_mean_nothing_are_refused(jobs_shop: InProcessShop, options: Any, message: str) -> None:
     jobs_shop.jobs.register("plain")(Plain)
 
     with pytest.raises(InvalidArgument, match=message):
@@ -92,7 +94,9 @@ class Invoice(Plain):
         return f"invoice\n{self.number}" if isinstance(self.number, int) else self.number
 
 
-def test_a_display_name_is_shown_beside_the_registered_one(jobs_shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_display_name_is_shown_beside_the_registered_one(
+    jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     jobs_shop.jobs.register("bill")(Invoice)
     remind = jobs_shop.jobs.task("remind", display_name=lambda number: f"reminder {number}")(lambda number: None)
     with caplog.at_level("DEBUG", "flask_jobs.lifecycle"):
@@ -111,7 +115,7 @@ def test_a_display_name_is_shown_beside_the_registered_one(jobs_shop: Shop, capl
     assert 'bill "invoice 17"' in output("failed")
 
 
-def test_a_field_or_property_of_that_name_is_no_display_name(jobs_shop: Shop) -> None:
+def test_a_field_or_property_of_that_name_is_no_display_name(jobs_shop: InProcessShop) -> None:
     class Welcome(Plain):
         def __init__(self) -> None:
             self.display_name = "Ada"  # type: ignore[method-assign, assignment]
@@ -129,7 +133,7 @@ def test_a_field_or_property_of_that_name_is_no_display_name(jobs_shop: Shop) ->
         assert jobs_shop.driver().find(answer.id).envelope.body.partition('"meta":')[2].startswith("{}")
 
 
-def test_a_display_name_that_is_no_text_is_refused(jobs_shop: Shop) -> None:
+def test_a_display_name_that_is_no_text_is_refused(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("bill")(Invoice)
 
     with pytest.raises(UnserializableJob, match=r"display_name\(\) returned float"):
@@ -149,7 +153,7 @@ class TidyOrFail(Tidy):
     delete_when_missing = False
 
 
-def test_a_job_may_say_itself_whether_a_missing_row_is_a_failure(jobs_shop: Shop) -> None:
+def test_a_job_may_say_itself_whether_a_missing_row_is_a_failure(jobs_shop: InProcessShop) -> None:
     chosen = Ship(jobs_shop.add_order())
     chosen.delete_when_missing = True
     draft = Draft()
@@ -174,7 +178,7 @@ def test_a_job_may_say_itself_whether_a_missing_row_is_a_failure(jobs_shop: Shop
         result.assert_skipped()
 
 
-def test_what_is_no_answer_to_that_is_refused(jobs_shop: Shop) -> None:
+def test_what_is_no_answer_to_that_is_refused(jobs_shop: InProcessShop) -> None:
     job = Ship(Order())
     job.delete_when_missing = "yes"  # type: ignore[assignment]
 

@@ -9,12 +9,12 @@ import pytest
 
 from flask_jobs import ConfigurationError, Jobs
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 
 URL = "redis://:secret@127.0.0.1:6379/0"
 
 
-def check(shop: Shop) -> Any:
+def check(shop: InProcessShop) -> Any:
     return shop.app.test_cli_runner().invoke(jobs_cli, ["check", "--no-store"])
 
 
@@ -33,7 +33,7 @@ def check(shop: Shop) -> Any:
     ],
 )
 def test_check_warns_of_a_guessed_setting_and_names_the_real_one(
-    open_shop: Callable[..., Shop], key: str, value: object, advice: str
+    open_shop: Callable[..., InProcessShop], key: str, value: object, advice: str
 ) -> None:
     result = check(open_shop(JOBS_CONNECTIONS={"database": {"renew": True, "retry_after": 600}}, **{key: value}))
 
@@ -52,11 +52,11 @@ def test_check_warns_of_a_guessed_setting_and_names_the_real_one(
         {"JOBS_REDIS_URL": None},
     ],
 )
-def test_check_ignores_keys_of_the_app(open_shop: Callable[..., Shop], config: dict[str, object]) -> None:
+def test_check_ignores_keys_of_the_app(open_shop: Callable[..., InProcessShop], config: dict[str, object]) -> None:
     assert check(open_shop(**config)).output == "No problems found.\n"
 
 
-def test_check_only_warns_of_a_timeout_above_the_default_grace(jobs_shop: Shop) -> None:
+def test_check_only_warns_of_a_timeout_above_the_default_grace(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.task("billing.send-invoice", timeout=60)(lambda: None)
 
     result = check(jobs_shop)
@@ -65,7 +65,7 @@ def test_check_only_warns_of_a_timeout_above_the_default_grace(jobs_shop: Shop) 
     assert result.output.startswith("Warning: billing.send-invoice may run for 60 s")
 
 
-def test_a_schedule_declared_in_a_view_warns(open_shop: Callable[..., Shop]) -> None:
+def test_a_schedule_declared_in_a_view_warns(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop()
     shop.app.get("/")(lambda: shop.jobs.schedule(every=60, job=Note("digest")) or "")
 
@@ -75,7 +75,7 @@ def test_a_schedule_declared_in_a_view_warns(open_shop: Callable[..., Shop]) -> 
     assert warned[0].filename == __file__
 
 
-def test_a_schedule_declared_in_a_job_warns(jobs_shop: Shop) -> None:
+def test_a_schedule_declared_in_a_job_warns(jobs_shop: InProcessShop) -> None:
     digest = jobs_shop.jobs.task("digest")(lambda: None)
     subscribe = jobs_shop.jobs.task("subscribe")(lambda: jobs_shop.jobs.schedule(every=60)(digest))
 
@@ -83,7 +83,7 @@ def test_a_schedule_declared_in_a_job_warns(jobs_shop: Shop) -> None:
         jobs_shop.jobs.run(subscribe()).assert_done()
 
 
-def test_an_app_factory_may_repeat_its_schedules_in_a_request(jobs_shop: Shop) -> None:
+def test_an_app_factory_may_repeat_its_schedules_in_a_request(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.schedule(every=60, job=Note("digest"))
 
     with jobs_shop.app.test_request_context():
@@ -95,7 +95,7 @@ class Timing:
         call_next()
 
 
-def test_async_middleware_is_refused_by_init_app(open_shop: Callable[..., Shop]) -> None:
+def test_async_middleware_is_refused_by_init_app(open_shop: Callable[..., InProcessShop]) -> None:
     with pytest.raises(ConfigurationError, match=r"JOBS_MIDDLEWARE: Timing.handle\(\) is async"):
         open_shop(JOBS_MIDDLEWARE=[Timing()])
 

@@ -15,7 +15,7 @@ from flask_jobs.errors import CapabilityMissing, InvalidArgument
 from flask_jobs.operations.jobs.bulk import forget_selected
 from flask_jobs.operations.jobs.explain import explain
 from flask_jobs.operations.jobs.selection import select_failed
-from tests.support.apps import Note, Shop, note
+from tests.support.apps import InProcessShop, Note, note
 
 
 class Change(Note):
@@ -57,12 +57,12 @@ class PlainFactory:
         return type("PlainDriver", (Driver,), dict.fromkeys(Driver.__abstractmethods__))()
 
 
-shops: list[Shop] = []
+shops: list[InProcessShop] = []
 allowed: set[str] = set()
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop) -> Any:
+def shop(jobs_shop: InProcessShop) -> Any:
     jobs_shop.jobs.register("change")(Change)
     jobs_shop.jobs.register("refund")(Refund)
     shops[:] = [jobs_shop]
@@ -71,22 +71,22 @@ def shop(jobs_shop: Shop) -> Any:
 
 
 @pytest.mark.parametrize("options", [{"delay": 5}, {"front": True}])
-def test_a_dispatch_that_contradicts_the_order_is_refused(shop: Shop, options: dict[str, Any]) -> None:
+def test_a_dispatch_that_contradicts_the_order_is_refused(shop: InProcessShop, options: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument, match="run in dispatch order"):
         shop.jobs.dispatch(Change("x"), **options)
 
 
 @pytest.mark.parametrize("key", ["", True, 1.5, ["7"]])
-def test_a_key_that_cannot_be_compared_is_refused(shop: Shop, key: Any) -> None:
+def test_a_key_that_cannot_be_compared_is_refused(shop: InProcessShop, key: Any) -> None:
     with pytest.raises(InvalidArgument, match=r"Change.partition_key\(\) must return"):
         shop.jobs.dispatch(Change("x", key))
 
 
-def test_a_job_without_a_key_can_be_delayed(shop: Shop) -> None:
+def test_a_job_without_a_key_can_be_delayed(shop: InProcessShop) -> None:
     assert shop.jobs.dispatch(Change("x", None), delay=5)
 
 
-def test_a_field_of_an_older_program_with_this_name_is_no_key(shop: Shop) -> None:
+def test_a_field_of_an_older_program_with_this_name_is_no_key(shop: InProcessShop) -> None:
     class Row(Job):
         def __init__(self) -> None:
             self.partition_key = "2026-12"  # type: ignore[assignment,method-assign]
@@ -101,7 +101,7 @@ def test_a_field_of_an_older_program_with_this_name_is_no_key(shop: Shop) -> Non
     assert shop.noted == ["2026-12"]
 
 
-def test_a_partition_that_stops_goes_on_with_the_retried_job(shop: Shop) -> None:
+def test_a_partition_that_stops_goes_on_with_the_retried_job(shop: InProcessShop) -> None:
     failed = shop.jobs.dispatch(Refund("refund"))
     later = shop.jobs.dispatch(Refund("later"))
     shop.jobs.dispatch(Change("another customer", 8))
@@ -119,7 +119,7 @@ def test_a_partition_that_stops_goes_on_with_the_retried_job(shop: Shop) -> None
 
 
 @pytest.fixture
-def stopped(shop: Shop) -> Shop:
+def stopped(shop: InProcessShop) -> InProcessShop:
     shop.jobs.dispatch_many([Refund("deposit"), Change("withdraw"), Refund("without a partition", None)])
     shop.work()
     return shop
@@ -129,7 +129,9 @@ def stopped(shop: Shop) -> Shop:
     ("command", "kept"),
     [("prune --hours 0", 1), ("flush --older-than 0", 1), ("flush", 0), ("flush --queue default", 0)],
 )
-def test_a_command_unblocks_a_stopped_partition_only_without_an_age(stopped: Shop, command: str, kept: int) -> None:
+def test_a_command_unblocks_a_stopped_partition_only_without_an_age(
+    stopped: InProcessShop, command: str, kept: int
+) -> None:
     stopped.app.test_cli_runner().invoke(jobs_cli, f"{command} --force")
     stopped.work()
 
@@ -139,7 +141,7 @@ def test_a_command_unblocks_a_stopped_partition_only_without_an_age(stopped: Sho
 
 @pytest.mark.parametrize(("search", "kept"), [("until:2999-01-01", 1), ("refund", 0)])
 def test_deleting_search_results_unblocks_a_partition_only_without_an_age(
-    stopped: Shop, search: str, kept: int
+    stopped: InProcessShop, search: str, kept: int
 ) -> None:
     driver = stopped.driver()
 
@@ -151,19 +153,19 @@ def test_deleting_search_results_unblocks_a_partition_only_without_an_age(
     assert driver.count_failed() == kept
 
 
-def test_a_job_on_sync_runs_after_the_one_of_its_partition_that_dispatched_it(shop: Shop) -> None:
+def test_a_job_on_sync_runs_after_the_one_of_its_partition_that_dispatched_it(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Change("first", then="second", connection="sync"), connection="sync")
 
     assert shop.noted == ["first", "second"]
 
 
-def test_jobs_that_are_dispatched_together_to_sync_run_in_order(shop: Shop) -> None:
+def test_jobs_that_are_dispatched_together_to_sync_run_in_order(shop: InProcessShop) -> None:
     shop.jobs.dispatch_many([Change("a"), Change("b"), Change("c", 8)], connection="sync")
 
     assert shop.noted == ["a", "b", "c"]
 
 
-def test_a_fake_runs_them_in_order(shop: Shop) -> None:
+def test_a_fake_runs_them_in_order(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         for word in "abc":
             shop.jobs.dispatch(Change(word))
@@ -172,7 +174,7 @@ def test_a_fake_runs_them_in_order(shop: Shop) -> None:
     assert shop.noted == ["a", "b", "c"]
 
 
-def test_a_driver_without_partitions_refuses_the_job(shop: Shop) -> None:
+def test_a_driver_without_partitions_refuses_the_job(shop: InProcessShop) -> None:
     shop.jobs.extend("plain", PlainFactory())
     app = Flask("plain")
     app.config.update(SECRET_KEY="x", JOBS_CONNECTIONS={"plain": {"driver": "plain"}}, JOBS_DEFAULT="plain")

@@ -8,7 +8,7 @@ from flask import url_for
 
 from flask_jobs import ConfigurationError, InvalidArgument, Jobs, JobsError, RateLimited, Skip
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Shop, note
+from tests.support.apps import InProcessShop, Note, note
 
 
 class Layer:
@@ -21,7 +21,9 @@ class Layer:
 
 
 @pytest.mark.parametrize("middleware", [[Layer("own")], lambda word, layer: [Layer(layer)]])
-def test_app_middleware_wraps_every_job_outside_its_own(open_shop: Callable[..., Shop], middleware: object) -> None:
+def test_app_middleware_wraps_every_job_outside_its_own(
+    open_shop: Callable[..., InProcessShop], middleware: object
+) -> None:
     shop = open_shop(JOBS_MIDDLEWARE=[Layer("app")])
     task = shop.jobs.task("task", middleware=middleware)(lambda word, layer="own": note(word))
     with shop.context():
@@ -31,7 +33,7 @@ def test_app_middleware_wraps_every_job_outside_its_own(open_shop: Callable[...,
     assert shop.noted == ["app", "own", "task", "app", "class"]
 
 
-def test_app_middleware_is_validated(open_shop: Callable[..., Shop]) -> None:
+def test_app_middleware_is_validated(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(JOBS_MIDDLEWARE=[RateLimited("missing")])
     with shop.context(), pytest.raises(JobsError, match="missing"):
         shop.jobs.dispatch(Note("a"))
@@ -39,7 +41,7 @@ def test_app_middleware_is_validated(open_shop: Callable[..., Shop]) -> None:
         open_shop(JOBS_MIDDLEWARE=[Layer])
 
 
-def test_the_failure_hook_of_a_task_runs_once_with_all_arguments(jobs_shop: Shop) -> None:
+def test_the_failure_hook_of_a_task_runs_once_with_all_arguments(jobs_shop: InProcessShop) -> None:
     async def hook(error: BaseException, number: int, *, unit: str) -> None:
         note(f"{type(error).__name__} {number} {unit}")
 
@@ -67,7 +69,7 @@ def test_an_invalid_option_is_rejected_with_advice(options: dict[str, Any], advi
         Jobs().task("task", **options)(lambda order: None)
 
 
-def test_celery_names_on_classes_tasks_and_dispatches_point_to_ours(jobs_shop: Shop) -> None:
+def test_celery_names_on_classes_tasks_and_dispatches_point_to_ours(jobs_shop: InProcessShop) -> None:
     with pytest.warns(UserWarning, match="Use max_attempts"):
         jobs_shop.jobs.register("ported")(type("Ported", (Note,), {"max_retries": 0}))
     with pytest.raises(AttributeError, match=r"jobs\.dispatch\(note\("):
@@ -76,7 +78,7 @@ def test_celery_names_on_classes_tasks_and_dispatches_point_to_ours(jobs_shop: S
         jobs_shop.jobs.dispatch(Note("a"), countdown=5)
 
 
-def test_the_base_url_applies_to_nested_app_contexts_of_jobs_only(open_shop: Callable[..., Shop]) -> None:
+def test_the_base_url_applies_to_nested_app_contexts_of_jobs_only(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(JOBS_BASE_URL="https://shop.example/eu", SERVER_NAME="internal")
     shop.app.add_url_rule("/cart", "cart")
 

@@ -19,7 +19,7 @@ from sqlalchemy.dialects import postgresql
 
 from flask_jobs import Job, ModelNotFound, UnrebuildableJob, UnserializableJob
 from flask_jobs.middleware import WithoutOverlapping
-from tests.support.apps import Order, Shop
+from tests.support.apps import InProcessShop, Order
 from tests.support.databases import MARIADB, POSTGRESQL, Databases
 
 Color = enum.Enum("Color", {"RED": "r", "BLUE": "b"})
@@ -86,7 +86,7 @@ KEYS: dict[str, tuple[Any, ...]] = {
     "inet": (postgresql.INET, [ipaddress.ip_address("10.0.0.1"), "10.0.0.2/32"], POSTGRESQL),
 }
 
-OpenTable = Callable[..., tuple[Shop, Any]]
+OpenTable = Callable[..., tuple[InProcessShop, Any]]
 
 
 @pytest.fixture(params=["sqlite", POSTGRESQL, MARIADB], ids=["sqlite", "postgresql", "mariadb"])
@@ -95,11 +95,11 @@ def server(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def open_table(server: str, open_shop: Callable[..., Shop], databases: Databases) -> Iterator[OpenTable]:
+def open_table(server: str, open_shop: Callable[..., InProcessShop], databases: Databases) -> Iterator[OpenTable]:
     """Return a shop in its app context, and a model with these key columns and a label."""
     with ExitStack() as stack:
 
-        def open_(*types: Any, **options: Any) -> tuple[Shop, Any]:
+        def open_(*types: Any, **options: Any) -> tuple[InProcessShop, Any]:
             shop = open_shop(url=None if server == "sqlite" else databases.url(server))
             base = orm.declarative_base()
             keys = {f"key{n}": sa.Column(kind, primary_key=True, autoincrement=False) for n, kind in enumerate(types)}
@@ -112,7 +112,7 @@ def open_table(server: str, open_shop: Callable[..., Shop], databases: Databases
         yield open_
 
 
-def flush_rows(shop: Shop, model: Any, values: list[Any], **others: Any) -> list[Any]:
+def flush_rows(shop: InProcessShop, model: Any, values: list[Any], **others: Any) -> list[Any]:
     rows = [model(key0=value, label=str(number), **others) for number, value in enumerate(values)]
     for row in rows:
         shop.session.add(row)
@@ -120,7 +120,7 @@ def flush_rows(shop: Shop, model: Any, values: list[Any], **others: Any) -> list
     return rows
 
 
-def recording_task(shop: Shop, seen: list[Any], name: str = "label") -> Any:
+def recording_task(shop: InProcessShop, seen: list[Any], name: str = "label") -> Any:
     return shop.jobs.task("record")(lambda rows: seen.append([getattr(row, name) for row in rows]))
 
 
@@ -283,7 +283,7 @@ def test_a_row_dispatched_from_after_update_has_its_new_key(open_table: OpenTabl
     assert seen == [[2]]
 
 
-def test_a_generated_key_is_not_available_before_the_insert(jobs_shop: Shop) -> None:
+def test_a_generated_key_is_not_available_before_the_insert(jobs_shop: InProcessShop) -> None:
     record, order = recording_task(jobs_shop, []), Order()
     sa.event.listen(jobs_shop.session(), "before_flush", lambda *_: jobs_shop.jobs.dispatch(record([order])))
     jobs_shop.session.add(order)

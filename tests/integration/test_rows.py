@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from flask import Flask, appcontext_pushed
 
 from flask_jobs import Job, Middleware
-from tests.support.apps import Draft, Order, Shop, note
+from tests.support.apps import Draft, InProcessShop, Order, note
 
 
 class Pack(Job):
@@ -53,12 +53,12 @@ def is_in_transaction(row: Order) -> bool:
 
 
 @pytest.fixture
-def shop(each_shop: Shop) -> Shop:
+def shop(each_shop: InProcessShop) -> InProcessShop:
     each_shop.jobs.register("pack")(Pack)
     return each_shop
 
 
-def test_a_job_works_with_its_rows_outside_of_a_transaction_and_can_save_them(shop: Shop) -> None:
+def test_a_job_works_with_its_rows_outside_of_a_transaction_and_can_save_them(shop: InProcessShop) -> None:
     orders = [shop.add_order(state) for state in ("new", "old", "paid")]
     shop.jobs.dispatch(Pack(orders[0], orders[1:]))
 
@@ -68,7 +68,7 @@ def test_a_job_works_with_its_rows_outside_of_a_transaction_and_can_save_them(sh
     assert shop.rows("SELECT state FROM orders ORDER BY id") == [("packed",), ("old",), ("paid",)]
 
 
-def test_jobs_share_one_row_query_to_which_the_app_can_add_criteria(shop: Shop) -> None:
+def test_jobs_share_one_row_query_to_which_the_app_can_add_criteria(shop: InProcessShop) -> None:
     for state in ("new", "hidden", "paid"):
         shop.jobs.dispatch(Pack(shop.add_order(state), []))
     statements = []
@@ -87,7 +87,7 @@ def test_jobs_share_one_row_query_to_which_the_app_can_add_criteria(shop: Shop) 
     assert len(set(statements)) == 1
 
 
-def test_a_hook_works_with_its_rows_outside_of_a_transaction(shop: Shop) -> None:
+def test_a_hook_works_with_its_rows_outside_of_a_transaction(shop: InProcessShop) -> None:
     job = Pack(shop.add_order("lost"), [])
     job.max_attempts = 1
     shop.jobs.dispatch(job)
@@ -97,7 +97,7 @@ def test_a_hook_works_with_its_rows_outside_of_a_transaction(shop: Shop) -> None
     assert shop.noted == ["failed, no transaction"]
 
 
-def test_what_the_application_began_before_its_job_is_saved_with_the_job(shop: Shop) -> None:
+def test_what_the_application_began_before_its_job_is_saved_with_the_job(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Pack(shop.add_order(), []))
 
     with in_each_context(shop.app, lambda: shop.session.add(Draft(id=7))):
@@ -107,7 +107,7 @@ def test_what_the_application_began_before_its_job_is_saved_with_the_job(shop: S
     assert shop.rows("SELECT id FROM drafts") == [(7,)]
 
 
-def test_what_the_application_began_while_rows_were_loaded_is_saved_with_the_job(shop: Shop) -> None:
+def test_what_the_application_began_while_rows_were_loaded_is_saved_with_the_job(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Pack(shop.add_order(), []))
 
     with at_each_load(lambda order: session_of(order).add(Draft(id=7))):

@@ -19,7 +19,7 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.notes import Note
 from flask_jobs.operations.notes.kinds import FINISHED_BODIES
-from tests.support.apps import Shop, note
+from tests.support.apps import InProcessShop, note
 from tests.support.processes import wait_until
 
 TOKEN = "tok_93fa61c0"
@@ -43,21 +43,21 @@ class Charge(Job):
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop, caplog: pytest.LogCaptureFixture) -> Shop:
+def shop(jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture) -> InProcessShop:
     caplog.set_level(logging.DEBUG, "flask_jobs")
     jobs_shop.app.register_blueprint(jobs_shop.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/o")
     return jobs_shop
 
 
-def charge(shop: Shop, **members: Any) -> type[Charge]:
+def charge(shop: InProcessShop, **members: Any) -> type[Charge]:
     return shop.jobs.register("charge")(type("Custom", (Charge,), members))
 
 
-def cli(shop: Shop, *arguments: str) -> str:
+def cli(shop: InProcessShop, *arguments: str) -> str:
     return shop.app.test_cli_runner().invoke(jobs_cli, arguments, catch_exceptions=False).output
 
 
-def shown(shop: Shop, job_id: str) -> str:
+def shown(shop: InProcessShop, job_id: str) -> str:
     pages = [shop.app.test_client().get(f"/o/{path}").text for path in (f"jobs/{job_id}", "failures")]
     return "\n".join([cli(shop, "show", job_id, "--json"), cli(shop, "explain", job_id), *pages])
 
@@ -111,7 +111,7 @@ def raise_own_cause(job: Charge) -> None:
     ids="-".join,
 )
 def test_a_quoted_value_is_neither_logged_nor_shown(
-    shop: Shop, caplog: pytest.LogCaptureFixture, members: dict[str, Any]
+    shop: InProcessShop, caplog: pytest.LogCaptureFixture, members: dict[str, Any]
 ) -> None:
     job_id = shop.jobs.dispatch(charge(shop, **members)()).id
 
@@ -138,7 +138,7 @@ def test_a_quoted_value_is_neither_logged_nor_shown(
     ],
 )
 def test_a_value_is_hidden_however_it_is_escaped_or_nested(
-    shop: Shop, value: object, message: Callable[[Any], str], expected: str
+    shop: InProcessShop, value: object, message: Callable[[Any], str], expected: str
 ) -> None:
     def handle(job: Charge) -> None:
         raise OSError(message(job.token))
@@ -149,7 +149,7 @@ def test_a_value_is_hidden_however_it_is_escaped_or_nested(
     assert shop.driver().failed()[0].error.message == expected
 
 
-def test_a_long_value_that_sqlalchemy_truncates_is_hidden(shop: Shop) -> None:
+def test_a_long_value_that_sqlalchemy_truncates_is_hidden(shop: InProcessShop) -> None:
     def handle(job: Charge) -> None:
         shop.session.execute(sa.text("SELECT :token FROM missing"), {"token": job.token})
 
@@ -162,7 +162,7 @@ def test_a_long_value_that_sqlalchemy_truncates_is_hidden(shop: Shop) -> None:
     assert "zq1" not in error.message + error.traceback
 
 
-def test_an_error_while_rebuilding_the_job_is_redacted(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_error_while_rebuilding_the_job_is_redacted(shop: InProcessShop, caplog: pytest.LogCaptureFixture) -> None:
     cls = charge(shop)
     job_id = shop.jobs.dispatch(cls()).id
     cls.version = 2
@@ -174,7 +174,7 @@ def test_an_error_while_rebuilding_the_job_is_redacted(shop: Shop, caplog: pytes
     assert TOKEN not in caplog.text + shown(shop, job_id)
 
 
-def test_the_application_receives_the_original_error(shop: Shop) -> None:
+def test_the_application_receives_the_original_error(shop: InProcessShop) -> None:
     errors: list[BaseException] = []
     shop.jobs.dispatch(charge(shop, failed=lambda job, error: errors.append(error))())
 
@@ -185,7 +185,7 @@ def test_the_application_receives_the_original_error(shop: Shop) -> None:
     assert shop.driver().failed()[0].error.message == "declined [hidden] of ada"
 
 
-def test_a_progress_message_is_redacted(shop: Shop) -> None:
+def test_a_progress_message_is_redacted(shop: InProcessShop) -> None:
     reported = []
 
     def handle(job: Charge) -> None:
@@ -198,7 +198,7 @@ def test_a_progress_message_is_redacted(shop: Shop) -> None:
     assert reported == ["using [hidden]"]
 
 
-def test_redacted_keys_still_tell_jobs_apart(shop: Shop) -> None:
+def test_redacted_keys_still_tell_jobs_apart(shop: InProcessShop) -> None:
     cls = charge(shop, unique=True, unique_id=lambda job: job.token, partition_key=lambda job: job.token)
 
     stored = [bool(shop.jobs.dispatch(cls(token))) for token in (TOKEN, TOKEN, "another")]
@@ -207,7 +207,7 @@ def test_redacted_keys_still_tell_jobs_apart(shop: Shop) -> None:
     assert shop.driver().size("default").ready == 2
 
 
-def test_a_lock_is_listed_and_freed_by_its_redacted_key(shop: Shop) -> None:
+def test_a_lock_is_listed_and_freed_by_its_redacted_key(shop: InProcessShop) -> None:
     cls, store = charge(shop, middleware=lambda job: [WithoutOverlapping(job.token)]), shop.driver().store
     ids = {token: shop.jobs.dispatch(cls(token)).id for token in (TOKEN, "another")}
     for token, job_id in ids.items():
@@ -223,7 +223,9 @@ def test_a_lock_is_listed_and_freed_by_its_redacted_key(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize(("own", "customer"), [(("customer",), "[hidden]"), ((), "ada")])
-def test_a_subclass_keeps_the_sensitive_fields_of_its_base(shop: Shop, own: tuple[str, ...], customer: str) -> None:
+def test_a_subclass_keeps_the_sensitive_fields_of_its_base(
+    shop: InProcessShop, own: tuple[str, ...], customer: str
+) -> None:
     job_id = shop.jobs.dispatch(charge(shop, sensitive=own)()).id
 
     shop.work()
@@ -233,7 +235,7 @@ def test_a_subclass_keeps_the_sensitive_fields_of_its_base(shop: Shop, own: tupl
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_the_error_of_a_refused_dispatch_does_not_quote_the_job(shop: Shop, in_transaction: bool) -> None:
+def test_the_error_of_a_refused_dispatch_does_not_quote_the_job(shop: InProcessShop, in_transaction: bool) -> None:
     shop.driver().prepare()
     shop.session.execute(sa.text("CREATE TRIGGER no BEFORE INSERT ON flask_jobs BEGIN SELECT RAISE(ABORT, 'no'); END"))
     shop.session.commit()
@@ -250,7 +252,7 @@ def test_the_error_of_a_refused_dispatch_does_not_quote_the_job(shop: Shop, in_t
     assert TOKEN not in "".join(traceback.format_exception(raised.value))
 
 
-def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: Shop) -> None:
+def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: InProcessShop) -> None:
     login = shop.jobs.task("login", sensitive=("passwd",))(lambda user, password: int(password))
 
     with pytest.warns(RuntimeWarning, match="login lists 'passwd' in `sensitive`.*: user, password"):
@@ -261,7 +263,7 @@ def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: Shop
     assert TOKEN not in shown(shop, job_id)
 
 
-def test_an_omitted_optional_argument_hides_nothing_else(shop: Shop) -> None:
+def test_an_omitted_optional_argument_hides_nothing_else(shop: InProcessShop) -> None:
     login = shop.jobs.task("login", sensitive=("password",))(lambda user, password=None: None)
 
     job_id = shop.jobs.dispatch(login("ada")).id
@@ -269,7 +271,7 @@ def test_an_omitted_optional_argument_hides_nothing_else(shop: Shop) -> None:
     assert json.loads(cli(shop, "show", job_id, "--json"))["fields"] == {"user": "'ada'"}
 
 
-def test_the_view_role_sees_no_partition_key(shop: Shop) -> None:
+def test_the_view_role_sees_no_partition_key(shop: InProcessShop) -> None:
     cls = charge(shop, partition_key=lambda job: job.customer)
     _, waiting = (shop.jobs.dispatch(cls(customer="grace")).id for _ in range(2))
     paths = ["", "jobs", f"jobs/{waiting}", "queues/default"]
@@ -290,12 +292,12 @@ def run_checkpoints(job: Charge) -> None:
         raise OSError("the mail server is down")
 
 
-def dispatch_checkpoints(shop: Shop, customer: str = "ada", **members: Any) -> str:
+def dispatch_checkpoints(shop: InProcessShop, customer: str = "ada", **members: Any) -> str:
     cls = charge(shop, handle=run_checkpoints, keep_result=60, **members)
     return shop.jobs.dispatch(cls([f"{TOKEN}-1", f"{TOKEN}-2"], customer)).id
 
 
-def checkpoint_names(shop: Shop, job_id: str) -> list[str]:
+def checkpoint_names(shop: InProcessShop, job_id: str) -> list[str]:
     """Return the names of the steps and cursors, after checking that no view has a sensitive value."""
     texts = cli(shop, "show", job_id), cli(shop, "explain", job_id, "--json"), shown(shop, job_id)
     assert TOKEN not in "".join(texts) + shop.app.test_client().get(f"/o/jobs/{job_id}?json=1").text
@@ -308,7 +310,7 @@ HIDDEN_NAMES = ["[hidden]"] * 4 + ["[hidden] (2)"]
 
 
 @pytest.mark.parametrize("max_attempts", [1, 2], ids=["failed", "delayed"])
-def test_the_names_of_steps_and_cursors_are_redacted(shop: Shop, max_attempts: int) -> None:
+def test_the_names_of_steps_and_cursors_are_redacted(shop: InProcessShop, max_attempts: int) -> None:
     job_id = dispatch_checkpoints(shop, max_attempts=max_attempts, backoff=60)
 
     shop.work()
@@ -316,7 +318,7 @@ def test_the_names_of_steps_and_cursors_are_redacted(shop: Shop, max_attempts: i
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_a_job_resumes_by_the_real_names_which_are_hidden_after_its_end(shop: Shop) -> None:
+def test_a_job_resumes_by_the_real_names_which_are_hidden_after_its_end(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop, max_attempts=2, backoff=0)
 
     shop.work()
@@ -325,7 +327,7 @@ def test_a_job_resumes_by_the_real_names_which_are_hidden_after_its_end(shop: Sh
     assert checkpoint_names(shop, job_id) == HIDDEN_NAMES
 
 
-def test_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop: Shop) -> None:
+def test_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop, "grace")
     body = shop.driver().find(job_id).envelope.body
     shop.work()
@@ -335,7 +337,7 @@ def test_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_names_are_hidden_after_a_retry_has_replaced_the_value(shop: Shop) -> None:
+def test_names_are_hidden_after_a_retry_has_replaced_the_value(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop)
     shop.work()
 
@@ -344,7 +346,7 @@ def test_names_are_hidden_after_a_retry_has_replaced_the_value(shop: Shop) -> No
     assert checkpoint_names(shop, shop.jobs.find_job(job_id).id) == HIDDEN_NAMES
 
 
-def test_names_are_redacted_if_the_field_became_sensitive_later(shop: Shop) -> None:
+def test_names_are_redacted_if_the_field_became_sensitive_later(shop: InProcessShop) -> None:
     cls = shop.jobs.register("later")(type("Later", (Job,), {"__init__": Charge.__init__, "handle": run_checkpoints}))
     job_id = shop.jobs.dispatch(cls([f"{TOKEN}-1", f"{TOKEN}-2"]), max_attempts=1).id
     shop.work()
@@ -354,7 +356,9 @@ def test_names_are_redacted_if_the_field_became_sensitive_later(shop: Shop) -> N
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_names_are_hidden_by_an_app_that_does_not_know_the_job(shop: Shop, open_shop: Callable[..., Shop]) -> None:
+def test_names_are_hidden_by_an_app_that_does_not_know_the_job(
+    shop: InProcessShop, open_shop: Callable[..., InProcessShop]
+) -> None:
     job_id = dispatch_checkpoints(shop)
     shop.work()
 
@@ -375,7 +379,7 @@ def test_names_are_hidden_by_an_app_that_does_not_know_the_job(shop: Shop, open_
     ids=["repeated", "nested", "step value", "cursor value"],
 )
 def test_an_error_about_a_checkpoint_redacts_its_name(
-    shop: Shop, caplog: pytest.LogCaptureFixture, misuse: Callable[[str], object]
+    shop: InProcessShop, caplog: pytest.LogCaptureFixture, misuse: Callable[[str], object]
 ) -> None:
     job_id = shop.jobs.dispatch(charge(shop, handle=lambda job: misuse(f"mail {job.token}"))()).id
 

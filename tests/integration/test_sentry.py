@@ -18,7 +18,7 @@ from sentry_sdk.transport import Transport
 
 from flask_jobs import job_failed
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 Events = list[dict[str, Any]]
 
@@ -48,7 +48,9 @@ def events(request: pytest.FixtureRequest) -> Iterator[Events]:
     sentry_sdk.Scope.get_global_scope().set_client(None)
 
 
-def test_each_permanent_failure_is_one_event_with_the_scope_of_its_job(jobs_shop: Shop, events: Events) -> None:
+def test_each_permanent_failure_is_one_event_with_the_scope_of_its_job(
+    jobs_shop: InProcessShop, events: Events
+) -> None:
     def fail(user: str | None) -> None:
         if user:
             sentry_sdk.set_user({"id": user})
@@ -68,7 +70,9 @@ def test_each_permanent_failure_is_one_event_with_the_scope_of_its_job(jobs_shop
 
 
 @pytest.mark.parametrize("leftover", [None, "SELECT 1"])
-def test_a_failure_is_reported_under_the_name_of_its_job(jobs_shop: Shop, events: Events, leftover: str | None) -> None:
+def test_a_failure_is_reported_under_the_name_of_its_job(
+    jobs_shop: InProcessShop, events: Events, leftover: str | None
+) -> None:
     jobs_shop.jobs.dispatch(jobs_shop.jobs.task("divide", max_attempts=1)(lambda: 1 / 0)())
     sentry_sdk.get_current_scope().set_transaction_name(leftover)
     jobs_shop.work()
@@ -76,7 +80,7 @@ def test_a_failure_is_reported_under_the_name_of_its_job(jobs_shop: Shop, events
     assert [event.get("transaction") for event in events] == ["divide"]
 
 
-def test_sensitive_values_reach_no_event(jobs_shop: Shop, events: Events) -> None:
+def test_sensitive_values_reach_no_event(jobs_shop: InProcessShop, events: Events) -> None:
     def hook(error: BaseException, card: str) -> None:
         sentry_sdk.capture_message(f"gave up on {card}")
 
@@ -100,7 +104,9 @@ def test_sensitive_values_reach_no_event(jobs_shop: Shop, events: Events) -> Non
     assert events[-1]["exception"]["values"][-1]["value"] == "declined [hidden]"
 
 
-def test_a_job_that_cannot_be_decoded_is_reported_without_its_arguments(jobs_shop: Shop, events: Events) -> None:
+def test_a_job_that_cannot_be_decoded_is_reported_without_its_arguments(
+    jobs_shop: InProcessShop, events: Events
+) -> None:
     charge = jobs_shop.jobs.task("charge", sensitive=["card"])(lambda card: None)
     jobs_shop.jobs.dispatch(charge(TOKEN))
     charge.job.version = 2
@@ -155,7 +161,7 @@ def sent_spans(transport: QueueingTransport) -> dict[str, Any]:
     return {span["name"]: span for item in items for span in item.payload.json["items"]}
 
 
-def test_the_queries_of_a_job_are_children_of_one_span(jobs_shop: Shop, tracing: QueueingTransport) -> None:
+def test_the_queries_of_a_job_are_children_of_one_span(jobs_shop: InProcessShop, tracing: QueueingTransport) -> None:
     jobs_shop.jobs.dispatch(jobs_shop.jobs.task("report")(lambda: jobs_shop.session.execute(sa.text("SELECT 42")))())
     jobs_shop.work()
 
@@ -163,14 +169,14 @@ def test_the_queries_of_a_job_are_children_of_one_span(jobs_shop: Shop, tracing:
     assert spans["SELECT 42"]["parent_span_id"] == spans["report"]["span_id"]
 
 
-def test_the_queries_at_startup_are_children_of_one_span(jobs_shop: Shop, tracing: QueueingTransport) -> None:
+def test_the_queries_at_startup_are_children_of_one_span(jobs_shop: InProcessShop, tracing: QueueingTransport) -> None:
     jobs_shop.app.test_cli_runner().invoke(jobs_cli, ["work", "--in-process", "--stop-when-empty"])
 
     spans = sent_spans(tracing)
     assert spans["PRAGMA journal_mode = WAL"]["parent_span_id"] == spans["flask jobs work"]["span_id"]
 
 
-def test_a_failure_is_sent_although_spans_fill_the_queue(jobs_shop: Shop, tracing: QueueingTransport) -> None:
+def test_a_failure_is_sent_although_spans_fill_the_queue(jobs_shop: InProcessShop, tracing: QueueingTransport) -> None:
     jobs_shop.jobs.dispatch(jobs_shop.jobs.task("divide", max_attempts=1)(lambda: 1 / 0)())
     tracing.queue += [Envelope()] * tracing.size
     jobs_shop.work()

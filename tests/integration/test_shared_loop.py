@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.apps import Shop, note
+from tests.support.apps import InProcessShop, note
 
 Body = Callable[[], Awaitable[None]]
 Run = Callable[..., list[str]]
@@ -42,7 +42,7 @@ class Pool:
 
 
 @pytest.fixture
-def run(jobs_shop: Shop) -> Run:
+def run(jobs_shop: InProcessShop) -> Run:
     """Lets one worker run these coroutine functions, each as a job, and gives what they have noted."""
 
     def run(*bodies: Body) -> list[str]:
@@ -159,7 +159,7 @@ def test_a_job_that_leaves_signal_handlers_takes_them_along(run: Run) -> None:
     assert run(leave, look) == ["True"]
 
 
-def test_a_job_that_breaks_the_loop_spoils_no_other(jobs_shop: Shop) -> None:
+def test_a_job_that_breaks_the_loop_spoils_no_other(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.task("stop", max_attempts=1)
     async def stop() -> None:
         asyncio.get_running_loop().stop()

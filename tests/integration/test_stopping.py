@@ -8,10 +8,10 @@ import pytest
 
 from flask_jobs import InvalidArgument, StoreRefused, current_job
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Order, Shop
+from tests.support.apps import InProcessShop, Note, Order
 
 
-def test_stopping_a_running_job_stores_a_request(jobs_shop: Shop) -> None:
+def test_stopping_a_running_job_stores_a_request(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.task("long", keep_result=60)
     def long() -> str:
         assert jobs_shop.jobs.stop(job) is True
@@ -24,19 +24,19 @@ def test_stopping_a_running_job_stores_a_request(jobs_shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("connection", ["database", "sync", "fake"])
-def test_a_job_that_is_not_running_is_not_stopped(jobs_shop: Shop, connection: str) -> None:
+def test_a_job_that_is_not_running_is_not_stopped(jobs_shop: InProcessShop, connection: str) -> None:
     job = jobs_shop.jobs.dispatch(Note("ran"), connection=connection)
 
     assert jobs_shop.jobs.stop(job) is False
     assert jobs_shop.jobs.stop(uuid.uuid4(), connection=connection) is False
 
 
-def test_a_malformed_id_is_refused(jobs_shop: Shop) -> None:
+def test_a_malformed_id_is_refused(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument):
         jobs_shop.jobs.stop("17")
 
 
-def test_stop_does_not_wait_for_the_callers_own_sqlite_lock(jobs_shop: Shop) -> None:
+def test_stop_does_not_wait_for_the_callers_own_sqlite_lock(jobs_shop: InProcessShop) -> None:
     job = jobs_shop.jobs.dispatch(Note("ran"))
     jobs_shop.session.add(Order())
     jobs_shop.session.flush()

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from flask_jobs import Job, Limit, RateLimited, Status, WithoutOverlapping, current_job, job_released
 from flask_jobs.execution.outcome import TimedOut
-from tests.support.apps import Burst, Note, Order, Ship, Shop, note
+from tests.support.apps import Burst, InProcessShop, Note, Order, Ship, note
 
 
 class Sleep(Job):
@@ -72,13 +72,13 @@ _JOBS: dict[str, type[Job]] = {
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop) -> Shop:
+def shop(jobs_shop: InProcessShop) -> InProcessShop:
     for name, cls in _JOBS.items():
         jobs_shop.jobs.register(name)(cls)
     return jobs_shop
 
 
-def nest(shop: Shop, inner: Job, *, timeout: float = 30) -> Any:
+def nest(shop: InProcessShop, inner: Job, *, timeout: float = 30) -> Any:
     """The result of a job that dispatches another one to sync."""
 
     class Outer(Job):
@@ -94,20 +94,20 @@ def nest(shop: Shop, inner: Job, *, timeout: float = 30) -> Any:
     return shop.jobs.run(job)
 
 
-def test_a_job_has_run_when_its_dispatch_returns(shop: Shop) -> None:
+def test_a_job_has_run_when_its_dispatch_returns(shop: InProcessShop) -> None:
     answer = shop.jobs.dispatch(Note("x"), connection="sync", delay=3_600)
 
     assert (answer.status, shop.noted) == (Status.RAN, ["x"])
 
 
-def test_an_error_reaches_the_caller_once_the_failure_is_told(shop: Shop) -> None:
+def test_an_error_reaches_the_caller_once_the_failure_is_told(shop: InProcessShop) -> None:
     with pytest.raises(ValueError, match="burst x"):
         shop.jobs.dispatch(Burst("x"), connection="sync")
 
     assert shop.noted == ["x", "x failed: ValueError"]
 
 
-def test_a_failing_job_is_an_ordinary_error_of_the_request(shop: Shop) -> None:
+def test_a_failing_job_is_an_ordinary_error_of_the_request(shop: InProcessShop) -> None:
     @shop.app.post("/")
     def index() -> str:
         shop.jobs.dispatch(Burst("x"), connection="sync")
@@ -117,7 +117,7 @@ def test_a_failing_job_is_an_ordinary_error_of_the_request(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("job", [Sleep, Stuck])
-def test_a_timeout_is_an_error_that_a_caller_can_catch(shop: Shop, job: type[Job]) -> None:
+def test_a_timeout_is_an_error_that_a_caller_can_catch(shop: InProcessShop, job: type[Job]) -> None:
     began = time.monotonic()
 
     with pytest.raises(TimeoutError, match=r"0\.05 s"):
@@ -126,7 +126,7 @@ def test_a_timeout_is_an_error_that_a_caller_can_catch(shop: Shop, job: type[Job
     assert time.monotonic() - began < 10
 
 
-def test_a_timer_from_before_runs_on_after_a_job_with_a_time_limit(shop: Shop) -> None:
+def test_a_timer_from_before_runs_on_after_a_job_with_a_time_limit(shop: InProcessShop) -> None:
     fired: list[int] = []
     handler = signal.signal(signal.SIGALRM, lambda number, frame: fired.append(number))
     timer = signal.setitimer(signal.ITIMER_REAL, 0.5)
@@ -144,7 +144,7 @@ def test_a_timer_from_before_runs_on_after_a_job_with_a_time_limit(shop: Shop) -
 
 
 def test_in_a_thread_a_job_runs_to_its_end_and_one_warning_says_why(
-    shop: Shop, caplog: pytest.LogCaptureFixture
+    shop: InProcessShop, caplog: pytest.LogCaptureFixture
 ) -> None:
     def dispatch() -> None:
         with shop.app.app_context():
@@ -159,7 +159,7 @@ def test_in_a_thread_a_job_runs_to_its_end_and_one_warning_says_why(
     assert caplog.text.count("Time limits cannot be enforced in this thread") == 1
 
 
-def test_a_job_that_puts_itself_back_is_dropped(shop: Shop) -> None:
+def test_a_job_that_puts_itself_back_is_dropped(shop: InProcessShop) -> None:
     class Later(Job):
         def handle(self) -> None:
             current_job.release(60)
@@ -183,14 +183,14 @@ class Mail(Note):
 
 
 @pytest.fixture
-def mail(shop: Shop) -> type[Mail]:
+def mail(shop: InProcessShop) -> type[Mail]:
     shop.jobs.limiter("emails", lambda job: Limit.every(1_000_000))
     shop.jobs.register("mail")(Mail)
     return Mail
 
 
 def test_a_job_that_middleware_puts_back_has_not_run_and_the_answer_says_so(
-    shop: Shop, mail: type[Mail], caplog: pytest.LogCaptureFixture
+    shop: InProcessShop, mail: type[Mail], caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = shop.jobs.dispatch_many([mail("a"), mail("b")], connection="sync")
 
@@ -203,7 +203,7 @@ def test_a_job_that_middleware_puts_back_has_not_run_and_the_answer_says_so(
     assert "dropped, because the connection sync cannot requeue it: the limit 'emails'" in record.message
 
 
-def test_a_job_that_is_dropped_after_a_commit_says_so_there(shop: Shop, mail: type[Mail]) -> None:
+def test_a_job_that_is_dropped_after_a_commit_says_so_there(shop: InProcessShop, mail: type[Mail]) -> None:
     shop.session.add(Order())
     answers = shop.jobs.dispatch_many([mail("a"), mail("b")], connection="sync")
     before = [answer.status for answer in answers]
@@ -213,7 +213,7 @@ def test_a_job_that_is_dropped_after_a_commit_says_so_there(shop: Shop, mail: ty
     assert [answer.status for answer in answers] == [Status.RAN, Status.DROPPED]
 
 
-def test_a_chain_that_loses_a_job_is_dropped(shop: Shop, mail: type[Mail]) -> None:
+def test_a_chain_that_loses_a_job_is_dropped(shop: InProcessShop, mail: type[Mail]) -> None:
     shop.jobs.dispatch(mail("a"), connection="sync")
 
     answer = shop.jobs.chain([Note("1"), mail("2"), Note("3")], connection="sync")
@@ -222,7 +222,7 @@ def test_a_chain_that_loses_a_job_is_dropped(shop: Shop, mail: type[Mail]) -> No
     assert answer.status is Status.DROPPED
 
 
-def test_the_callers_session_is_put_back_untouched(each_shop: Shop) -> None:
+def test_the_callers_session_is_put_back_untouched(each_shop: InProcessShop) -> None:
     order = each_shop.add_order("new")
     order.state = "half-way"
     before = each_shop.session.connection() if each_shop.kind != "scoped_session" else None
@@ -237,7 +237,7 @@ def test_the_callers_session_is_put_back_untouched(each_shop: Shop) -> None:
     assert each_shop.session.scalars(sa.select(Order.state)).all() == ["half-way"]
 
 
-def test_a_job_within_a_job_is_the_current_one_as_long_as_it_runs(shop: Shop) -> None:
+def test_a_job_within_a_job_is_the_current_one_as_long_as_it_runs(shop: InProcessShop) -> None:
     nest(shop, Inner()).assert_done()
 
     assert shop.noted == ["inner inner", "outer outer"]
@@ -246,7 +246,7 @@ def test_a_job_within_a_job_is_the_current_one_as_long_as_it_runs(shop: Shop) ->
 # A time limit that is reached while the collector calls a finalizer is reported as a warning, and raised again.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("inner", [Hang, Patient])
-def test_the_outer_jobs_time_limit_stops_both(shop: Shop, inner: type[Job]) -> None:
+def test_the_outer_jobs_time_limit_stops_both(shop: InProcessShop, inner: type[Job]) -> None:
     began = time.monotonic()
 
     result = nest(shop, inner(), timeout=0.05)
@@ -258,12 +258,12 @@ def test_the_outer_jobs_time_limit_stops_both(shop: Shop, inner: type[Job]) -> N
 
 
 @pytest.mark.parametrize("inner", [Sleep, Stuck])
-def test_an_inner_jobs_own_timeout_is_an_error_of_the_outer(shop: Shop, inner: type[Job]) -> None:
+def test_an_inner_jobs_own_timeout_is_an_error_of_the_outer(shop: InProcessShop, inner: type[Job]) -> None:
     nest(shop, inner()).assert_failed_with(TimeoutError, match="0.05 s")
 
 
 @pytest.mark.parametrize("inner", [Stuck, Inner])
-def test_the_outer_jobs_time_limit_holds_after_an_inner_one(shop: Shop, inner: type[Job]) -> None:
+def test_the_outer_jobs_time_limit_holds_after_an_inner_one(shop: InProcessShop, inner: type[Job]) -> None:
     class Outer(Job):
         timeout = 0.5
 
@@ -284,7 +284,7 @@ def test_the_outer_jobs_time_limit_holds_after_an_inner_one(shop: Shop, inner: t
 
 
 @pytest.mark.parametrize("timeout", [None, 60])
-def test_a_worker_that_is_told_twice_to_stop_stops_both(shop: Shop, timeout: float | None) -> None:
+def test_a_worker_that_is_told_twice_to_stop_stops_both(shop: InProcessShop, timeout: float | None) -> None:
     class Outer(Job):
         def handle(self) -> None:
             shop.jobs.dispatch(StopsTwice(), connection="sync")

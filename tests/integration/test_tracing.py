@@ -18,7 +18,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from flask_jobs import ConfigurationError, ConnectionLost, current_job
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 
 Spans = Callable[[], dict[str, list[ReadableSpan]]]
 
@@ -48,7 +48,9 @@ def spans(exporter: InMemorySpanExporter) -> Iterator[Spans]:
     exporter.clear()
 
 
-def test_an_attempt_has_a_trace_of_its_own_that_is_linked_to_the_dispatch(jobs_shop: Shop, spans: Spans) -> None:
+def test_an_attempt_has_a_trace_of_its_own_that_is_linked_to_the_dispatch(
+    jobs_shop: InProcessShop, spans: Spans
+) -> None:
     with trace.get_tracer("shop").start_as_current_span("request") as request:
         answer = jobs_shop.jobs.dispatch(Note("one"), queue="default")
     jobs_shop.work()
@@ -86,7 +88,7 @@ def test_attempts_may_join_the_trace_of_the_dispatch(open_shop: Any, spans: Span
     assert not run.links
 
 
-def test_spans_and_baggage_of_the_body_belong_to_the_attempt(jobs_shop: Shop, spans: Spans) -> None:
+def test_spans_and_baggage_of_the_body_belong_to_the_attempt(jobs_shop: InProcessShop, spans: Spans) -> None:
     seen: list[object] = []
 
     def body() -> None:
@@ -116,7 +118,7 @@ def test_the_trace_of_a_waiting_job_can_be_looked_up(open_shop: Any, spans: Span
     assert f'"trace": "{trace_id}"' in show("--json")
 
 
-def test_errors_and_put_backs_are_marked(jobs_shop: Shop, spans: Spans) -> None:
+def test_errors_and_put_backs_are_marked(jobs_shop: InProcessShop, spans: Spans) -> None:
     def body() -> None:
         if current_job.attempt == 1:
             current_job.release(0)
@@ -134,7 +136,7 @@ def test_errors_and_put_backs_are_marked(jobs_shop: Shop, spans: Spans) -> None:
     assert (failed.status.status_code, failed.status.description) == (StatusCode.ERROR, "ValueError: broken")
 
 
-def test_a_job_whose_signature_is_wrong_links_to_nothing(jobs_shop: Shop, spans: Spans) -> None:
+def test_a_job_whose_signature_is_wrong_links_to_nothing(jobs_shop: InProcessShop, spans: Spans) -> None:
     jobs_shop.jobs.dispatch(Note("one"))
     jobs_shop.session.execute(sa.text("UPDATE flask_jobs SET body = replace(body, 'one', 'two')"))
     jobs_shop.session.commit()
@@ -186,7 +188,7 @@ def test_an_app_that_uses_no_extra_imports_none_for_dispatches_and_workers(tmp_p
     assert ran.stdout.splitlines() == ["0", "[]"]
 
 
-def test_a_span_hides_a_sensitive_value_that_the_error_quotes(jobs_shop: Shop, spans: Spans) -> None:
+def test_a_span_hides_a_sensitive_value_that_the_error_quotes(jobs_shop: InProcessShop, spans: Spans) -> None:
     @jobs_shop.jobs.task("login", sensitive=("password",))
     def login(password: str) -> None:
         raise PermissionError(f"rejected {password}")
@@ -199,7 +201,9 @@ def test_a_span_hides_a_sensitive_value_that_the_error_quotes(jobs_shop: Shop, s
     assert "open-sesame" not in run.to_json()
 
 
-def test_a_failed_dispatch_has_an_error_span(open_shop: Callable[..., Shop], spans: Spans, tmp_path: Path) -> None:
+def test_a_failed_dispatch_has_an_error_span(
+    open_shop: Callable[..., InProcessShop], spans: Spans, tmp_path: Path
+) -> None:
     shop = open_shop(JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": {"url": f"unix://{tmp_path}/none"}})
 
     with shop.context(), pytest.raises(ConnectionLost):
@@ -210,7 +214,7 @@ def test_a_failed_dispatch_has_an_error_span(open_shop: Callable[..., Shop], spa
     assert (send.status.status_code, send.attributes["error.type"]) == (StatusCode.ERROR, "ConnectionLost")
 
 
-def test_a_lost_acknowledgement_has_an_error_span(jobs_shop: Shop, spans: Spans) -> None:
+def test_a_lost_acknowledgement_has_an_error_span(jobs_shop: InProcessShop, spans: Spans) -> None:
     @jobs_shop.jobs.task("vanish")
     def vanish() -> None:
         with jobs_shop.engine.begin() as connection:

@@ -13,7 +13,7 @@ import pytest
 from flask_jobs import current_job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.middleware import WithoutOverlapping
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 from tests.support.brokers import own_queues, required_rabbitmq
 
 WORK = ["work", "--in-process", "--stop-when-empty"]
@@ -30,7 +30,7 @@ def leaving_no_threads() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
-def test_no_thread_is_left(jobs_shop: Shop, threads: str) -> None:
+def test_no_thread_is_left(jobs_shop: InProcessShop, threads: str) -> None:
     jobs = jobs_shop.jobs
 
     @jobs.task("report", middleware=[WithoutOverlapping("report", store="memory")])
@@ -46,13 +46,15 @@ def test_no_thread_is_left(jobs_shop: Shop, threads: str) -> None:
     assert len(jobs_shop.noted) == 20
 
 
-def test_no_thread_is_left_with_a_real_stdout(jobs_shop: Shop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_thread_is_left_with_a_real_stdout(
+    jobs_shop: InProcessShop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with (tmp_path / "output").open("w") as output, monkeypatch.context() as patch, leaving_no_threads():
         patch.setattr(sys, "stdout", output)
         jobs_cli.main(WORK, standalone_mode=False)
 
 
-def test_no_thread_is_left_with_a_broker(open_shop: Callable[..., Shop]) -> None:
+def test_no_thread_is_left_with_a_broker(open_shop: Callable[..., InProcessShop]) -> None:
     with own_queues() as queues:
         queues.transport().depth("default")  # so that the queue is deleted afterwards
         rabbit = {"driver": "rabbitmq", "url": required_rabbitmq(), "store": "database", "prefix": queues.prefix}

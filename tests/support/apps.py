@@ -128,7 +128,7 @@ def build_template_database() -> bytes:
         return file.read_bytes()
 
 
-class Shop:
+class InProcessShop:
     """One app on a database file, with one kind of session and jobs of its own."""
 
     def __init__(self, kind: str, folder: Path, *, url: str | None = None, **config: Any) -> None:

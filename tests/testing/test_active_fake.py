@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from flask_jobs import ConfigurationError, FakeQueue
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 
 
-def test_the_class_asserts_on_the_innermost_fake(jobs_shop: Shop) -> None:
+def test_the_class_asserts_on_the_innermost_fake(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake() as outer:
         jobs_shop.jobs.dispatch(Note("a"))
         with jobs_shop.jobs.fake():
@@ -18,7 +18,7 @@ def test_the_class_asserts_on_the_innermost_fake(jobs_shop: Shop) -> None:
         FakeQueue.assert_pushed_once(job=Note)
 
 
-def test_without_a_fake_every_assertion_says_how_to_start_one(jobs_shop: Shop) -> None:
+def test_without_a_fake_every_assertion_says_how_to_start_one(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake():
         pass
 
@@ -28,7 +28,7 @@ def test_without_a_fake_every_assertion_says_how_to_start_one(jobs_shop: Shop) -
 
 
 def test_a_fake_default_connection_wins_over_the_fake_of_another_app(
-    jobs_shop: Shop, open_shop: Callable[..., Shop]
+    jobs_shop: InProcessShop, open_shop: Callable[..., InProcessShop]
 ) -> None:
     other = open_shop(JOBS_DEFAULT="fake")
     with jobs_shop.jobs.fake(), other.context():

@@ -23,14 +23,14 @@ from flask_jobs import (
     current_job,
 )
 from flask_jobs.testing.fake import FakeQueue
-from tests.support.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Burst, Draft, InProcessShop, Note, Order, Ship, Tidy, note
 
-Open = Callable[..., Shop]
+Open = Callable[..., InProcessShop]
 START = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
 
 
 @pytest.fixture
-def queue(jobs_shop: Shop) -> Iterator[FakeQueue]:
+def queue(jobs_shop: InProcessShop) -> Iterator[FakeQueue]:
     with jobs_shop.jobs.fake() as queue:
         yield queue
 
@@ -45,7 +45,7 @@ def refused(assertion: Callable[..., None], *args: Any, **given: Any) -> str:
 # The assertions
 
 
-def test_what_was_pushed_is_found_by_class_by_name_and_by_task(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_what_was_pushed_is_found_by_class_by_name_and_by_task(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     @jobs_shop.jobs.task("nightly", aliases=["weekly"])
     def nightly(day: str) -> None:
         pass
@@ -68,7 +68,7 @@ def test_nothing_was_pushed(queue: FakeQueue) -> None:
     assert refused(queue.assert_pushed, Note) == "Note was not pushed.\nNothing was pushed."
 
 
-def test_a_job_of_another_name_is_the_nearest(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_job_of_another_name_is_the_nearest(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Burst("loud", 2))
     jobs_shop.jobs.dispatch(Note("soft"))
 
@@ -80,7 +80,7 @@ def test_a_job_of_another_name_is_the_nearest(jobs_shop: Shop, queue: FakeQueue)
     assert "  2. note(word='soft') on queue 'default' of 'database'" in message
 
 
-def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("soft"))
 
     queue.assert_pushed(Note, lambda job: job.word == "soft")
@@ -94,7 +94,7 @@ def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: Shop, 
     )
 
 
-def test_a_job_that_should_not_be_there_is_shown(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_job_that_should_not_be_there_is_shown(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     assert "note(word='x')" in refused(queue.assert_not_pushed, Note)
@@ -103,7 +103,7 @@ def test_a_job_that_should_not_be_there_is_shown(jobs_shop: Shop, queue: FakeQue
     assert refused(queue.assert_count, 2).startswith("1 jobs were pushed, not 2:")
 
 
-def test_how_often_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_how_often_a_job_was_pushed(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch_many([Note("a"), Note("b"), Burst("c")])
 
     queue.assert_pushed_times(Note, 2)
@@ -113,7 +113,7 @@ def test_how_often_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue) -> None:
     assert "Note was pushed 2 times, not 3" in refused(queue.assert_pushed_times, Note, 3)
 
 
-def test_on_which_queue_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_on_which_queue_a_job_was_pushed(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"), queue="letters")
 
     queue.assert_pushed_on("letters", Note)
@@ -124,7 +124,7 @@ def test_on_which_queue_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue) -> N
 
 
 @pytest.mark.parametrize("delay", [90, dt.timedelta(seconds=90)])
-def test_with_which_delay_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue, delay: Any) -> None:
+def test_with_which_delay_a_job_was_pushed(jobs_shop: InProcessShop, queue: FakeQueue, delay: Any) -> None:
     jobs_shop.jobs.dispatch(Note("far"), delay=5_000)
     jobs_shop.jobs.dispatch(Note("near"), delay=delay)
 
@@ -138,14 +138,14 @@ def test_with_which_delay_a_job_was_pushed(jobs_shop: Shop, queue: FakeQueue, de
     assert "due in 5000 s" in message
 
 
-def test_the_delay_until_an_instant_is_counted_by_the_tests_clock(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_the_delay_until_an_instant_is_counted_by_the_tests_clock(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     with time_machine.travel(START, tick=False):
         jobs_shop.jobs.dispatch(Note("x"), delay=START + dt.timedelta(hours=1))
 
     queue.assert_pushed_in(Note, dt.timedelta(hours=1), delta=0)
 
 
-def test_whether_a_job_waited_for_a_commit(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_whether_a_job_waited_for_a_commit(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("at once"))
     message = refused(queue.assert_pushed_after_commit, Note)
     jobs_shop.session.add(Order())
@@ -159,7 +159,7 @@ def test_whether_a_job_waited_for_a_commit(jobs_shop: Shop, queue: FakeQueue) ->
     assert [push.after_commit for push in queue.pushed(Note)] == [False, True]
 
 
-def test_jobs_that_still_wait_for_a_commit_are_shown(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_jobs_that_still_wait_for_a_commit_are_shown(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.session.add(Order())
     jobs_shop.jobs.dispatch(Note("waits"))
 
@@ -172,13 +172,13 @@ def test_jobs_that_still_wait_for_a_commit_are_shown(jobs_shop: Shop, queue: Fak
     assert "Waiting" not in refused(queue.assert_not_pushed, Note)
 
 
-def test_a_long_list_is_cut(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_long_list_is_cut(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch_many(Note(str(number)) for number in range(12))
 
     assert refused(queue.assert_pushed, Burst).endswith("… and 2 more")
 
 
-def test_sensitive_fields_are_not_shown(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_sensitive_fields_are_not_shown(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Secret(Note):
         sensitive = ("word",)
 
@@ -210,7 +210,7 @@ def test_a_misspelt_name_of_a_job_is_answered_with_the_nearest_one(queue: FakeQu
     )
 
 
-def test_reset_forgets_what_was_pushed_and_what_waits(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_reset_forgets_what_was_pushed_and_what_waits(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     queue.reset()
@@ -221,13 +221,13 @@ def test_reset_forgets_what_was_pushed_and_what_waits(jobs_shop: Shop, queue: Fa
     queue.assert_pushed_once(Note)
 
 
-def test_a_recorded_job_is_shown_in_one_line(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_recorded_job_is_shown_in_one_line(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     assert repr(queue.pushed()) == "[<PushedJob note(word='x') on queue 'default' of 'database'>]"
 
 
-def test_one_push_tells_of_itself(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_one_push_tells_of_itself(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     answer = jobs_shop.jobs.dispatch(Note("x"), queue="letters", connection="sync", delay=5)
 
     [push] = queue.pushed(Note)
@@ -237,7 +237,7 @@ def test_one_push_tells_of_itself(jobs_shop: Shop, queue: FakeQueue) -> None:
     assert push.job.word == "x"
 
 
-def test_a_repeated_id_is_recorded_once(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_repeated_id_is_recorded_once(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     answer = jobs_shop.jobs.dispatch(Note("x"))
     jobs_shop.jobs.dispatch(Note("x"), id=answer.id)
 
@@ -247,7 +247,7 @@ def test_a_repeated_id_is_recorded_once(jobs_shop: Shop, queue: FakeQueue) -> No
 # Models
 
 
-def test_a_condition_sees_models_as_a_worker_would_load_them(each_shop: Shop) -> None:
+def test_a_condition_sees_models_as_a_worker_would_load_them(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         order = each_shop.add_order("new")
         each_shop.jobs.dispatch(Ship(order))
@@ -259,7 +259,7 @@ def test_a_condition_sees_models_as_a_worker_would_load_them(each_shop: Shop) ->
         queue.assert_not_pushed(Ship, lambda job: job.order is order)
 
 
-def test_a_condition_leaves_the_callers_session_alone(each_shop: Shop) -> None:
+def test_a_condition_leaves_the_callers_session_alone(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         order = each_shop.add_order("new")
         each_shop.jobs.dispatch(Ship(order))
@@ -288,7 +288,7 @@ def test_a_condition_needs_no_app_context_of_the_test(open_shop: Open) -> None:
 
 @pytest.mark.parametrize(("job", "row"), [(Ship, Order), (Tidy, Draft)])
 def test_of_a_row_that_is_gone_a_condition_can_read_the_key(
-    jobs_shop: Shop, queue: FakeQueue, job: Any, row: Any
+    jobs_shop: InProcessShop, queue: FakeQueue, job: Any, row: Any
 ) -> None:
     gone, kept = row(), row()
     jobs_shop.session.add_all([gone, kept])
@@ -306,7 +306,9 @@ def test_of_a_row_that_is_gone_a_condition_can_read_the_key(
     queue.assert_pushed_times(job, 2, lambda pushed: isinstance(model(pushed), row))
 
 
-def test_a_condition_that_needs_more_of_a_row_that_is_gone_does_not_fit(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_condition_that_needs_more_of_a_row_that_is_gone_does_not_fit(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     gone, kept = jobs_shop.add_order("gone"), jobs_shop.add_order("kept")
     jobs_shop.jobs.dispatch_many([Ship(gone), Ship(kept)])
     jobs_shop.session.delete(gone)
@@ -318,7 +320,7 @@ def test_a_condition_that_needs_more_of_a_row_that_is_gone_does_not_fit(jobs_sho
 
 
 def test_an_object_of_the_test_whose_row_is_gone_is_an_error_of_the_condition(
-    jobs_shop: Shop, queue: FakeQueue
+    jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
     order, other = jobs_shop.add_order(), jobs_shop.add_order()
     jobs_shop.jobs.dispatch(Ship(order))
@@ -330,7 +332,7 @@ def test_an_object_of_the_test_whose_row_is_gone_is_an_error_of_the_condition(
         queue.assert_not_pushed(Ship, lambda job: job.order.id == other.id)
 
 
-def test_the_fields_of_a_push_are_values_and_references(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_the_fields_of_a_push_are_values_and_references(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     order = jobs_shop.add_order()
     jobs_shop.jobs.register("pack")(Pack)
     jobs_shop.jobs.dispatch(Pack(Basket(["book"]), {"orders": [order], "day": dt.date(2031, 5, 4)}))
@@ -346,7 +348,7 @@ def test_the_fields_of_a_push_are_values_and_references(jobs_shop: Shop, queue: 
 # Draining
 
 
-def test_drain_runs_what_was_recorded_with_retries(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_runs_what_was_recorded_with_retries(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Burst("twice", 2))
     jobs_shop.jobs.dispatch(Burst("always"))
 
@@ -359,7 +361,7 @@ def test_drain_runs_what_was_recorded_with_retries(jobs_shop: Shop, queue: FakeQ
     queue.assert_count(2)
 
 
-def test_drain_runs_what_the_jobs_dispatch_themselves(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_runs_what_the_jobs_dispatch_themselves(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Parent(Job):
         def handle(self) -> None:
             jobs_shop.jobs.dispatch(Note("child"))
@@ -371,7 +373,9 @@ def test_drain_runs_what_the_jobs_dispatch_themselves(jobs_shop: Shop, queue: Fa
     assert jobs_shop.noted == ["child"]
 
 
-def test_drain_with_travel_moves_the_fakes_own_clock_to_each_next_due_time(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_with_travel_moves_the_fakes_own_clock_to_each_next_due_time(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     class Slow(Burst):
         backoff = (3_600, 7_200)
 
@@ -384,7 +388,7 @@ def test_drain_with_travel_moves_the_fakes_own_clock_to_each_next_due_time(jobs_
     assert jobs_shop.noted == ["slow", "slow", "in an hour and a half", "slow"]
 
 
-def test_drain_with_travel_gives_up_a_job_whose_deadline_passes(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_with_travel_gives_up_a_job_whose_deadline_passes(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Hasty(Burst):
         backoff = 60
         retry_until = dt.timedelta(seconds=150)
@@ -397,7 +401,7 @@ def test_drain_with_travel_gives_up_a_job_whose_deadline_passes(jobs_shop: Shop,
     assert jobs_shop.noted == ["hasty", "hasty", "hasty", "hasty failed: ValueError"]
 
 
-def test_drain_ends_when_a_job_releases_itself_for_ever(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_ends_when_a_job_releases_itself_for_ever(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Restless(Job):
         max_attempts = 0
 
@@ -412,7 +416,7 @@ def test_drain_ends_when_a_job_releases_itself_for_ever(jobs_shop: Shop, queue: 
     assert message.startswith("drain() has run 20 attempts, and there are still jobs due:\n  1. restless()")
 
 
-def test_drain_may_use_its_whole_limit(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_may_use_its_whole_limit(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("now"))
     jobs_shop.jobs.dispatch(Note("later"), delay=60)
 
@@ -420,7 +424,7 @@ def test_drain_may_use_its_whole_limit(jobs_shop: Shop, queue: FakeQueue) -> Non
     assert len(queue.drain(limit=1, travel=True)) == 1
 
 
-def test_drain_leaves_the_job_beyond_its_limit_queued(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_leaves_the_job_beyond_its_limit_queued(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("now"))
     jobs_shop.jobs.dispatch(Note("later"), delay=60)
 
@@ -430,7 +434,7 @@ def test_drain_leaves_the_job_beyond_its_limit_queued(jobs_shop: Shop, queue: Fa
     assert [result.settlement.reservation.counters.attempts for result in queue.drain(travel=True)] == [1]
 
 
-def test_drain_runs_jobs_of_every_queue_and_connection(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_runs_jobs_of_every_queue_and_connection(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("z"), queue="z")
     jobs_shop.jobs.dispatch(Note("a"), queue="a")
     jobs_shop.jobs.dispatch(Note("sync"), connection="sync")
@@ -440,7 +444,7 @@ def test_drain_runs_jobs_of_every_queue_and_connection(jobs_shop: Shop, queue: F
     assert sorted(jobs_shop.noted) == ["a", "sync", "z"]
 
 
-def test_drain_leaves_the_callers_session_alone(each_shop: Shop) -> None:
+def test_drain_leaves_the_callers_session_alone(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         order = each_shop.add_order("new")
         each_shop.jobs.dispatch(Ship(order))
@@ -452,7 +456,9 @@ def test_drain_leaves_the_callers_session_alone(each_shop: Shop) -> None:
         assert order in each_shop.session.dirty
 
 
-def test_drain_ends_quietly_the_job_whose_row_is_gone_if_its_model_says_so(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_drain_ends_quietly_the_job_whose_row_is_gone_if_its_model_says_so(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     draft = Draft()
     jobs_shop.session.add(draft)
     jobs_shop.session.commit()
@@ -468,7 +474,7 @@ def test_drain_ends_quietly_the_job_whose_row_is_gone_if_its_model_says_so(jobs_
 
 
 @pytest.mark.parametrize("freeze", [freezegun.freeze_time, lambda at: time_machine.travel(at, tick=False)])
-def test_due_is_what_is_due_by_the_tests_clock(jobs_shop: Shop, queue: FakeQueue, freeze: Any) -> None:
+def test_due_is_what_is_due_by_the_tests_clock(jobs_shop: InProcessShop, queue: FakeQueue, freeze: Any) -> None:
     with freeze(START):
         jobs_shop.jobs.dispatch(Note("x"), delay=3_600)
         assert queue.drain() == []
@@ -495,7 +501,9 @@ class Pack(Job):
         note(",".join(self.basket.items))
 
 
-def outcome(shop: Shop, connection: str, make: Callable[[Shop], Job]) -> tuple[type[BaseException] | None, str]:
+def outcome(
+    shop: InProcessShop, connection: str, make: Callable[[InProcessShop], Job]
+) -> tuple[type[BaseException] | None, str]:
     """The error that a dispatch raises there, if any."""
     try:
         shop.jobs.dispatch(make(shop), connection=connection)
@@ -504,26 +512,26 @@ def outcome(shop: Shop, connection: str, make: Callable[[Shop], Job]) -> tuple[t
     return None, ""
 
 
-def never_flushed(shop: Shop) -> Job:
+def never_flushed(shop: InProcessShop) -> Job:
     order = Order()
     shop.session.add(order)
     return Ship(order)
 
 
-def detached(shop: Shop) -> Job:
+def detached(shop: InProcessShop) -> Job:
     order = shop.add_order()
     shop.session.expunge(order)
     return Ship(order)
 
 
-def deleted(shop: Shop) -> Job:
+def deleted(shop: InProcessShop) -> Job:
     order = shop.add_order()
     shop.session.delete(order)
     shop.session.flush()
     return Ship(order)
 
 
-def misrouted(shop: Shop) -> Job:
+def misrouted(shop: InProcessShop) -> Job:
     job = Note("x")
     job.queue = "a:b"
     return job
@@ -546,7 +554,7 @@ def misrouted(shop: Shop) -> Job:
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_the_fake_refuses_what_production_refuses(
-    open_shop: Open, make: Callable[[Shop], Job], error: type[BaseException] | None
+    open_shop: Open, make: Callable[[InProcessShop], Job], error: type[BaseException] | None
 ) -> None:
     shop = open_shop()
     shop.jobs.register("pack")(Pack)
@@ -562,7 +570,7 @@ def test_the_fake_refuses_what_production_refuses(
     queue.assert_count(0 if error else 1)
 
 
-def test_a_mutation_after_the_dispatch_is_not_seen(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_a_mutation_after_the_dispatch_is_not_seen(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.register("pack")(Pack)
     basket = Basket(["book"])
     job = Pack(basket)
@@ -576,7 +584,7 @@ def test_a_mutation_after_the_dispatch_is_not_seen(jobs_shop: Shop, queue: FakeQ
     assert jobs_shop.noted == ["book"]
 
 
-def test_nothing_is_recorded_of_a_block_that_was_rolled_back(each_shop: Shop) -> None:
+def test_nothing_is_recorded_of_a_block_that_was_rolled_back(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         each_shop.session.add(Order())
         answer = each_shop.jobs.dispatch(Note("x"))
@@ -592,7 +600,7 @@ def test_nothing_is_recorded_of_a_block_that_was_rolled_back(each_shop: Shop) ->
     assert answer.status is Status.DISCARDED
 
 
-def test_leaving_the_inner_fake_restores_the_outer_and_then_the_store(jobs_shop: Shop) -> None:
+def test_leaving_the_inner_fake_restores_the_outer_and_then_the_store(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake() as outer:
         jobs_shop.jobs.dispatch(Note("1"))
         with jobs_shop.jobs.fake() as inner:
@@ -606,7 +614,7 @@ def test_leaving_the_inner_fake_restores_the_outer_and_then_the_store(jobs_shop:
     assert jobs_shop.stored() == ["note"]
 
 
-def test_a_fake_is_left_when_the_block_raises(jobs_shop: Shop) -> None:
+def test_a_fake_is_left_when_the_block_raises(jobs_shop: InProcessShop) -> None:
     with pytest.raises(ZeroDivisionError), jobs_shop.jobs.fake():
         raise ZeroDivisionError
 
@@ -615,7 +623,7 @@ def test_a_fake_is_left_when_the_block_raises(jobs_shop: Shop) -> None:
 
 
 def test_a_job_dispatched_under_a_fake_never_reaches_the_store_even_if_it_is_committed_later(
-    jobs_shop: Shop,
+    jobs_shop: InProcessShop,
 ) -> None:
     with jobs_shop.jobs.fake() as queue:
         jobs_shop.session.add(Order())
@@ -626,7 +634,7 @@ def test_a_job_dispatched_under_a_fake_never_reaches_the_store_even_if_it_is_com
     assert jobs_shop.stored() == []
 
 
-def test_dispatches_of_other_threads_are_recorded_as_well(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_dispatches_of_other_threads_are_recorded_as_well(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     import threading
 
     def dispatch() -> None:
@@ -643,7 +651,7 @@ def test_dispatches_of_other_threads_are_recorded_as_well(jobs_shop: Shop, queue
     queue.assert_pushed_times(Note, 200)
 
 
-def test_middleware_and_its_releases_are_honoured(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_middleware_and_its_releases_are_honoured(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Gate:
         def handle(self, job: Any, call_next: Callable[[], None]) -> None:
             note("gate")
@@ -667,7 +675,7 @@ def test_middleware_and_its_releases_are_honoured(jobs_shop: Shop, queue: FakeQu
     assert jobs_shop.noted == ["gate", "gate", "in"]
 
 
-def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: Shop, queue: FakeQueue) -> None:
+def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     gone, _ = jobs_shop.jobs.dispatch_many([Note("gone"), Note("stays")])
 
     jobs_shop.jobs.cancel(gone.id)
@@ -699,7 +707,9 @@ def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: Shop,
         lambda queue, job: queue.has_pushed(job),
     ],
 )
-def test_one_job_is_no_kind_of_job(jobs_shop: Shop, queue: FakeQueue, ask: Callable[[FakeQueue, Any], object]) -> None:
+def test_one_job_is_no_kind_of_job(
+    jobs_shop: InProcessShop, queue: FakeQueue, ask: Callable[[FakeQueue, Any], object]
+) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     with pytest.raises(InvalidArgument, match=r"give the class, and where="):

@@ -18,9 +18,9 @@ from flask_jobs import (
     UnknownJob,
     current_job,
 )
-from tests.support.apps import Burst, Note, Order, Ship, Shop, note
+from tests.support.apps import Burst, InProcessShop, Note, Order, Ship, note
 
-Open = Callable[..., Shop]
+Open = Callable[..., InProcessShop]
 
 
 class Alone(Job):
@@ -41,7 +41,7 @@ current_jobs: list[Any] = []
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop) -> Iterator[Shop]:
+def shop(jobs_shop: InProcessShop) -> Iterator[InProcessShop]:
     for name, cls in {"alone": Alone, "parent": Parent}.items():
         jobs_shop.jobs.register(name)(cls)
     current_jobs.append(jobs_shop.jobs)
@@ -78,7 +78,7 @@ def test_a_fake_connection_records_jobs_for_its_queue(open_shop: Open, config: A
         assert (shop.noted, shop.jobs.fake_queue(connection).drain()) == (["x"], [])
 
 
-def test_a_fake_connection_records_duplicates_cancelled_jobs_chains_and_batches(shop: Shop) -> None:
+def test_a_fake_connection_records_duplicates_cancelled_jobs_chains_and_batches(shop: InProcessShop) -> None:
     def send(*jobs: Job) -> Any:
         return shop.jobs.dispatch_many(jobs, connection="fake")
 
@@ -100,7 +100,7 @@ def test_a_fake_connection_records_duplicates_cancelled_jobs_chains_and_batches(
     assert batch.is_finished
 
 
-def test_a_fake_connection_forgets_everything_at_a_reset(shop: Shop) -> None:
+def test_a_fake_connection_forgets_everything_at_a_reset(shop: InProcessShop) -> None:
     queue = shop.jobs.fake_queue("fake")
     shop.jobs.dispatch(Alone(), connection="fake")
 
@@ -112,7 +112,7 @@ def test_a_fake_connection_forgets_everything_at_a_reset(shop: Shop) -> None:
     queue.assert_pushed_once(Alone)
 
 
-def test_time_that_was_skipped_stays_skipped(shop: Shop) -> None:
+def test_time_that_was_skipped_stays_skipped(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Note("later"), connection="fake", delay=3_600)
     shop.jobs.fake_queue("fake").drain(travel=True)
     shop.jobs.dispatch(Note("much later"), connection="fake", delay=60)
@@ -121,14 +121,14 @@ def test_time_that_was_skipped_stays_skipped(shop: Shop) -> None:
     shop.jobs.fake_queue("fake").assert_pushed_in(Note, 60, delta=0)
 
 
-def test_a_connection_that_stores_its_jobs_has_no_fake_queue(shop: Shop) -> None:
+def test_a_connection_that_stores_its_jobs_has_no_fake_queue(shop: InProcessShop) -> None:
     with pytest.raises(ConfigurationError, match=r"The connection 'database' is not a fake.*jobs\.fake\(\)"):
         shop.jobs.fake_queue()
     with pytest.raises(InvalidArgument, match="no connection 'fkae'"):
         shop.jobs.fake_queue("fkae")
 
 
-def test_within_a_fake_its_queue_is_that_of_the_block(shop: Shop) -> None:
+def test_within_a_fake_its_queue_is_that_of_the_block(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         shop.jobs.dispatch(Note("x"))
         shop.jobs.fake_queue().assert_pushed_once(Note)
@@ -156,7 +156,7 @@ def test_a_fake_is_no_store_for_locks(open_shop: Open) -> None:
 # What a fake replaces
 
 
-def test_only_some_connections_are_replaced(shop: Shop) -> None:
+def test_only_some_connections_are_replaced(shop: InProcessShop) -> None:
     with shop.jobs.fake(connection="sync") as queue:
         shop.jobs.dispatch(Note("recorded"), connection="sync")
         shop.jobs.dispatch(Note("stored"))
@@ -170,7 +170,7 @@ def test_only_some_connections_are_replaced(shop: Shop) -> None:
     assert (shop.stored(), shop.noted) == (["note", "ship"], [])
 
 
-def test_only_some_jobs_are_replaced_and_the_others_go_their_usual_way(shop: Shop) -> None:
+def test_only_some_jobs_are_replaced_and_the_others_go_their_usual_way(shop: InProcessShop) -> None:
     @shop.jobs.task("nightly")
     def nightly() -> None:
         pass
@@ -188,7 +188,7 @@ def test_only_some_jobs_are_replaced_and_the_others_go_their_usual_way(shop: Sho
     assert shop.noted == []
 
 
-def test_some_jobs_of_some_connections(shop: Shop) -> None:
+def test_some_jobs_of_some_connections(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note], connection="sync") as queue:
         shop.jobs.dispatch(Note("recorded"), connection="sync")
         shop.jobs.dispatch(Note("stored"))
@@ -197,7 +197,7 @@ def test_some_jobs_of_some_connections(shop: Shop) -> None:
     assert shop.stored() == ["note"]
 
 
-def test_a_chain_or_batch_is_recorded_whole_if_it_has_such_a_job(shop: Shop) -> None:
+def test_a_chain_or_batch_is_recorded_whole_if_it_has_such_a_job(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note]) as queue:
         shop.jobs.chain([Alone(), Note("link")])
         shop.jobs.chain([Alone()], catch=Note("catch"))
@@ -215,7 +215,7 @@ def test_a_chain_or_batch_is_recorded_whole_if_it_has_such_a_job(shop: Shop) -> 
     assert shop.noted == ["member", "link", "finally"]
 
 
-def test_a_job_is_cancelled_where_it_is(shop: Shop) -> None:
+def test_a_job_is_cancelled_where_it_is(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note]) as queue:
         recorded, stored = shop.jobs.dispatch(Note("x")), shop.jobs.dispatch(Alone())
 
@@ -226,7 +226,7 @@ def test_a_job_is_cancelled_where_it_is(shop: Shop) -> None:
     assert shop.stored() == []
 
 
-def test_nested_fakes_share_the_jobs(shop: Shop) -> None:
+def test_nested_fakes_share_the_jobs(shop: InProcessShop) -> None:
     with shop.jobs.fake() as rest, shop.jobs.fake(only=[Note]) as notes:
         shop.jobs.dispatch_many([Note("x"), Alone()])
 
@@ -248,7 +248,7 @@ def test_nested_fakes_share_the_jobs(shop: Shop) -> None:
         ({"only": "note"}, InvalidArgument),
     ],
 )
-def test_a_fake_of_what_there_is_not_is_refused(shop: Shop, given: Any, error: type[Exception]) -> None:
+def test_a_fake_of_what_there_is_not_is_refused(shop: InProcessShop, given: Any, error: type[Exception]) -> None:
     with pytest.raises(error), shop.jobs.fake(**given):
         pass
 
@@ -256,7 +256,7 @@ def test_a_fake_of_what_there_is_not_is_refused(shop: Shop, given: Any, error: t
 # Draining
 
 
-def test_drained_jobs_dispatch_to_their_fake_also_after_its_block(shop: Shop) -> None:
+def test_drained_jobs_dispatch_to_their_fake_also_after_its_block(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         shop.jobs.dispatch(Parent())
 

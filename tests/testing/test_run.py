@@ -12,7 +12,7 @@ import pytest
 from flask_jobs import ConfigurationError, InvalidArgument, Job, UnserializableJob, current_job, job_failed
 from flask_jobs.driver.envelope import Counters, Envelope, ErrorRecord, Fail, Reservation
 from flask_jobs.execution.outcome import Done, Raised, Released, TimedOut, Unretryable
-from tests.support.apps import Burst, Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Burst, Draft, InProcessShop, Note, Order, Ship, Tidy, note
 
 
 class Acting(Job):
@@ -53,13 +53,13 @@ class Awaiting(Job):
 
 
 @pytest.fixture
-def shop(jobs_shop: Shop) -> Shop:
+def shop(jobs_shop: InProcessShop) -> InProcessShop:
     jobs_shop.jobs.register("acting")(Acting)
     jobs_shop.jobs.register("awaiting")(Awaiting)
     return jobs_shop
 
 
-def test_a_job_that_returns_is_done(shop: Shop) -> None:
+def test_a_job_that_returns_is_done(shop: InProcessShop) -> None:
     result = shop.jobs.run(Note("x"))
 
     result.assert_done()
@@ -73,7 +73,7 @@ def test_a_job_that_returns_is_done(shop: Shop) -> None:
     assert (shop.noted, shop.stored()) == (["x"], [])
 
 
-def test_a_job_that_raises_is_put_back_by_its_backoff(shop: Shop) -> None:
+def test_a_job_that_raises_is_put_back_by_its_backoff(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("raise"))
 
     result.assert_released()
@@ -84,14 +84,14 @@ def test_a_job_that_raises_is_put_back_by_its_backoff(shop: Shop) -> None:
     assert str(result) == "released for 10 s (error: ValueError: bad luck)"
 
 
-def test_the_attempt_can_be_chosen(shop: Shop) -> None:
+def test_the_attempt_can_be_chosen(shop: InProcessShop) -> None:
     shop.jobs.run(Acting("raise"), attempt=2).assert_released(20)
     shop.jobs.run(Acting("raise"), attempt=3).assert_failed_with(ValueError, "bad luck")
 
     assert shop.noted == ["attempt 2", "attempt 3", "failed ValueError"]
 
 
-def test_an_attempt_beyond_the_limit_does_not_start_the_body(shop: Shop) -> None:
+def test_an_attempt_beyond_the_limit_does_not_start_the_body(shop: InProcessShop) -> None:
     from flask_jobs import MaxAttemptsExceeded
 
     shop.jobs.run(Acting(""), attempt=4).assert_failed_with(MaxAttemptsExceeded)
@@ -100,19 +100,19 @@ def test_an_attempt_beyond_the_limit_does_not_start_the_body(shop: Shop) -> None
 
 
 @pytest.mark.parametrize("attempt", [0, -1, 1.5, True, "1"])
-def test_an_attempt_that_is_no_number_from_one_is_refused(shop: Shop, attempt: Any) -> None:
+def test_an_attempt_that_is_no_number_from_one_is_refused(shop: InProcessShop, attempt: Any) -> None:
     with pytest.raises(InvalidArgument, match="attempt"):
         shop.jobs.run(Note("x"), attempt=attempt)
 
 
-def test_a_job_that_releases_itself_is_put_back(shop: Shop) -> None:
+def test_a_job_that_releases_itself_is_put_back(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("release"))
 
     result.assert_released(30)
     assert isinstance(result.outcome, Released)
 
 
-def test_a_job_that_fails_itself_has_failed(shop: Shop) -> None:
+def test_a_job_that_fails_itself_has_failed(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("fail"))
 
     result.assert_failed()
@@ -121,7 +121,7 @@ def test_a_job_that_fails_itself_has_failed(shop: Shop) -> None:
     assert shop.noted == ["attempt 1", "failed JobFailed"]
 
 
-def test_a_job_that_deletes_itself_is_skipped(shop: Shop) -> None:
+def test_a_job_that_deletes_itself_is_skipped(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("delete"))
 
     result.assert_skipped()
@@ -129,7 +129,7 @@ def test_a_job_that_deletes_itself_is_skipped(shop: Shop) -> None:
     assert str(result) == "skipped (deleted by the job)"
 
 
-def test_a_job_whose_row_is_gone_is_skipped_or_fails_by_its_model(shop: Shop) -> None:
+def test_a_job_whose_row_is_gone_is_skipped_or_fails_by_its_model(shop: InProcessShop) -> None:
     from flask_jobs import ModelNotFound
 
     order, draft = shop.add_order(), Draft()
@@ -156,7 +156,7 @@ def detached(cls: type[Any], key: int) -> Any:
     return row
 
 
-def test_a_job_is_run_by_the_time_limit_of_a_worker(shop: Shop) -> None:
+def test_a_job_is_run_by_the_time_limit_of_a_worker(shop: InProcessShop) -> None:
     job = Acting("hang")
     job.timeout = 0.05
     before = signal.getsignal(signal.SIGALRM)
@@ -168,7 +168,7 @@ def test_a_job_is_run_by_the_time_limit_of_a_worker(shop: Shop) -> None:
     assert signal.getsignal(signal.SIGALRM) is before
 
 
-def test_a_test_runners_own_alarm_runs_on(shop: Shop) -> None:
+def test_a_test_runners_own_alarm_runs_on(shop: InProcessShop) -> None:
     before = signal.getitimer(signal.ITIMER_REAL)[0]  # that of pytest-timeout
 
     shop.jobs.run(Note("x"))
@@ -178,7 +178,7 @@ def test_a_test_runners_own_alarm_runs_on(shop: Shop) -> None:
     assert before > 0
 
 
-def test_the_callers_session_is_left_alone(each_shop: Shop) -> None:
+def test_the_callers_session_is_left_alone(each_shop: InProcessShop) -> None:
     order = each_shop.add_order("new")
     order.state = "half-way"
 
@@ -188,7 +188,7 @@ def test_the_callers_session_is_left_alone(each_shop: Shop) -> None:
     assert order in each_shop.session.dirty
 
 
-def test_what_production_refuses_is_refused(shop: Shop) -> None:
+def test_what_production_refuses_is_refused(shop: InProcessShop) -> None:
     misused = Note("x")
     misused.backoff = -1
 
@@ -201,14 +201,14 @@ def test_what_production_refuses_is_refused(shop: Shop) -> None:
 
 
 def test_neither_a_store_nor_a_key_is_needed(tmp_path: Any) -> None:
-    shop = Shop("flask_sqlalchemy", tmp_path, url="sqlite://", SECRET_KEY=None)
+    shop = InProcessShop("flask_sqlalchemy", tmp_path, url="sqlite://", SECRET_KEY=None)
     with shop.context():
         shop.jobs.run(Note("x")).assert_done()
 
     shop.close()
 
 
-def test_what_the_job_dispatches_goes_where_it_would_go(shop: Shop) -> None:
+def test_what_the_job_dispatches_goes_where_it_would_go(shop: InProcessShop) -> None:
     class Parent(Job):
         def handle(self) -> None:
             shop.jobs.dispatch(Note("child"))
@@ -220,7 +220,7 @@ def test_what_the_job_dispatches_goes_where_it_would_go(shop: Shop) -> None:
     queue.assert_pushed_once(Note)
 
 
-def test_listeners_that_hear_of_the_job_store_nothing(shop: Shop) -> None:
+def test_listeners_that_hear_of_the_job_store_nothing(shop: InProcessShop) -> None:
     page = paging(shop)
 
     shop.jobs.run(Acting("fail")).assert_failed()
@@ -242,7 +242,7 @@ def test_listeners_that_run_at_once_hear_of_the_job(open_shop: Any) -> None:
     assert shop.noted[-1] == "page acting"
 
 
-def paging(shop: Shop) -> Any:
+def paging(shop: InProcessShop) -> Any:
     @shop.jobs.listen(job_failed, "page")
     def page(app: None, job_name: str) -> None:
         note(f"page {job_name}")
@@ -263,7 +263,9 @@ def paging(shop: Shop) -> Any:
         ("fail", lambda r: r.assert_done(), "acting is not done: failed with"),
     ],
 )
-def test_an_assertion_that_fails_says_what_came_of_the_job(shop: Shop, word: str, assertion: Any, message: str) -> None:
+def test_an_assertion_that_fails_says_what_came_of_the_job(
+    shop: InProcessShop, word: str, assertion: Any, message: str
+) -> None:
     result = shop.jobs.run(Acting(word))
 
     with pytest.raises(AssertionError) as caught:
@@ -275,7 +277,7 @@ def test_an_assertion_that_fails_says_what_came_of_the_job(shop: Shop, word: str
         assert traceback.extract_tb(result.error.__traceback__)[0].name == "handle"
 
 
-def test_the_traceback_of_a_failure_begins_in_the_job_also_where_it_is_a_coroutine(shop: Shop) -> None:
+def test_the_traceback_of_a_failure_begins_in_the_job_also_where_it_is_a_coroutine(shop: InProcessShop) -> None:
     result = shop.jobs.run(Awaiting("x"))
 
     assert isinstance(result.settlement, Fail)
@@ -285,14 +287,14 @@ def test_the_traceback_of_a_failure_begins_in_the_job_also_where_it_is_a_corouti
     assert told[-1] == "ValueError: x"
 
 
-def test_the_traceback_of_a_failure_on_the_way_to_the_job_is_whole(shop: Shop) -> None:
+def test_the_traceback_of_a_failure_on_the_way_to_the_job_is_whole(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("x"), attempt=4)
 
     assert isinstance(result.settlement, Fail)
     assert "MaxAttemptsExceeded" in result.settlement.error.traceback
 
 
-def test_a_result_is_shown_in_one_short_line(shop: Shop) -> None:
+def test_a_result_is_shown_in_one_short_line(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("raise"))
 
     assert repr(result) == "<Result acting: released for 10 s (error: ValueError: bad luck)>"
@@ -305,7 +307,7 @@ def failure(message: str) -> Fail:
     return Fail(reservation, ErrorRecord("ValueError", message), Counters())
 
 
-def test_a_job_that_swallows_nothing_of_the_run_leaves_no_context(shop: Shop) -> None:
+def test_a_job_that_swallows_nothing_of_the_run_leaves_no_context(shop: InProcessShop) -> None:
     shop.jobs.run(Burst("x"))
 
     with pytest.raises(RuntimeError, match="No job is running"):

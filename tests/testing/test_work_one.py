@@ -11,12 +11,12 @@ import pytest
 from flask_jobs import ConnectionLost, InvalidArgument, Job, current_job, lease_expired
 from flask_jobs.driver.envelope import Room
 from flask_jobs.driver.stored import State
-from tests.support.apps import Burst, Note, Shop, note
+from tests.support.apps import Burst, InProcessShop, Note, note
 
-Open = Callable[..., Shop]
+Open = Callable[..., InProcessShop]
 
 
-def test_the_most_urgent_due_job_runs_and_the_result_says_what_came_of_it(jobs_shop: Shop) -> None:
+def test_the_most_urgent_due_job_runs_and_the_result_says_what_came_of_it(jobs_shop: InProcessShop) -> None:
     jobs = jobs_shop.jobs
     jobs.dispatch(Note("low"), queue="low")
     jobs.dispatch(Note("later"), queue="high", delay=3_600)
@@ -44,7 +44,7 @@ def test_without_a_name_the_queue_is_the_connections_own(open_shop: Open) -> Non
     assert shop.noted == ["own"]
 
 
-def test_a_job_that_fails_is_tried_again_and_kept_in_the_end(jobs_shop: Shop) -> None:
+def test_a_job_that_fails_is_tried_again_and_kept_in_the_end(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.dispatch(Burst("x"))
 
     results = list(iter(jobs_shop.jobs.work_one, None))
@@ -55,7 +55,7 @@ def test_a_job_that_fails_is_tried_again_and_kept_in_the_end(jobs_shop: Shop) ->
     assert [failed.name for failed in jobs_shop.driver().failed()] == ["burst"]
 
 
-def test_a_recorded_job_can_be_run_one_by_one(jobs_shop: Shop) -> None:
+def test_a_recorded_job_can_be_run_one_by_one(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake():
         jobs_shop.jobs.dispatch_many([Note("1"), Note("2")])
         assert jobs_shop.jobs.work_one()
@@ -92,7 +92,7 @@ def test_during_a_maintenance_no_job_runs(open_shop: Open) -> None:
         assert shop.jobs.work_one()
 
 
-def test_ctrl_c_interrupts_the_job_and_reaches_the_caller(jobs_shop: Shop) -> None:
+def test_ctrl_c_interrupts_the_job_and_reaches_the_caller(jobs_shop: InProcessShop) -> None:
     class Stopped(Job):
         def handle(self) -> None:
             raise KeyboardInterrupt
@@ -109,7 +109,7 @@ def test_ctrl_c_interrupts_the_job_and_reaches_the_caller(jobs_shop: Shop) -> No
     assert (waiting.state, waiting.counters.attempts, waiting.counters.interruptions) == (State.READY, 0, 1)
 
 
-def test_a_job_whose_reply_was_lost_goes_back(jobs_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_job_whose_reply_was_lost_goes_back(jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     driver = jobs_shop.driver()
     jobs_shop.jobs.dispatch(Note("x"))
 
@@ -138,6 +138,6 @@ def test_a_job_of_a_dead_worker_is_taken_over_and_reported(open_shop: Open) -> N
     assert (heard, shop.noted) == (["note"], ["x"])
 
 
-def test_a_queue_that_cannot_be_is_refused(jobs_shop: Shop) -> None:
+def test_a_queue_that_cannot_be_is_refused(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="high,low"):
         jobs_shop.jobs.work_one("high,low")

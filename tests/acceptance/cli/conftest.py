@@ -34,7 +34,7 @@ def _load() -> ModuleType:
     return module
 
 
-class Shop:
+class CliShop:
     """The shop in a folder of its own: as an app in this process, and behind `flask jobs` in others."""
 
     def __init__(self, module: ModuleType, folder: Path) -> None:
@@ -160,8 +160,8 @@ def shop_module() -> ModuleType:
 
 
 @pytest.fixture
-def shop(shop_module: ModuleType, tmp_path: Path) -> Iterator[Shop]:
-    shop = Shop(shop_module, tmp_path)
+def shop(shop_module: ModuleType, tmp_path: Path) -> Iterator[CliShop]:
+    shop = CliShop(shop_module, tmp_path)
     yield shop
     if shop._app is not None:
         with shop.app.app_context():

@@ -23,7 +23,7 @@ SOON = 9.0
 
 
 @dataclass
-class Shop:
+class ProxiedDashboard:
     """An app with a dashboard, behind a proxy, and the address of its store without the proxy."""
 
     app: Flask
@@ -38,7 +38,7 @@ class Shop:
 
 
 @pytest.fixture
-def shop(kind: str, server_of_kind: ServerProcess) -> Iterator[Shop]:
+def shop(kind: str, server_of_kind: ServerProcess) -> Iterator[ProxiedDashboard]:
     if not server_of_kind.answers():  # an earlier test may have stopped it
         server_of_kind.start()
     if kind == "redis":
@@ -57,7 +57,7 @@ def shop(kind: str, server_of_kind: ServerProcess) -> Iterator[Shop]:
         with app.app_context():
             jobs.driver().prepare()
             jobs.driver().pause("letters")
-            yield Shop(app, proxy, url)
+            yield ProxiedDashboard(app, proxy, url)
             jobs.close()
 
 
@@ -68,7 +68,9 @@ def within(seconds: float) -> Iterator[None]:
     assert time.monotonic() - began < seconds
 
 
-def test_a_page_tells_what_it_knew_of_a_store_that_is_away(shop: Shop, server_of_kind: ServerProcess) -> None:
+def test_a_page_tells_what_it_knew_of_a_store_that_is_away(
+    shop: ProxiedDashboard, server_of_kind: ServerProcess
+) -> None:
     assert "letters" in shop.open("").text
 
     shop.proxy.freeze()
@@ -103,7 +105,7 @@ WAITING = {
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"], indirect=True)
-def test_the_server_itself_ends_what_takes_a_page_too_long(kind: str, shop: Shop) -> None:
+def test_the_server_itself_ends_what_takes_a_page_too_long(kind: str, shop: ProxiedDashboard) -> None:
     assert shop.answers_again()
     engine = open_engine(shop.url)
 

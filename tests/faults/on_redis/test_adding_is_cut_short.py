@@ -3,7 +3,7 @@
 import pytest
 
 from flask_jobs import Job, current_job
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 
 
 class Quiet(Job):
@@ -14,7 +14,7 @@ class Quiet(Job):
 @pytest.fixture
 def shop(tmp_path, proxy, prefix):
     connections = {"redis": {"url": proxy.url, "prefix": prefix, "remember_ids": 10}}  # too short for a resend
-    shop = Shop("flask_sqlalchemy", tmp_path, JOBS_DEFAULT="redis", JOBS_CONNECTIONS=connections)
+    shop = InProcessShop("flask_sqlalchemy", tmp_path, JOBS_DEFAULT="redis", JOBS_CONNECTIONS=connections)
     shop.jobs.register("quiet")(Quiet)
     with shop.context():
         yield shop

@@ -16,7 +16,7 @@ from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
 from flask_jobs.testing.contract.unique_keys import digest, keyed
-from tests.support.apps import Shop, note
+from tests.support.apps import InProcessShop, note
 from tests.support.servers import keys_of, own_prefix, redis_server
 
 
@@ -153,7 +153,7 @@ def test_workers_of_a_full_server_go_on_and_free_memory(full_server, open_driver
 
 def test_jobs_with_limits_locks_and_hooks_run_and_fail_on_a_full_server(full_server, prefix, tmp_path):
     connection = {"driver": "redis", "url": full_server.url, "prefix": prefix}
-    shop = Shop("scoped_session", tmp_path, JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": connection})
+    shop = InProcessShop("scoped_session", tmp_path, JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": connection})
     shop.jobs.limiter("cards", lambda job: Limit.per_hour(100))
 
     @shop.jobs.register("charge")

@@ -102,7 +102,7 @@ def create_app():
 NUMPY = "seeds = 0\ndef seed():\n    global seeds\n    seeds += 1\n"
 
 
-class Shop:
+class PreloadShop:
     """The app in a folder, and the commands that were started for it."""
 
     def __init__(self, folder: Path) -> None:
@@ -140,14 +140,14 @@ class Shop:
 
 
 @pytest.fixture
-def shop(tmp_path: Path) -> Iterator[Shop]:
-    shop = Shop(tmp_path)
+def shop(tmp_path: Path) -> Iterator[PreloadShop]:
+    shop = PreloadShop(tmp_path)
     yield shop
     for worker in shop.started:
         worker.end()
 
 
-def test_a_job_sees_no_difference_between_a_forked_and_a_started_worker(shop: Shop) -> None:
+def test_a_job_sees_no_difference_between_a_forked_and_a_started_worker(shop: PreloadShop) -> None:
     shop.dispatch("look", 3)
     # systemd watches the supervisor only.
     environment = {"NOTIFY_SOCKET": str(shop.folder / "systemd")}
@@ -164,7 +164,7 @@ def test_a_job_sees_no_difference_between_a_forked_and_a_started_worker(shop: Sh
         assert look["surroundings"].items() <= started["surroundings"].items()
 
 
-def test_forked_workers_draw_random_numbers_of_their_own(shop: Shop) -> None:
+def test_forked_workers_draw_random_numbers_of_their_own(shop: PreloadShop) -> None:
     shop.dispatch("look", 3)
 
     assert shop.work("--preload", "--recycle", "1", "--stop-when-empty").ended() == 0
@@ -176,7 +176,7 @@ def test_forked_workers_draw_random_numbers_of_their_own(shop: Shop) -> None:
     assert [look["numpy"] for look in looks] == [1, 1, 1]
 
 
-def test_the_job_of_a_killed_worker_runs_again_without_another_load(shop: Shop) -> None:
+def test_the_job_of_a_killed_worker_runs_again_without_another_load(shop: PreloadShop) -> None:
     shop.dispatch("wait")
     worker = shop.work("--preload", "--processes", "2")
 
@@ -223,7 +223,7 @@ def _started_at(pid: int) -> float:
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + ticks / os.sysconf("SC_CLK_TCK")
 
 
-def test_when_the_template_is_gone_one_worker_loads_the_app_and_leaves_another(shop: Shop) -> None:
+def test_when_the_template_is_gone_one_worker_loads_the_app_and_leaves_another(shop: PreloadShop) -> None:
     shop.dispatch("wait")
     worker = shop.work("--preload")
     wait_until(lambda: shop.noted("waits"))
@@ -239,7 +239,7 @@ def test_when_the_template_is_gone_one_worker_loads_the_app_and_leaves_another(s
     assert template not in [child.pid for child in psutil.Process(worker.pid).children()]
 
 
-def test_changed_code_is_loaded_by_one_worker_and_forked_from_there(shop: Shop) -> None:
+def test_changed_code_is_loaded_by_one_worker_and_forked_from_there(shop: PreloadShop) -> None:
     worker = shop.work("--preload", "--reload").started()
 
     (shop.folder / "texts.py").write_text("TEXT = 'new'\n")
@@ -254,7 +254,7 @@ def test_changed_code_is_loaded_by_one_worker_and_forked_from_there(shop: Shop) 
     assert shop.noted("loads") == []  # since the dispatch
 
 
-def test_nothing_outlives_a_killed_supervisor(shop: Shop) -> None:
+def test_nothing_outlives_a_killed_supervisor(shop: PreloadShop) -> None:
     worker = shop.work("--preload", "--processes", "2", "--grace", "0").started()
     wait_until(lambda: worker.log.count("worker started") == 2)
     children = psutil.Process(worker.pid).children()
@@ -265,7 +265,7 @@ def test_nothing_outlives_a_killed_supervisor(shop: Shop) -> None:
     assert psutil.wait_procs(children, timeout=20)[1] == []
 
 
-def test_what_loading_has_left_open_is_named_and_no_worker_starts(shop: Shop) -> None:
+def test_what_loading_has_left_open_is_named_and_no_worker_starts(shop: PreloadShop) -> None:
     leaves = """
 import sqlite3
 threading.Thread(target=time.sleep, args=(60,), name="metrics", daemon=True).start()
@@ -286,7 +286,7 @@ held.execute("CREATE TABLE IF NOT EXISTS held (id)")
     assert len(shop.noted("loads")) == 1
 
 
-def test_shared_files_pipes_and_memory_cause_a_warning_and_workers_start(shop: Shop) -> None:
+def test_shared_files_pipes_and_memory_cause_a_warning_and_workers_start(shop: PreloadShop) -> None:
     leaves = """
 import multiprocessing
 cache, queue, value = open("cache.bin", "w+b"), multiprocessing.Queue(), multiprocessing.Value("i")
@@ -302,7 +302,7 @@ lock = multiprocessing.Lock()
         assert worker.log.count(named) == 1
 
 
-def test_each_worker_has_its_own_position_in_a_file_that_was_opened_at_import(shop: Shop) -> None:
+def test_each_worker_has_its_own_position_in_a_file_that_was_opened_at_import(shop: PreloadShop) -> None:
     (shop.folder / "table.bin").write_text("aabbccdd")
     leaves = """
 import logging
@@ -317,7 +317,7 @@ journal, handler = open("journal", "a"), logging.FileHandler("app.log", "w")
 
 
 @pytest.mark.parametrize("option", ["--preload", "--in-process"])
-def test_worker_process_started_is_sent_once_in_the_process_that_runs_jobs(shop: Shop, option: str) -> None:
+def test_worker_process_started_is_sent_once_in_the_process_that_runs_jobs(shop: PreloadShop, option: str) -> None:
     leaves = """
 from flask_jobs import worker_process_started
 worker_process_started.connect(lambda app, **_: note("starts", os.getpid()), weak=False)

@@ -9,7 +9,7 @@ import pytest
 from werkzeug.test import Client, TestResponse
 
 from flask_jobs import Access
-from tests.support.apps import Burst, Note, Shop
+from tests.support.apps import Burst, InProcessShop, Note
 
 
 class Page(HTMLParser):
@@ -100,7 +100,7 @@ class Browser:
 
 
 @pytest.fixture
-def ops(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def ops(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
     """A shop with a job in each state, two failed ones and a batch, within an app context."""
     shop = open_shop()
     shop.jobs.schedule("0 7 * * mon", job=Note("weekly"), name="reports/weekly")
@@ -116,7 +116,7 @@ def ops(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
 
 
 @pytest.fixture
-def browser(ops: Shop) -> Browser:
+def browser(ops: InProcessShop) -> Browser:
     """The browser of a person who may do everything."""
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("ada@shop", "act")), url_prefix="/ops")
     return Browser(ops.app, "/ops/")

@@ -11,7 +11,7 @@ from flask import Flask, abort, redirect, request
 from flask_jobs import Access
 from flask_jobs._internal.ids import new_id
 from flask_jobs.errors import InvalidArgument
-from tests.support.apps import Burst, Shop
+from tests.support.apps import Burst, InProcessShop
 
 from .conftest import Browser
 
@@ -28,7 +28,7 @@ def requests_of(app: Flask) -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize("authorize", [None, lambda: None, lambda: False], ids=["none", "says None", "says False"])
 def test_without_access_every_route_answers_403_before_the_store_is_asked(
-    open_shop: Callable[..., Shop], authorize: Any
+    open_shop: Callable[..., InProcessShop], authorize: Any
 ) -> None:
     shop = open_shop()
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=authorize), url_prefix="/ops")
@@ -44,7 +44,7 @@ def test_without_access_every_route_answers_403_before_the_store_is_asked(
     assert not asked
 
 
-def test_each_action_without_the_token_of_the_form_is_refused(ops: Shop, browser: Browser) -> None:
+def test_each_action_without_the_token_of_the_form_is_refused(ops: InProcessShop, browser: Browser) -> None:
     failed = [job.envelope.id for job in ops.driver().failed()]
     browser.open()  # sets the cookie
     data = {"id": failed, "queue": "default", "name": "reports/weekly", "sure": "yes", "flask_jobs_token": "guessed"}
@@ -57,7 +57,7 @@ def test_each_action_without_the_token_of_the_form_is_refused(ops: Shop, browser
     assert ops.driver().paused() == {}
 
 
-def test_a_form_that_another_site_sends_is_refused(ops: Shop, browser: Browser) -> None:
+def test_a_form_that_another_site_sends_is_refused(ops: InProcessShop, browser: Browser) -> None:
     address, fields = browser.open("queues").buttons["until resumed"]
 
     page = browser.open(address, method="POST", data=dict(fields), headers={"Sec-Fetch-Site": "cross-site"})
@@ -66,7 +66,7 @@ def test_a_form_that_another_site_sends_is_refused(ops: Shop, browser: Browser) 
     assert ops.driver().paused() == {}
 
 
-def test_a_bearer_token_replaces_that_of_the_form_and_a_password_does_not(ops: Shop, browser: Browser) -> None:
+def test_a_bearer_token_replaces_that_of_the_form_and_a_password_does_not(ops: InProcessShop, browser: Browser) -> None:
     def pause(authorization: str) -> int:
         headers = {"Authorization": authorization, "Accept": "application/json"}
         return browser.open("queues/pause", method="POST", data={"queue": "mail"}, headers=headers).status
@@ -92,7 +92,7 @@ def test_a_bearer_token_replaces_that_of_the_form_and_a_password_does_not(ops: S
     ],
 )
 def test_without_authorize_it_opens_only_for_this_machine_in_debug_mode(
-    open_shop: Callable[..., Shop], debug: bool, remote: str, host: str, headers: dict[str, str], status: int
+    open_shop: Callable[..., InProcessShop], debug: bool, remote: str, host: str, headers: dict[str, str], status: int
 ) -> None:
     shop = open_shop()
     shop.app.debug = debug
@@ -106,7 +106,7 @@ def test_without_authorize_it_opens_only_for_this_machine_in_debug_mode(
     assert status == 200 or "jobs.dashboard(authorize=authorize)" in answer.text
 
 
-def test_a_response_of_authorize_is_passed_on_as_it_is(ops: Shop) -> None:
+def test_a_response_of_authorize_is_passed_on_as_it_is(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: redirect("/login")), url_prefix="/ops")
 
     answer = ops.app.test_client().get("/ops/jobs")
@@ -115,7 +115,7 @@ def test_a_response_of_authorize_is_passed_on_as_it_is(ops: Shop) -> None:
     assert "Content-Security-Policy" not in answer.headers
 
 
-def test_an_authorize_that_says_true_is_an_error_and_opens_nothing(ops: Shop) -> None:
+def test_an_authorize_that_says_true_is_an_error_and_opens_nothing(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: True), url_prefix="/ops")
 
     page = Browser(ops.app, "/ops/").open()
@@ -130,7 +130,7 @@ def test_a_role_that_there_is_not_is_refused() -> None:
         Access("ada", "admin")  # type: ignore[arg-type]
 
 
-def test_the_role_view_sees_no_fields_and_may_do_nothing(ops: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_role_view_sees_no_fields_and_may_do_nothing(ops: InProcessShop, caplog: pytest.LogCaptureFixture) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bo@shop", "view")), url_prefix="/ops")
     browser = Browser(ops.app, "/ops/")
     (failed, *_) = [job.envelope.id for job in ops.driver().failed()]
@@ -146,7 +146,7 @@ def test_the_role_view_sees_no_fields_and_may_do_nothing(ops: Shop, caplog: pyte
     assert "bo@shop was refused /ops/jobs/retry" in caplog.text
 
 
-def test_actions_work_while_an_extension_protects_the_whole_app(ops: Shop, browser: Browser) -> None:
+def test_actions_work_while_an_extension_protects_the_whole_app(ops: InProcessShop, browser: Browser) -> None:
     @ops.app.before_request
     def protect() -> None:
         if request.method == "POST" and request.form.get("csrf_token") != "of the app":
@@ -159,7 +159,7 @@ def test_actions_work_while_an_extension_protects_the_whole_app(ops: Shop, brows
     assert "Queue default is paused until it is resumed." in page.text
 
 
-def test_pages_forbid_everything_from_elsewhere_and_are_not_kept(browser: Browser, ops: Shop) -> None:
+def test_pages_forbid_everything_from_elsewhere_and_are_not_kept(browser: Browser, ops: InProcessShop) -> None:
     headers = ops.app.test_client().get("/ops/jobs").headers
 
     policy = headers["Content-Security-Policy"]
@@ -170,7 +170,7 @@ def test_pages_forbid_everything_from_elsewhere_and_are_not_kept(browser: Browse
     assert headers["Referrer-Policy"] == "same-origin"
 
 
-def test_a_retry_without_the_secret_key_says_what_is_missing(open_shop: Callable[..., Shop]) -> None:
+def test_a_retry_without_the_secret_key_says_what_is_missing(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(SECRET_KEY=None, JOBS_SIGN=False)
     with shop.context():
         shop.jobs.dispatch(Burst("one"))

@@ -22,12 +22,14 @@ from flask_jobs.operations.jobs.bulk import once
 from flask_jobs.operations.notes.control_commands import ControlCommand, read_commands
 from flask_jobs.operations.notes.heartbeats import SupervisorReport, WorkerReport
 from flask_jobs.operations.notes.kinds import HEARTBEATS, store_time
-from tests.support.apps import Burst, Note, Shop
+from tests.support.apps import Burst, InProcessShop, Note
 
 from .conftest import Browser
 
 
-def test_one_failed_job_is_retried_and_shown(ops: Shop, browser: Browser, caplog: pytest.LogCaptureFixture) -> None:
+def test_one_failed_job_is_retried_and_shown(
+    ops: InProcessShop, browser: Browser, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("INFO")
     failures = browser.open("failures?by=job")
 
@@ -42,7 +44,7 @@ def test_one_failed_job_is_retried_and_shown(ops: Shop, browser: Browser, caplog
     assert len(ops.driver().failed()) == 1
 
 
-def test_a_retry_that_is_sent_twice_happens_once(ops: Shop, browser: Browser) -> None:
+def test_a_retry_that_is_sent_twice_happens_once(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
     before = len(ops.driver().jobs("default"))
 
@@ -54,7 +56,7 @@ def test_a_retry_that_is_sent_twice_happens_once(ops: Shop, browser: Browser) ->
     assert len(ops.driver().jobs("default")) == before + 2
 
 
-def test_a_retry_is_told_before_what_came_of_it(ops: Shop, browser: Browser) -> None:
+def test_a_retry_is_told_before_what_came_of_it(ops: InProcessShop, browser: Browser) -> None:
     def work(sender: object, **details: object) -> None:
         ops.work()
 
@@ -64,7 +66,7 @@ def test_a_retry_is_told_before_what_came_of_it(ops: Shop, browser: Browser) -> 
     assert history.index("retry by ada@shop") < history.rindex("attempt 1 raised an error")
 
 
-def test_failed_jobs_are_deleted_after_a_question(ops: Shop, browser: Browser) -> None:
+def test_failed_jobs_are_deleted_after_a_question(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
 
     question = browser.press(failures, "Delete selected", ticked=failures.boxes)
@@ -77,7 +79,7 @@ def test_failed_jobs_are_deleted_after_a_question(ops: Shop, browser: Browser) -
     assert ops.driver().failed() == []
 
 
-def test_a_waiting_job_is_cancelled_and_a_running_one_is_not(ops: Shop, browser: Browser) -> None:
+def test_a_waiting_job_is_cancelled_and_a_running_one_is_not(ops: InProcessShop, browser: Browser) -> None:
     jobs = browser.open("jobs")
     (reserved,) = ops.driver().pop(["default"], "a worker", Room()).reservations
 
@@ -92,7 +94,7 @@ def test_nothing_ticked_is_said(browser: Browser) -> None:
     assert "No jobs selected." in browser.press(browser.open("failures?by=job"), "Retry selected").text
 
 
-def test_a_queue_is_paused_for_a_while_and_resumed(ops: Shop, browser: Browser) -> None:
+def test_a_queue_is_paused_for_a_while_and_resumed(ops: InProcessShop, browser: Browser) -> None:
     paused = browser.press(browser.open("queues"), "for an hour")
     until = ops.driver().paused()["default"]
     resumed = browser.press(paused, "Resume")
@@ -103,7 +105,7 @@ def test_a_queue_is_paused_for_a_while_and_resumed(ops: Shop, browser: Browser) 
     assert ops.driver().paused() == {}
 
 
-def test_a_schedule_is_run_now_paused_and_resumed(ops: Shop, browser: Browser) -> None:
+def test_a_schedule_is_run_now_paused_and_resumed(ops: InProcessShop, browser: Browser) -> None:
     before = len(ops.driver().jobs("default"))
 
     ran = browser.press(browser.open("schedules"), "Run now")
@@ -117,7 +119,7 @@ def test_a_schedule_is_run_now_paused_and_resumed(ops: Shop, browser: Browser) -
 
 
 @pytest.mark.parametrize("form", [{"queue": "a b"}, {}, {"queue": "mail", "seconds": "soon"}])
-def test_a_pause_that_makes_no_sense_is_explained(ops: Shop, browser: Browser, form: dict[str, str]) -> None:
+def test_a_pause_that_makes_no_sense_is_explained(ops: InProcessShop, browser: Browser, form: dict[str, str]) -> None:
     headers = {"Authorization": "Bearer x", "Accept": "application/json"}
 
     page = browser.open("queues/pause", method="POST", data=form, headers=headers)
@@ -127,7 +129,7 @@ def test_a_pause_that_makes_no_sense_is_explained(ops: Shop, browser: Browser, f
     assert ops.driver().paused() == {}
 
 
-def test_the_command_serves_it_to_those_who_have_the_address(ops: Shop) -> None:
+def test_the_command_serves_it_to_those_who_have_the_address(ops: InProcessShop) -> None:
     app = private_app(ops.state, "the key")
 
     without, wrong = Browser(app, "/").open(), Browser(app, "/?key=a%20key").open()
@@ -144,7 +146,9 @@ def test_the_command_serves_it_to_those_who_have_the_address(ops: Shop) -> None:
     assert Browser(app, "/").open(headers={"Host": "shop.example"}).status == 403
 
 
-def test_all_that_match_are_retried_in_portions(ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_that_match_are_retried_in_portions(
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
     failures = browser.open("failures?by=job")
     ops.jobs.dispatch(Burst("three"))  # fails after the page was made
@@ -160,7 +164,7 @@ def test_all_that_match_are_retried_in_portions(ops: Shop, browser: Browser, mon
     assert len(ops.driver().failed()) == 1
 
 
-def test_all_waiting_jobs_of_a_queue_are_cancelled_after_a_question(ops: Shop, browser: Browser) -> None:
+def test_all_waiting_jobs_of_a_queue_are_cancelled_after_a_question(ops: InProcessShop, browser: Browser) -> None:
     ops.jobs.dispatch_many([Note(str(n)) for n in range(60)], queue="mail")
 
     question = browser.press(browser.open("jobs?q=queue:mail"), "Cancel all 60")
@@ -171,7 +175,7 @@ def test_all_waiting_jobs_of_a_queue_are_cancelled_after_a_question(ops: Shop, b
     assert ops.driver().jobs("mail") == []
 
 
-def test_a_running_job_is_told_to_stop(ops: Shop, browser: Browser) -> None:
+def test_a_running_job_is_told_to_stop(ops: InProcessShop, browser: Browser) -> None:
     (reserved,) = ops.driver().pop(["default"], "a worker", Room()).reservations
     job = browser.open(f"jobs/{reserved.envelope.id}")
 
@@ -182,7 +186,7 @@ def test_a_running_job_is_told_to_stop(ops: Shop, browser: Browser) -> None:
     assert "Stop" not in after.buttons
 
 
-def test_a_delayed_job_runs_now(ops: Shop, browser: Browser) -> None:
+def test_a_delayed_job_runs_now(ops: InProcessShop, browser: Browser) -> None:
     (delayed,) = ops.driver().jobs("default", state=State.DELAYED)
 
     after = browser.press(browser.open(f"jobs/{delayed.envelope.id}"), "Run now")
@@ -191,7 +195,7 @@ def test_a_delayed_job_runs_now(ops: Shop, browser: Browser) -> None:
     assert ops.driver().jobs("default", state=State.DELAYED) == []
 
 
-def test_workers_are_shut_down_after_a_confirmation(ops: Shop, browser: Browser) -> None:
+def test_workers_are_shut_down_after_a_confirmation(ops: InProcessShop, browser: Browser) -> None:
     report = SupervisorReport("web-1", 4711, ("default",), 60, workers=(WorkerReport(1, 4712),))
     ops.driver().write_notes([pushes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
@@ -204,7 +208,7 @@ def test_workers_are_shut_down_after_a_confirmation(ops: Shop, browser: Browser)
     assert (order.command, order.by) == (ControlCommand.LEAVE, "ada@shop")
 
 
-def test_only_a_dead_host_can_be_dismissed(ops: Shop, browser: Browser) -> None:
+def test_only_a_dead_host_can_be_dismissed(ops: InProcessShop, browser: Browser) -> None:
     for host, age in (("dead", 600), ("live", 0)):
         report = SupervisorReport(host, 4711, ("default",), 60)
         at = At(store_time(ops.driver()) - age)
@@ -218,7 +222,7 @@ def test_only_a_dead_host_can_be_dismissed(ops: Shop, browser: Browser) -> None:
     assert [one["host"] for one in json.loads(browser.open("workers?json").html)["supervisors"]] == ["live"]
 
 
-def test_the_log_tells_who_did_what(ops: Shop, browser: Browser) -> None:
+def test_the_log_tells_who_did_what(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
     browser.press(failures, "Retry selected", ticked=failures.boxes[:1])
     browser.press(browser.open("queues"), "for an hour")
@@ -229,7 +233,7 @@ def test_the_log_tells_who_did_what(ops: Shop, browser: Browser) -> None:
     assert f"retry job {failures.boxes[0][1]} ada@shop" in log.text
 
 
-def test_a_failed_job_is_retried_with_another_value(ops: Shop, browser: Browser) -> None:
+def test_a_failed_job_is_retried_with_another_value(ops: InProcessShop, browser: Browser) -> None:
     failed = ops.driver().failed()[0]
     address, fields = browser.open(f"jobs/{failed.envelope.id}").forms["jobs/change"]
 
@@ -255,7 +259,9 @@ def test_a_failed_job_is_retried_with_another_value(ops: Shop, browser: Browser)
         (None, "7", 7),
     ],
 )
-def test_a_changed_value_keeps_its_type(ops: Shop, browser: Browser, old: object, written: str, new: object) -> None:
+def test_a_changed_value_keeps_its_type(
+    ops: InProcessShop, browser: Browser, old: object, written: str, new: object
+) -> None:
     @ops.jobs.task("shop.any", max_attempts=1)
     def fail(value, also="\n1 < 2\n\x1b"):  # type: ignore[no-untyped-def]
         values.append((value, also))
@@ -274,7 +280,7 @@ def test_a_changed_value_keeps_its_type(ops: Shop, browser: Browser, old: object
     assert [type(value) for value, _ in values] == [type(old), type(new)]
 
 
-def test_a_changed_value_of_another_type_is_refused(ops: Shop, browser: Browser) -> None:
+def test_a_changed_value_of_another_type_is_refused(ops: InProcessShop, browser: Browser) -> None:
     failed = ops.driver().failed()[0]
     address, fields = browser.open(f"jobs/{failed.envelope.id}").forms["jobs/change"]
 
@@ -284,7 +290,7 @@ def test_a_changed_value_of_another_type_is_refused(ops: Shop, browser: Browser)
     assert len(ops.driver().failed()) == 2
 
 
-def test_a_job_is_shown_as_the_command_that_dispatches_one_like_it(ops: Shop, browser: Browser) -> None:
+def test_a_job_is_shown_as_the_command_that_dispatches_one_like_it(ops: InProcessShop, browser: Browser) -> None:
     (delayed,) = ops.driver().jobs("default", state=State.DELAYED)
 
     page = browser.open(f"jobs/{delayed.envelope.id}")
@@ -292,7 +298,7 @@ def test_a_job_is_shown_as_the_command_that_dispatches_one_like_it(ops: Shop, br
     assert "flask jobs dispatch note --queue default --field word=later" in page.text
 
 
-def test_a_lock_is_freed_after_a_question(ops: Shop, browser: Browser) -> None:
+def test_a_lock_is_freed_after_a_question(ops: InProcessShop, browser: Browser) -> None:
     ops.driver().store.acquire("printer", Holder(new_id(), "a run"), seconds=60)
 
     question = browser.press(browser.open("locks"), "Release")
@@ -303,7 +309,7 @@ def test_a_lock_is_freed_after_a_question(ops: Shop, browser: Browser) -> None:
     assert "No locks are held." in after.text
 
 
-def test_a_batch_is_cancelled_after_a_question(ops: Shop, browser: Browser) -> None:
+def test_a_batch_is_cancelled_after_a_question(ops: InProcessShop, browser: Browser) -> None:
     batch = ops.driver().batches()[0]
 
     question = browser.press(browser.open(f"batches/{batch.id}"), "Cancel")
@@ -314,7 +320,7 @@ def test_a_batch_is_cancelled_after_a_question(ops: Shop, browser: Browser) -> N
     assert ops.driver().batch(batch.id).cancelled_at is not None
 
 
-def test_what_failed_of_a_batch_is_retried(ops: Shop, browser: Browser) -> None:
+def test_what_failed_of_a_batch_is_retried(ops: InProcessShop, browser: Browser) -> None:
     batch = ops.jobs.batch([Burst("member"), Note("other")], name="mixed", allow_failures=True)
     ops.work()
 
@@ -324,7 +330,7 @@ def test_what_failed_of_a_batch_is_retried(ops: Shop, browser: Browser) -> None:
     assert len(ops.driver().failed()) == 2
 
 
-def test_colours_can_be_chosen_on_the_page_of_a_question(ops: Shop, browser: Browser) -> None:
+def test_colours_can_be_chosen_on_the_page_of_a_question(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
     question = browser.press(failures, "Delete selected", ticked=failures.boxes)
 
@@ -334,7 +340,7 @@ def test_colours_can_be_chosen_on_the_page_of_a_question(ops: Shop, browser: Bro
     assert 'data-colours="dark"' in dark.html
 
 
-def test_delayed_jobs_that_are_ticked_run_now_and_tell_by_whom(ops: Shop, browser: Browser) -> None:
+def test_delayed_jobs_that_are_ticked_run_now_and_tell_by_whom(ops: InProcessShop, browser: Browser) -> None:
     page = browser.open("jobs?state=delayed")
 
     after = browser.press(page, "Run selected now", ticked=page.boxes)
@@ -343,7 +349,7 @@ def test_delayed_jobs_that_are_ticked_run_now_and_tell_by_whom(ops: Shop, browse
     assert "run-now by ada@shop" in after.text
 
 
-def test_all_jobs_that_wait_in_a_queue_are_cancelled_on_its_page(ops: Shop, browser: Browser) -> None:
+def test_all_jobs_that_wait_in_a_queue_are_cancelled_on_its_page(ops: InProcessShop, browser: Browser) -> None:
     for delay in (0, 60):
         ops.jobs.dispatch(Note("elsewhere"), queue="mail", delay=delay)
     question = browser.press(browser.open("queues/mail"), "Cancel all 2 queued")
@@ -364,7 +370,9 @@ def test_a_paused_queue_tells_by_whom_and_why(browser: Browser) -> None:
     assert "provider is down" in page.text
 
 
-def test_the_address_of_a_failed_job_leads_to_its_retry_or_says_who_deleted_it(ops: Shop, browser: Browser) -> None:
+def test_the_address_of_a_failed_job_leads_to_its_retry_or_says_who_deleted_it(
+    ops: InProcessShop, browser: Browser
+) -> None:
     retried, deleted = (job.envelope.id for job in ops.driver().failed())
     after = browser.press(browser.open(f"jobs/{retried}"), "Retry")
     browser.press(browser.press(browser.open(f"jobs/{deleted}"), "Delete"), "Delete the job")
@@ -375,7 +383,9 @@ def test_the_address_of_a_failed_job_leads_to_its_retry_or_says_who_deleted_it(o
     assert "ada@shop deleted it now" in browser.open(f"jobs/{deleted}").text
 
 
-def test_the_address_of_a_failed_job_leads_to_its_retry_also_after_a_retry_of_all(ops: Shop, browser: Browser) -> None:
+def test_the_address_of_a_failed_job_leads_to_its_retry_also_after_a_retry_of_all(
+    ops: InProcessShop, browser: Browser
+) -> None:
     failed = [job.envelope.id for job in ops.driver().failed()]
     browser.press(browser.open("failures?by=job"), "Retry all 2")
     retries = {job.envelope.retried_from: job.envelope.id for job in ops.driver().jobs("default", limit=50)}
@@ -387,7 +397,7 @@ def test_the_address_of_a_failed_job_leads_to_its_retry_also_after_a_retry_of_al
     ]
 
 
-def test_all_failed_jobs_of_a_list_are_retried_over_ten_minutes(ops: Shop, browser: Browser) -> None:
+def test_all_failed_jobs_of_a_list_are_retried_over_ten_minutes(ops: InProcessShop, browser: Browser) -> None:
     cause = next(link for link in browser.open("failures").links if "cause=" in link)
 
     after = browser.press(browser.open(cause), "Retry all 2, spread over 10 min")

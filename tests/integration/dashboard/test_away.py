@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from flask_jobs.drivers import connections
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 from .conftest import Browser
 
@@ -21,7 +21,7 @@ SELECT jobs.* FROM all_jobs AS jobs, numbers
 
 
 @contextmanager
-def locked(shop: Shop) -> Iterator[None]:
+def locked(shop: InProcessShop) -> Iterator[None]:
     """Let another program keep everyone from the file, also those who only read."""
     shop.state.connections.close()  # SQLite gives an exclusive lock only if no other connection is open
     with closing(sqlite3.connect(shop.file, isolation_level=None)) as other, pytest.MonkeyPatch.context() as patch:
@@ -31,7 +31,7 @@ def locked(shop: Shop) -> Iterator[None]:
         yield
 
 
-def test_a_locked_file_is_said_with_the_last_levels(ops: Shop, browser: Browser) -> None:
+def test_a_locked_file_is_said_with_the_last_levels(ops: InProcessShop, browser: Browser) -> None:
     unknown = browser.open("workers")
     with locked(ops):
         fresh = browser.open("queues")
@@ -48,7 +48,7 @@ def test_a_locked_file_is_said_with_the_last_levels(ops: Shop, browser: Browser)
     assert '"queue": "default"' in document.html
 
 
-def test_a_statement_that_takes_a_page_too_long_is_ended(ops: Shop, browser: Browser) -> None:
+def test_a_statement_that_takes_a_page_too_long_is_ended(ops: InProcessShop, browser: Browser) -> None:
     with closing(sqlite3.connect(ops.file)) as other:
         other.execute("ALTER TABLE flask_jobs RENAME TO all_jobs")
         other.execute(ENDLESS)

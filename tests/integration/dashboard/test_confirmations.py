@@ -14,7 +14,7 @@ from flask_jobs.driver.locks import Holder
 from flask_jobs.operations.jobs.selection import Selection
 from flask_jobs.operations.notes import queue_sizes
 from flask_jobs.operations.notes.kinds import store_time
-from tests.support.apps import Burst, Note, Shop
+from tests.support.apps import Burst, InProcessShop, Note
 
 from .conftest import Browser
 
@@ -34,7 +34,7 @@ class Terminal(io.BytesIO):
         return super().read1(size)
 
 
-def grow_after_count(shop: Shop, monkeypatch: pytest.MonkeyPatch, *, counted: int, added: int) -> None:
+def grow_after_count(shop: InProcessShop, monkeypatch: pytest.MonkeyPatch, *, counted: int, added: int) -> None:
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
     shop.jobs.batch([Note("old")] * counted, queue="mail")
     queue_sizes.QueueSizeRecorder(shop.driver())()
@@ -42,7 +42,7 @@ def grow_after_count(shop: Shop, monkeypatch: pytest.MonkeyPatch, *, counted: in
 
 
 def test_a_queue_that_was_short_at_the_last_count_is_counted_again(
-    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=3, added=20)
 
@@ -50,7 +50,7 @@ def test_a_queue_that_was_short_at_the_last_count_is_counted_again(
 
 
 def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
-    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=6, added=20)
 
@@ -63,7 +63,7 @@ def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
 
 @pytest.mark.parametrize("filters", [{}, {"name": "burst"}])
 def test_an_outdated_count_limits_how_many_failed_jobs_are_deleted(
-    ops: Shop, browser: Browser, filters: dict[str, Any]
+    ops: InProcessShop, browser: Browser, filters: dict[str, Any]
 ) -> None:
     driver = ops.driver()
     selection = Selection(store_time(driver), total=1, upto=driver.newest_failed(), **filters)
@@ -74,7 +74,9 @@ def test_an_outdated_count_limits_how_many_failed_jobs_are_deleted(
     assert driver.count_failed() == 1
 
 
-def test_a_lock_that_another_job_has_taken_since_the_question_is_not_freed(ops: Shop, browser: Browser) -> None:
+def test_a_lock_that_another_job_has_taken_since_the_question_is_not_freed(
+    ops: InProcessShop, browser: Browser
+) -> None:
     store, first, second = ops.driver().store, Holder(new_id(), "first"), Holder(new_id(), "second")
     store.acquire("printer", first, seconds=60)
     question = browser.press(browser.open("locks"), "Release")
@@ -88,7 +90,7 @@ def test_a_lock_that_another_job_has_taken_since_the_question_is_not_freed(ops: 
 
 
 @pytest.mark.parametrize("command", ["flush", "prune --hours 0"])
-def test_a_job_that_fails_while_a_command_waits_for_confirmation_is_kept(ops: Shop, command: str) -> None:
+def test_a_job_that_fails_while_a_command_waits_for_confirmation_is_kept(ops: InProcessShop, command: str) -> None:
     late = ops.jobs.dispatch(Burst("late")).id
 
     result = ops.app.test_cli_runner().invoke(jobs_cli, command, input=Terminal(ops.work))

@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 
 from flask_jobs import Job
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Note, Ship, Shop
+from tests.support.apps import InProcessShop, Note, Ship
 
 from .conftest import Browser
 
@@ -33,7 +33,7 @@ def untyped(value: Any) -> None: ...
 def typed(amount: Decimal, kind: Format, wait: dt.timedelta, at: dt.datetime) -> None: ...
 
 
-def offered(shop: Shop, browser: Browser, job: Job, **options: Any) -> tuple[str, list[str] | None]:
+def offered(shop: InProcessShop, browser: Browser, job: Job, **options: Any) -> tuple[str, list[str] | None]:
     job_id = shop.jobs.dispatch(job, **options).id
     page = browser.open(f"jobs/{job_id}")
     assert page.status == 200
@@ -41,7 +41,7 @@ def offered(shop: Shop, browser: Browser, job: Job, **options: Any) -> tuple[str
     return job_id, found and shlex.split(html.unescape(found[1]))
 
 
-def test_the_command_dispatches_an_identical_job(ops: Shop, browser: Browser) -> None:
+def test_the_command_dispatches_an_identical_job(ops: InProcessShop, browser: Browser) -> None:
     plain, annotated = ops.jobs.task("untyped")(untyped), ops.jobs.task("typed")(typed)
     jobs = [*map(plain, ["a\r\nb", "10\xa0EUR", "12", "@home", None, ["a", 1.0]]), Note("it's"), Ship(ops.add_order())]
     at = dt.datetime(2030, 1, 1, tzinfo=dt.UTC)
@@ -54,7 +54,7 @@ def test_the_command_dispatches_an_identical_job(ops: Shop, browser: Browser) ->
         assert ops.driver().find(copy_id).envelope.body == ops.driver().find(job_id).envelope.body
 
 
-def test_no_command_is_offered_if_it_would_change_the_job(ops: Shop, browser: Browser) -> None:
+def test_no_command_is_offered_if_it_would_change_the_job(ops: InProcessShop, browser: Browser) -> None:
     plain, annotated = ops.jobs.task("untyped")(untyped), ops.jobs.task("typed")(typed)
     secret = ops.jobs.task("secret", sensitive=["card"])(lambda card: None)
     ops.jobs.register("charge")(Charge)

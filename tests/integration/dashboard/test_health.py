@@ -20,31 +20,31 @@ from flask_jobs.operations.health.status import read_findings
 from flask_jobs.operations.notes.kinds import DEPLOYS, HOUR_STATS
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note, roll_up
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 
 from .conftest import Browser
 
 
 @pytest.fixture
-def ops(jobs_shop: Shop) -> Shop:
+def ops(jobs_shop: InProcessShop) -> InProcessShop:
     return jobs_shop
 
 
-def run(shop: Shop, *words: str) -> Any:
+def run(shop: InProcessShop, *words: str) -> Any:
     return shop.app.test_cli_runner().invoke(jobs_cli, words)
 
 
-def findings(shop: Shop) -> list[dict[str, str]]:
+def findings(shop: InProcessShop) -> list[dict[str, str]]:
     return json.loads(run(shop, "status", "--json").stdout)["findings"]
 
 
-def leader_findings(shop: Shop) -> list[str]:
+def leader_findings(shop: InProcessShop) -> list[str]:
     bound = BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver())
     return [finding.kind for finding in read_findings(bound, [], is_leader=True).findings]
 
 
 def record(
-    shop: Shop, name: str, *, ago: float = 0, seconds: float = 0.26, queue: str = "default", **counts: int
+    shop: InProcessShop, name: str, *, ago: float = 0, seconds: float = 0.26, queue: str = "default", **counts: int
 ) -> None:
     """Store statistics as a supervisor does."""
     stats, at = Stats(), clock.now() - ago
@@ -54,7 +54,7 @@ def record(
     shop.driver().write_notes([hourly if ago > HOUR else raw_note(new_id(), at // MINUTE * MINUTE, stats)])
 
 
-def dispatch_retrying(shop: Shop) -> str:
+def dispatch_retrying(shop: InProcessShop) -> str:
     @shop.jobs.task("crm.sync", max_attempts=9, backoff=3_000)
     def sync() -> None:
         raise ConnectionError("token=secret")
@@ -64,7 +64,7 @@ def dispatch_retrying(shop: Shop) -> str:
     return job_id
 
 
-def stop_partition(shop: Shop) -> str:
+def stop_partition(shop: InProcessShop) -> str:
     @shop.jobs.task("book", max_attempts=1, partition_stops=True, partition_key=lambda: "account")
     def book() -> None:
         raise ValueError
@@ -75,7 +75,7 @@ def stop_partition(shop: Shop) -> str:
 
 
 @pytest.mark.parametrize("ago", [0, 30 * MINUTE])
-def test_an_outage_is_reported_while_retries_are_pending(ops: Shop, ago: float) -> None:
+def test_an_outage_is_reported_while_retries_are_pending(ops: InProcessShop, ago: float) -> None:
     job_id = dispatch_retrying(ops)
     record(ops, "crm.sync", ago=ago + 2 * MINUTE, done=5_000)
     record(ops, "crm.sync", ago=ago, retried=30, done=2)
@@ -90,7 +90,9 @@ def test_an_outage_is_reported_while_retries_are_pending(ops: Shop, ago: float) 
 
 
 @pytest.mark.parametrize("minutes", [[(30, 300)], [(9, 0)], [(4, 0), (8, 200)], [(0, 10), (500, 0)]])
-def test_occasional_retries_and_a_past_outage_are_not_reported(ops: Shop, minutes: list[tuple[int, int]]) -> None:
+def test_occasional_retries_and_a_past_outage_are_not_reported(
+    ops: InProcessShop, minutes: list[tuple[int, int]]
+) -> None:
     dispatch_retrying(ops)
     for index, (retried, done) in enumerate(minutes):
         record(ops, "crm.sync", ago=2 * index * MINUTE, retried=retried, done=done)
@@ -98,7 +100,7 @@ def test_occasional_retries_and_a_past_outage_are_not_reported(ops: Shop, minute
     assert findings(ops) == []
 
 
-def test_a_stopped_partition_is_reported_until_its_job_is_retried(ops: Shop) -> None:
+def test_a_stopped_partition_is_reported_until_its_job_is_retried(ops: InProcessShop) -> None:
     first = stop_partition(ops)
 
     (finding,) = findings(ops)
@@ -109,7 +111,7 @@ def test_a_stopped_partition_is_reported_until_its_job_is_retried(ops: Shop) -> 
     assert findings(ops) == []
 
 
-def test_a_queue_page_reports_only_its_own_incidents(ops: Shop, browser: Browser) -> None:
+def test_a_queue_page_reports_only_its_own_incidents(ops: InProcessShop, browser: Browser) -> None:
     stop_partition(ops)
     dispatch_retrying(ops)
     record(ops, "crm.sync", retried=30)
@@ -124,7 +126,7 @@ def test_a_queue_page_reports_only_its_own_incidents(ops: Shop, browser: Browser
         assert title not in other
 
 
-def test_only_the_leader_scans_large_partitions(ops: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_leader_scans_large_partitions(ops: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partitions, "SCANNED", 2)
     first = stop_partition(ops)
     leader_findings(ops)
@@ -135,13 +137,13 @@ def test_only_the_leader_scans_large_partitions(ops: Shop, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("command", ["flush", "prune"])
-def test_cleanup_says_that_it_kept_a_blocking_job(ops: Shop, command: str) -> None:
+def test_cleanup_says_that_it_kept_a_blocking_job(ops: InProcessShop, command: str) -> None:
     stop_partition(ops)
 
     assert "Kept 1 failed job blocking 3 waiting jobs." in run(ops, command, "--hours", "0", "--force").output
 
 
-def test_a_read_only_sqlite_file_is_reported(ops: Shop, open_shop: Any) -> None:
+def test_a_read_only_sqlite_file_is_reported(ops: InProcessShop, open_shop: Any) -> None:
     ops.jobs.dispatch(Note("one"))
     reader = open_shop(JOBS_CONNECTIONS={"database": {"url": f"sqlite:///file:{ops.file}?mode=ro&uri=true"}})
 
@@ -150,7 +152,9 @@ def test_a_read_only_sqlite_file_is_reported(ops: Shop, open_shop: Any) -> None:
 
 
 @pytest.mark.parametrize(("gap", "kinds"), [(7_200, ["missed-runs"]), (30, [])])
-def test_missed_runs_are_reported_after_the_schedule_has_resumed(ops: Shop, gap: int, kinds: list[str]) -> None:
+def test_missed_runs_are_reported_after_the_schedule_has_resumed(
+    ops: InProcessShop, gap: int, kinds: list[str]
+) -> None:
     ops.jobs.schedule("@hourly", job=Note("x"), name="report")
     now, timing = int(clock.now()), ops.state.schedules("database")[0].timing(ops.state.config.timezone)
     ticks = (Tick(now - gap, TickResult.MISSED), Tick(now, TickResult.PUSHED, new_id()))
@@ -162,7 +166,7 @@ def test_missed_runs_are_reported_after_the_schedule_has_resumed(ops: Shop, gap:
     assert findings(ops) == []
 
 
-def test_the_schedules_page_reads_all_runs_at_once(ops: Shop, browser: Browser) -> None:
+def test_the_schedules_page_reads_all_runs_at_once(ops: InProcessShop, browser: Browser) -> None:
     for number in range(20):
         ops.jobs.schedule("@yearly", job=Note("x"), name=f"report-{number}")
         run(ops, "schedules", "run", f"report-{number}")
@@ -175,7 +179,7 @@ def test_the_schedules_page_reads_all_runs_at_once(ops: Shop, browser: Browser) 
     assert asked.statements <= 15
 
 
-def test_an_idle_queue_keeps_its_row_and_series_start_at_zero(ops: Shop, browser: Browser) -> None:
+def test_an_idle_queue_keeps_its_row_and_series_start_at_zero(ops: InProcessShop, browser: Browser) -> None:
     record(ops, "invoice", queue="billing", done=1)
 
     assert all(
@@ -190,7 +194,7 @@ def test_an_idle_queue_keeps_its_row_and_series_start_at_zero(ops: Shop, browser
 
 
 @pytest.mark.parametrize(("period", "done"), [("1h", 30), ("1d", 70), ("2w", 150), ("unknown", 30)])
-def test_job_metrics_cover_their_period(ops: Shop, browser: Browser, period: str, done: int) -> None:
+def test_job_metrics_cover_their_period(ops: InProcessShop, browser: Browser, period: str, done: int) -> None:
     record(ops, "mail", ago=5 * HOUR, done=40)
     record(ops, "mail", ago=200 * HOUR, done=80)
     record(ops, "mail", done=10)
@@ -206,7 +210,7 @@ def test_job_metrics_cover_their_period(ops: Shop, browser: Browser, period: str
     assert sum(point["done"] for point in document["series"]) == done
 
 
-def test_the_metrics_page_sorts_labels_its_axes_and_marks_deploys(ops: Shop, browser: Browser) -> None:
+def test_the_metrics_page_sorts_labels_its_axes_and_marks_deploys(ops: InProcessShop, browser: Browser) -> None:
     record(ops, "mail", done=70)
     record(ops, "video", released=1)
     ops.driver().write_notes([DEPLOYS.note("one", '"<v2>"', At(clock.now() - 600))])

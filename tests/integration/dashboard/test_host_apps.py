@@ -8,18 +8,18 @@ import pytest
 from flask_wtf import CSRFProtect
 
 from flask_jobs import Access
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 from .conftest import Browser
 
 
-def mount(shop: Shop, who: object = "ada", back_url: str | None = None) -> Browser:
+def mount(shop: InProcessShop, who: object = "ada", back_url: str | None = None) -> Browser:
     dashboard = shop.jobs.dashboard(authorize=lambda: Access(who, "act"), back_url=back_url)
     shop.app.register_blueprint(dashboard, url_prefix="/ops")
     return Browser(shop.app, "/ops/")
 
 
-def test_links_work_without_strict_slashes(jobs_shop: Shop) -> None:
+def test_links_work_without_strict_slashes(jobs_shop: InProcessShop) -> None:
     jobs_shop.app.url_map.strict_slashes = False
     browser = mount(jobs_shop, back_url="/admin")
 
@@ -34,7 +34,7 @@ def test_unexpected_query_parameters_are_ignored(browser: Browser) -> None:
 
 
 @pytest.mark.parametrize(("who", "logged"), [(7, "7"), (uuid.UUID(int=7), str(uuid.UUID(int=7))), (None, "unknown")])
-def test_any_user_id_is_logged_as_text(jobs_shop: Shop, who: object, logged: str) -> None:
+def test_any_user_id_is_logged_as_text(jobs_shop: InProcessShop, who: object, logged: str) -> None:
     browser = mount(jobs_shop, who)
 
     browser.press(browser.open("queues"), "until resumed")
@@ -42,7 +42,7 @@ def test_any_user_id_is_logged_as_text(jobs_shop: Shop, who: object, logged: str
     assert f"pause queue default {logged}" in browser.open("log").text
 
 
-def test_flask_wtf_blocks_neither_old_tabs_nor_bearer_tokens_and_forgery_still_fails(jobs_shop: Shop) -> None:
+def test_flask_wtf_blocks_neither_old_tabs_nor_bearer_tokens_and_forgery_still_fails(jobs_shop: InProcessShop) -> None:
     app, browser = jobs_shop.app, mount(jobs_shop)
     app.config["WTF_CSRF_TIME_LIMIT"] = -1
     CSRFProtect(app)

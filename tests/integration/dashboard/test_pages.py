@@ -26,7 +26,7 @@ from flask_jobs.operations.notes.deploys import DeployLog
 from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from flask_jobs.operations.notes.queue_sizes import QueueSizeRecorder
 from flask_jobs.operations.notes.stats import MINUTE, Stats, raw_note
-from tests.support.apps import Burst, Note, Shop
+from tests.support.apps import Burst, InProcessShop, Note
 
 from .conftest import Browser
 
@@ -63,7 +63,7 @@ def behind_a_proxy(app: Any) -> Any:
     ids=["root", "prefix", "script name", "proxy", "twice"],
 )
 def test_every_link_leads_to_a_page_wherever_the_dashboard_stands(
-    ops: Shop, prefix: str | None, around: Callable[[Any], Any], start: str
+    ops: InProcessShop, prefix: str | None, around: Callable[[Any], Any], start: str
 ) -> None:
     def authorize() -> Access:
         return Access("ada", "act")
@@ -81,7 +81,7 @@ def test_every_link_leads_to_a_page_wherever_the_dashboard_stands(
     assert "Queue default is paused" in paused.text
 
 
-def test_what_jobs_contain_is_shown_as_text(ops: Shop, browser: Browser) -> None:
+def test_what_jobs_contain_is_shown_as_text(ops: InProcessShop, browser: Browser) -> None:
     markup, coloured = "<img src=x onerror=alert(1)>", "\x1b[31mred \u202etxet"
 
     @ops.jobs.register("shop.evil")
@@ -116,7 +116,7 @@ def test_what_jobs_contain_is_shown_as_text(ops: Shop, browser: Browser) -> None
     assert "\\x1b[31mred \\u202etxet" in html
 
 
-def test_json_has_all_that_the_commands_print(ops: Shop, browser: Browser) -> None:
+def test_json_has_all_that_the_commands_print(ops: InProcessShop, browser: Browser) -> None:
     driver = ops.driver()
     failed, waiting = driver.failed()[0].envelope.id, driver.jobs("default")[0].envelope.id
     batch = driver.batches()[0].id
@@ -142,7 +142,7 @@ def test_json_has_all_that_the_commands_print(ops: Shop, browser: Browser) -> No
         assert {key: shown[key] for key in printed} == printed
 
 
-def test_a_job_says_why_it_is_where_it_is(ops: Shop, browser: Browser) -> None:
+def test_a_job_says_why_it_is_where_it_is(ops: InProcessShop, browser: Browser) -> None:
     failed = ops.driver().failed()[0].envelope.id
 
     page = browser.open(f"jobs/{failed}")
@@ -153,7 +153,7 @@ def test_a_job_says_why_it_is_where_it_is(ops: Shop, browser: Browser) -> None:
     assert "Arguments word" in page.text
 
 
-def test_a_job_that_has_just_ended_is_not_called_unknown(ops: Shop, browser: Browser) -> None:
+def test_a_job_that_has_just_ended_is_not_called_unknown(ops: InProcessShop, browser: Browser) -> None:
     job_id = ops.jobs.dispatch(Note("quick")).id
     ops.work()
 
@@ -164,7 +164,7 @@ def test_a_job_that_has_just_ended_is_not_called_unknown(ops: Shop, browser: Bro
     assert browser.open(f"jobs/{job_id}?json").html.startswith("{")
 
 
-def test_a_job_that_the_app_cancelled_says_so(ops: Shop, browser: Browser) -> None:
+def test_a_job_that_the_app_cancelled_says_so(ops: InProcessShop, browser: Browser) -> None:
     job_id = ops.jobs.dispatch(Note("unwanted")).id
     ops.jobs.cancel(job_id)
 
@@ -172,7 +172,7 @@ def test_a_job_that_the_app_cancelled_says_so(ops: Shop, browser: Browser) -> No
 
 
 def test_the_first_page_says_what_needs_attention_and_what_to_do(
-    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "All queues are healthy 2 failed jobs are waiting" in browser.open().text
     monkeypatch.setattr("flask_jobs.operations.queues.UNSERVED_AFTER", 0.0)
@@ -184,7 +184,7 @@ def test_the_first_page_says_what_needs_attention_and_what_to_do(
 
 
 def test_the_first_page_names_the_jobs_that_have_failed_although_nothing_is_unusual(
-    ops: Shop, browser: Browser
+    ops: InProcessShop, browser: Browser
 ) -> None:
     ended(ops, FAILED, 2, "billing.charge-order")
 
@@ -198,7 +198,7 @@ def test_the_first_page_names_the_jobs_that_have_failed_although_nothing_is_unus
     assert "All queues are healthy" in browser.open().text
 
 
-def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: Shop, browser: Browser) -> None:
+def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: InProcessShop, browser: Browser) -> None:
     ended(ops, FAILED, 2)
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)
@@ -208,7 +208,7 @@ def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: Shop
     assert "Failures 2 in the last hour All failed jobs have been retried or deleted." in page.text
 
 
-def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: Shop, browser: Browser) -> None:
+def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: InProcessShop, browser: Browser) -> None:
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)
     ended(ops, RETRIED, 3)
@@ -218,7 +218,7 @@ def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: Shop, b
     assert "Failed 0 Retried 3" in page.text
 
 
-def test_the_workers_show_their_time_limit_memory_and_jobs(ops: Shop, browser: Browser) -> None:
+def test_the_workers_show_their_time_limit_memory_and_jobs(ops: InProcessShop, browser: Browser) -> None:
     job = RunningJob("0199e7a1-4d2c-7b1e-9a53-0c6f1f1c2b7d", "shop.note", "default", 1, 12.0, limit=30.0)
     busy = WorkerReport(1, 4712, jobs=(job,), memory=130_000_000, done=38_204)
     report_workers(ops, busy, WorkerReport(2, 4713))
@@ -238,7 +238,7 @@ def test_a_search_finds_jobs_by_name_and_queue(browser: Browser) -> None:
     assert [names(search) for search in searches] == [{"note"}] * 4 + [set()] * 2
 
 
-def test_a_search_finds_jobs_by_a_tag(ops: Shop, browser: Browser) -> None:
+def test_a_search_finds_jobs_by_a_tag(ops: InProcessShop, browser: Browser) -> None:
     class Tagged(Note):
         def tags(self) -> list[str]:
             return [f"customer:{self.word}"]
@@ -252,7 +252,7 @@ def test_a_search_finds_jobs_by_a_tag(ops: Shop, browser: Browser) -> None:
     assert [job["name"] for job in found] == ["shop.tagged"]
 
 
-def test_a_search_for_an_id_opens_the_job_the_chain_or_the_batch(ops: Shop, browser: Browser) -> None:
+def test_a_search_for_an_id_opens_the_job_the_chain_or_the_batch(ops: InProcessShop, browser: Browser) -> None:
     driver = ops.driver()
     (link,) = [job for job in driver.jobs("default") if job.envelope.ties and job.envelope.ties.chain]
     batch = driver.batches()[0].id
@@ -281,7 +281,7 @@ def test_no_address_leads_to_an_error(browser: Browser) -> None:
     )
 
 
-def test_long_lists_go_on_where_they_stopped(ops: Shop, browser: Browser) -> None:
+def test_long_lists_go_on_where_they_stopped(ops: InProcessShop, browser: Browser) -> None:
     ops.jobs.dispatch_many([Note(str(n)) for n in range(110)], queue="mail")
     seen, address = [], "jobs?q=queue:mail"
 
@@ -301,7 +301,7 @@ def test_a_connection_that_there_is_not_is_named(browser: Browser) -> None:
     assert browser.open("?connection=sync").status == 404
 
 
-def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: Shop, browser: Browser) -> None:
+def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: InProcessShop, browser: Browser) -> None:
     class Change(Note):
         def partition_key(self) -> str:
             return "customer:7"
@@ -319,7 +319,7 @@ def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: Shop, brows
 
 
 def test_a_store_that_is_away_is_said_with_a_way_to_try_again(
-    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*given: object, **options: object) -> None:
         raise ConnectionLost("The database does not answer.")
@@ -334,7 +334,7 @@ def test_a_store_that_is_away_is_said_with_a_way_to_try_again(
 
 
 def test_a_page_without_news_is_answered_from_one_row(
-    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def ask(known: str) -> TestResponse:
         return ops.app.test_client().get("/ops/queues", headers={"If-None-Match": known})
@@ -354,20 +354,20 @@ def test_a_page_without_news_is_answered_from_one_row(
     assert [answer.status_code for answer in (first, second, third, fourth)] == [200, 304, 200, 304]
 
 
-def ended(ops: Shop, outcome: str, count: int, name: str = "burst") -> None:
+def ended(ops: InProcessShop, outcome: str, count: int, name: str = "burst") -> None:
     """Note that so many jobs have just ended."""
     now, counted = clock.now(), Stats()
     counted.add([EndedAttempt("id", name, "default", outcome, 1, now, now, 0.1)] * count)
     ops.driver().write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, counted)])
 
 
-def report_workers(ops: Shop, *workers: WorkerReport, up: float = 3_600.0) -> None:
+def report_workers(ops: InProcessShop, *workers: WorkerReport, up: float = 3_600.0) -> None:
     """Report the workers of a supervisor that has been at work for `up` seconds."""
     report = SupervisorReport("web-1", 4711, ("default",), up, workers=workers)
     ops.driver().write_notes([pushes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
 
-def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: Shop, browser: Browser) -> None:
+def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: InProcessShop, browser: Browser) -> None:
     report_workers(ops)
     ended(ops, DONE, 600)
 
@@ -379,7 +379,7 @@ def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: Shop, bro
     assert all(rate is not None and 90 < int(rate[1]) < 130 for rate in rates)
 
 
-def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: Shop, browser: Browser) -> None:
+def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: InProcessShop, browser: Browser) -> None:
     driver = ops.driver()
     for job in driver.failed():
         driver.forget(job.envelope.id)
@@ -399,7 +399,7 @@ def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: Shop
 
 
 def test_the_job_page_and_explain_report_the_same_facts(
-    ops: Shop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = partial(ops.app.test_cli_runner().invoke, jobs_cli)
     job_id = ops.jobs.dispatch(Note("reminder"), delay=500).id

@@ -12,13 +12,13 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.operations.jobs.bulk import promote_selected
 from flask_jobs.operations.jobs.selection import Selection
 from flask_jobs.operations.notes.kinds import store_time
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 from .conftest import Browser
 
 
 @pytest.fixture(autouse=True)
-def outage(ops: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def outage(ops: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     """Three retries with two causes, next to a delayed job that has never run."""
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
 
@@ -31,7 +31,7 @@ def outage(ops: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     ops.work()
 
 
-def test_the_page_groups_retries_by_cause_and_runs_one_group(ops: Shop, browser: Browser) -> None:
+def test_the_page_groups_retries_by_cause_and_runs_one_group(ops: InProcessShop, browser: Browser) -> None:
     page, counts = browser.open("retries"), json.loads(browser.open("counts").html)
 
     after = browser.press(page, "Run this group now")
@@ -55,7 +55,7 @@ def test_a_partial_scan_is_labelled_and_run_all_still_covers_everything(
     assert "3 jobs queued to run now." in browser.press(page, "Run all now").text
 
 
-def test_the_command_lists_groups_and_runs_retries(ops: Shop) -> None:
+def test_the_command_lists_groups_and_runs_retries(ops: InProcessShop) -> None:
     def run(*options: str) -> str:
         return ops.app.test_cli_runner().invoke(jobs_cli, ["retries", *options]).stdout
 
@@ -69,7 +69,7 @@ def test_the_command_lists_groups_and_runs_retries(ops: Shop) -> None:
     assert ops.driver().size("default").delayed == 1
 
 
-def test_a_job_that_fails_again_during_the_action_keeps_its_backoff(ops: Shop) -> None:
+def test_a_job_that_fails_again_during_the_action_keeps_its_backoff(ops: InProcessShop) -> None:
     bound = BoundConnection(ops.state, ops.state.connections.settings(None), ops.driver())
     selection = Selection(store_time(ops.driver()))
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 from .conftest import Browser
 
@@ -20,7 +20,7 @@ class Price:
     amount: Any
 
 
-def fail_with(shop: Shop, old: object, annotation: object = Any) -> tuple[str, list[str]]:
+def fail_with(shop: InProcessShop, old: object, annotation: object = Any) -> tuple[str, list[str]]:
     """Let a job with this value fail. Returns its id, and a list that collects the values of later runs."""
     received: list[str] = []
 
@@ -53,7 +53,7 @@ def fail_with(shop: Shop, old: object, annotation: object = Any) -> tuple[str, l
     ],
 )
 def test_a_changed_field_keeps_its_type(
-    jobs_shop: Shop, annotation: object, old: object, text: str, new: object
+    jobs_shop: InProcessShop, annotation: object, old: object, text: str, new: object
 ) -> None:
     job_id, received = fail_with(jobs_shop, old, annotation)
 
@@ -75,7 +75,7 @@ def test_a_changed_field_keeps_its_type(
         ("10115", '--json-fields={"value": 10117}'),
     ],
 )
-def test_a_value_that_cannot_keep_its_type_is_refused(jobs_shop: Shop, old: object, option: str) -> None:
+def test_a_value_that_cannot_keep_its_type_is_refused(jobs_shop: InProcessShop, old: object, option: str) -> None:
     job_id, _ = fail_with(jobs_shop, old)
 
     result = jobs_shop.app.test_cli_runner().invoke(jobs_cli, ["retry", job_id, option])
@@ -84,7 +84,7 @@ def test_a_value_that_cannot_keep_its_type_is_refused(jobs_shop: Shop, old: obje
     assert jobs_shop.driver().find_failed(job_id) is not None
 
 
-def test_editing_one_entry_in_the_form_leaves_the_others_unchanged(ops: Shop, browser: Browser) -> None:
+def test_editing_one_entry_in_the_form_leaves_the_others_unchanged(ops: InProcessShop, browser: Browser) -> None:
     order = {"total": Decimal("19.90"), "items": {7: (2, 3)}, "currency": "EUX"}
     job_id, received = fail_with(ops, order)
     address, fields = browser.open(f"jobs/{job_id}").forms["jobs/change"]
@@ -96,7 +96,7 @@ def test_editing_one_entry_in_the_form_leaves_the_others_unchanged(ops: Shop, br
     assert received == [repr({**order, "currency": "EUR"})]
 
 
-def test_an_edited_job_stays_first_in_its_stopped_partition(ops: Shop, browser: Browser) -> None:
+def test_an_edited_job_stays_first_in_its_stopped_partition(ops: InProcessShop, browser: Browser) -> None:
     posted: list[int] = []
 
     @ops.jobs.task("post", max_attempts=1, partition_stops=True, partition_key=lambda account, amount: account)

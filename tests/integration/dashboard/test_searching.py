@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 
 from flask_jobs import Access
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Burst, Note, Shop
+from tests.support.apps import Burst, InProcessShop, Note
 from tests.support.searches import any_search
 
 from .conftest import Browser
@@ -53,7 +53,7 @@ def test_a_search_finds_jobs_by_a_field_and_by_time(browser: Browser) -> None:
     assert [found(browser, text, "failures") for text in ("word=one", "since:1h", "until:1h")] == [1, 2, 0]
 
 
-def test_a_sensitive_field_matches_nothing(ops: Shop, browser: Browser) -> None:
+def test_a_sensitive_field_matches_nothing(ops: InProcessShop, browser: Browser) -> None:
     class Secret(Note):
         sensitive = ("word",)
 
@@ -63,7 +63,7 @@ def test_a_sensitive_field_matches_nothing(ops: Shop, browser: Browser) -> None:
     assert [found(browser, text) for text in ("secret", "word=4111", "word=[hidden]")] == [1, 0, 0]
 
 
-def test_a_person_who_may_not_see_fields_cannot_search_by_them(ops: Shop) -> None:
+def test_a_person_who_may_not_see_fields_cannot_search_by_them(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/ops")
     browser = Browser(ops.app, "/ops/")
 
@@ -71,7 +71,7 @@ def test_a_person_who_may_not_see_fields_cannot_search_by_them(ops: Shop) -> Non
     assert "The 'view' role cannot search by argument or partition key." in browser.open("jobs?q=word=now").text
 
 
-def test_all_that_match_are_those_with_the_field_and_the_time(ops: Shop, browser: Browser) -> None:
+def test_all_that_match_are_those_with_the_field_and_the_time(ops: InProcessShop, browser: Browser) -> None:
     retried = browser.press(browser.open("failures?q=since:2h+word=one"), "Retry all matching")
     assert "1 job retried." in retried.text
     assert len(ops.driver().failed()) == 1
@@ -127,7 +127,7 @@ def test_prometheus_gets_the_metrics_of_all_hosts(browser: Browser) -> None:
     assert "flask_jobs_queue_jobs{" in answer.html
 
 
-def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Callable[..., Shop]) -> None:
+def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(JOBS_CONNECTIONS={"database": {"keep_fields": True}})
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=lambda: Access("ada@shop", "act")), url_prefix="/ops")
     browser = Browser(shop.app, "/ops/")
@@ -150,7 +150,9 @@ def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Ca
     assert "number=7" in page.text
 
 
-def test_one_search_covers_all_states_error_messages_partition_keys_and_short_ids(ops: Shop, browser: Browser) -> None:
+def test_one_search_covers_all_states_error_messages_partition_keys_and_short_ids(
+    ops: InProcessShop, browser: Browser
+) -> None:
     @ops.jobs.task("sync", backoff=600, partition_key=lambda n: f"Account:{n}")
     def sync(n: int) -> None:
         raise ValueError("burst pipe")
@@ -171,14 +173,14 @@ def test_one_search_covers_all_states_error_messages_partition_keys_and_short_id
     assert browser.open(f"search?q={job_id.upper()}").address.endswith(f"/jobs/{job_id}")
 
 
-def test_viewers_cannot_probe_partition_keys(ops: Shop) -> None:
+def test_viewers_cannot_probe_partition_keys(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/ops")
     ops.jobs.dispatch(ops.jobs.task("sync", partition_key=lambda: "account:7")(lambda: None)())
 
     assert [found(Browser(ops.app, "/ops/"), text) for text in ("sync", "account", "partition:account:7")] == [1, 0, 0]
 
 
-def test_commands_accept_ids_and_causes_as_copied(ops: Shop) -> None:
+def test_commands_accept_ids_and_causes_as_copied(ops: InProcessShop) -> None:
     run = partial(ops.app.test_cli_runner().invoke, jobs_cli)
     first, second = (job.envelope.id for job in ops.driver().failed())
     cause = json.loads(run(["failed", "--by-cause", "--json"]).stdout)["causes"][0]["cause"]
@@ -190,14 +192,16 @@ def test_commands_accept_ids_and_causes_as_copied(ops: Shop) -> None:
     assert "2 retried." in run(["retry", "-"], input=f"{first}\r\n{second[:8]}…{second[-6:]}\r\n").stdout
 
 
-def test_forms_and_options_share_one_duration_syntax(ops: Shop, browser: Browser) -> None:
+def test_forms_and_options_share_one_duration_syntax(ops: InProcessShop, browser: Browser) -> None:
     address, fields = browser.open("queues").forms["queues/pause"]
 
     assert "for 90 min" in browser.open(address, method="POST", data={**dict(fields), "seconds": "1H30m"}).text
     assert "0 failed jobs" in ops.app.test_cli_runner().invoke(jobs_cli, ["flush", "--hours=1w", "--force"]).stdout
 
 
-def test_an_id_in_an_error_message_is_searchable_but_does_not_make_a_batch_member(ops: Shop, browser: Browser) -> None:
+def test_an_id_in_an_error_message_is_searchable_but_does_not_make_a_batch_member(
+    ops: InProcessShop, browser: Browser
+) -> None:
     batch, order_id = ops.jobs.batch([Burst("member")]), uuid.uuid4()
     outsider = ops.jobs.dispatch(Burst(f"{order_id} {batch.id}")).id
     ops.work()

@@ -10,7 +10,7 @@ from click.testing import Result
 
 from flask_jobs import Access, Job, current_job
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Shop, attempts, note
+from tests.support.apps import InProcessShop, attempts, note
 
 from .conftest import Browser
 
@@ -35,28 +35,28 @@ class Export(Job):
         return "<b>report.csv"
 
 
-def fail(shop: Shop, job: Export | None = None) -> str:
+def fail(shop: InProcessShop, job: Export | None = None) -> str:
     shop.jobs.register("export")(Export)
     job_id = shop.jobs.dispatch(job or Export()).id
     shop.work()
     return job_id
 
 
-def flask(shop: Shop, *arguments: str) -> Result:
+def flask(shop: InProcessShop, *arguments: str) -> Result:
     return shop.app.test_cli_runner().invoke(jobs_cli, arguments, catch_exceptions=False)
 
 
-def views(shop: Shop, browser: Browser, job_id: str) -> list[str]:
+def views(shop: InProcessShop, browser: Browser, job_id: str) -> list[str]:
     commands = [flask(shop, name, job_id, *form).output for name in ("show", "explain") for form in ([], ["--json"])]
     return [*commands, browser.open(f"jobs/{job_id}").text, str(json.loads(browser.open(f"jobs/{job_id}?json=1").html))]
 
 
-def test_a_failed_job_shows_its_steps_and_cursors(ops: Shop, browser: Browser) -> None:
+def test_a_failed_job_shows_its_steps_and_cursors(ops: InProcessShop, browser: Browser) -> None:
     for text in views(ops, browser, fail(ops)):
         assert all(part in text for part in ("prepare", "[/rows]", "row-17")), text
 
 
-def test_the_first_id_shows_the_result_of_a_retry_that_resumed(ops: Shop, browser: Browser) -> None:
+def test_the_first_id_shows_the_result_of_a_retry_that_resumed(ops: InProcessShop, browser: Browser) -> None:
     job_id = fail(ops)
     flask(ops, "retry", job_id)
     ops.work()
@@ -66,7 +66,7 @@ def test_the_first_id_shows_the_result_of_a_retry_that_resumed(ops: Shop, browse
         assert "<b>report.csv" in text
 
 
-def test_the_values_of_a_sensitive_job_are_hidden_even_after_its_end(ops: Shop, browser: Browser) -> None:
+def test_the_values_of_a_sensitive_job_are_hidden_even_after_its_end(ops: InProcessShop, browser: Browser) -> None:
     job_id = fail(ops, Export("s3cret", sensitive=("token",)))
     texts = views(ops, browser, job_id)
     flask(ops, "retry", job_id)
@@ -79,7 +79,7 @@ def test_the_values_of_a_sensitive_job_are_hidden_even_after_its_end(ops: Shop, 
 
 
 @pytest.mark.parametrize("query", ["", "?json=1"])
-def test_a_viewer_sees_no_values(ops: Shop, query: str) -> None:
+def test_a_viewer_sees_no_values(ops: InProcessShop, query: str) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bo", "view")), url_prefix="/ops")
     browser, job_id = Browser(ops.app, "/ops/"), fail(ops)
     failed = browser.open(f"jobs/{job_id}{query}").html
@@ -93,7 +93,7 @@ def test_a_viewer_sees_no_values(ops: Shop, query: str) -> None:
 
 
 @pytest.mark.parametrize("options", [(), ("--field", "token=new")])
-def test_a_retry_from_the_start_repeats_the_steps(ops: Shop, options: tuple[str, ...]) -> None:
+def test_a_retry_from_the_start_repeats_the_steps(ops: InProcessShop, options: tuple[str, ...]) -> None:
     job_id = fail(ops)
     flask(ops, "retry", job_id, "--from-start", *options)
     ops.work()
@@ -104,7 +104,7 @@ def test_a_retry_from_the_start_repeats_the_steps(ops: Shop, options: tuple[str,
 
 
 @pytest.mark.parametrize("options", [(), ("--field", "misspelled=1"), ("--all",)])
-def test_a_refused_retry_from_the_start_keeps_the_checkpoints(ops: Shop, options: tuple[str, ...]) -> None:
+def test_a_refused_retry_from_the_start_keeps_the_checkpoints(ops: InProcessShop, options: tuple[str, ...]) -> None:
     job_id = fail(ops)
     ops.jobs.dispatch(Export())  # holds the unique key
 
@@ -112,7 +112,7 @@ def test_a_refused_retry_from_the_start_keeps_the_checkpoints(ops: Shop, options
     assert "row-17" in flask(ops, "show", job_id).output
 
 
-def test_from_start_leaves_a_job_alone_that_was_already_retried(ops: Shop) -> None:
+def test_from_start_leaves_a_job_alone_that_was_already_retried(ops: InProcessShop) -> None:
     job_id = fail(ops)
     flask(ops, "retry", job_id)
     flask(ops, "retry", job_id, ops.jobs.find_job(job_id).id, "--from-start")
@@ -121,7 +121,7 @@ def test_from_start_leaves_a_job_alone_that_was_already_retried(ops: Shop) -> No
     assert (attempts("prepared"), attempts("tried")) == (1, 2)
 
 
-def test_a_damaged_record_is_reported_and_can_be_discarded(ops: Shop, browser: Browser) -> None:
+def test_a_damaged_record_is_reported_and_can_be_discarded(ops: InProcessShop, browser: Browser) -> None:
     job_id = fail(ops)
     with ops.engine.begin() as connection:
         connection.execute(sa.text("UPDATE flask_jobs_records SET text = 'x'"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
@@ -48,7 +48,9 @@ def open_on(request, tmp_path):
             "other": {"driver": "database", "url": f"sqlite:///{folder / 'other.sqlite'}"},
         }
         connections |= also or {}
-        shop = Shop("flask_sqlalchemy", folder, JOBS_CONNECTIONS=connections, **{"JOBS_DEFAULT": "main", **config})
+        shop = InProcessShop(
+            "flask_sqlalchemy", folder, JOBS_CONNECTIONS=connections, **{"JOBS_DEFAULT": "main", **config}
+        )
         shops.append(shop)
         return shop
 

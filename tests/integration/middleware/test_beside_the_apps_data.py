@@ -8,7 +8,7 @@ import pytest
 
 from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOverlapping
 from flask_jobs.drivers.database import BUSY_TIMEOUT
-from tests.support.apps import Order, Shop, note
+from tests.support.apps import InProcessShop, Order, note
 
 # A connection that waits for the write lock of another one takes at least this long.
 SOON = BUSY_TIMEOUT
@@ -16,7 +16,7 @@ SOON = BUSY_TIMEOUT
 
 @pytest.fixture
 def shop(tmp_path):
-    shop = Shop("flask_sqlalchemy", tmp_path)
+    shop = InProcessShop("flask_sqlalchemy", tmp_path)
     with shop.context():
         shop.driver().prepare()
         yield shop

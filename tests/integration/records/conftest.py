@@ -11,7 +11,7 @@ import time_machine
 from flask_jobs import clock
 from flask_jobs.cli import jobs_cli
 from flask_jobs.execution import pipeline
-from tests.support.apps import Order, Shop
+from tests.support.apps import InProcessShop, Order
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
@@ -88,24 +88,24 @@ def drain(jobs):
     return list(iter(jobs.work_one, None))
 
 
-def add(shop: Shop, state: object) -> Order:
+def add(shop: InProcessShop, state: object) -> Order:
     order = Order(state=str(state))
     shop.session.add(order)
     return order
 
 
-def committed(shop: Shop) -> list[str]:
+def committed(shop: InProcessShop) -> list[str]:
     with shop.engine.connect() as connection:
         return list(connection.scalars(sa.select(Order.state).order_by(Order.id)))
 
 
-def change_elsewhere(shop: Shop, statement) -> None:
+def change_elsewhere(shop: InProcessShop, statement) -> None:
     """Commit a statement as another process would."""
     with shop.engine.begin() as connection:
         connection.execute(statement)
 
 
-def command(shop: Shop, *arguments: str, exit_code: int = 0) -> str:
+def command(shop: InProcessShop, *arguments: str, exit_code: int = 0) -> str:
     result = shop.app.test_cli_runner().invoke(jobs_cli, arguments)
     assert result.exit_code == exit_code, result.output
     return result.output

@@ -83,7 +83,7 @@ class Outbox:
         self.reasons.append(reason)
 
 
-class Shop:
+class TwoDatabaseShop:
     """One app with a database of orders, an archive beside it, and one kind of session."""
 
     def __init__(self, kind: str, folder: Path, *, expire_on_commit: bool = True) -> None:
@@ -203,13 +203,13 @@ def old_model() -> type[OldOrder]:
 
 
 @pytest.fixture
-def make_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
-    shops: list[Shop] = []
+def make_shop(tmp_path: Path) -> Iterator[Callable[..., TwoDatabaseShop]]:
+    shops: list[TwoDatabaseShop] = []
 
-    def make(kind: str = "flask_sqlalchemy", **options: bool) -> Shop:
+    def make(kind: str = "flask_sqlalchemy", **options: bool) -> TwoDatabaseShop:
         folder = tmp_path / str(len(shops))
         folder.mkdir()
-        shops.append(Shop(kind, folder, **options))
+        shops.append(TwoDatabaseShop(kind, folder, **options))
         return shops[-1]
 
     yield make
@@ -218,9 +218,9 @@ def make_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
 
 
 @pytest.fixture(params=KINDS)
-def shop(request: pytest.FixtureRequest, make_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def shop(request: pytest.FixtureRequest, make_shop: Callable[..., TwoDatabaseShop]) -> Iterator[TwoDatabaseShop]:
     """A shop of each kind, within what a request is to it."""
-    made: Shop = make_shop(request.param)
+    made: TwoDatabaseShop = make_shop(request.param)
     with made.context():
         yield made
 

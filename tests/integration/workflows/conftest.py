@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from flask_jobs import Job, current_job
-from tests.support.apps import Shop, note
+from tests.support.apps import InProcessShop, note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
@@ -69,7 +69,7 @@ QUEUED = ("fake", "database", "redis", *SERVERS)
 class Stage:
     """A shop whose jobs go to one kind of connection, and what runs them there."""
 
-    def __init__(self, shop: Shop, kind: str, enter: Callable[[Any], Any]) -> None:
+    def __init__(self, shop: InProcessShop, kind: str, enter: Callable[[Any], Any]) -> None:
         self.shop = shop
         self.kind = kind
         self.connection = kind if kind in ("sync", "redis") else "database"

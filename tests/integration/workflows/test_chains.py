@@ -6,7 +6,7 @@ import pytest
 
 from flask_jobs import InvalidArgument, Job, Status, current_job
 from flask_jobs._internal.ids import new_id
-from tests.support.apps import Draft, Note, Order, Ship, Shop, Tidy, note
+from tests.support.apps import Draft, InProcessShop, Note, Order, Ship, Tidy, note
 
 from .conftest import Once, Stage, Step
 
@@ -144,7 +144,9 @@ class AtOnce(Step):
         lambda jobs: jobs.batch([Step("1")], then=AtOnce("2")),
     ],
 )
-def test_a_job_of_another_connection_than_its_chain_or_batch_is_refused(jobs_shop: Shop, dispatch: Any) -> None:
+def test_a_job_of_another_connection_than_its_chain_or_batch_is_refused(
+    jobs_shop: InProcessShop, dispatch: Any
+) -> None:
     jobs_shop.jobs.register("step")(Step)
     jobs_shop.jobs.register("at-once")(AtOnce)
 
@@ -154,7 +156,7 @@ def test_a_job_of_another_connection_than_its_chain_or_batch_is_refused(jobs_sho
     assert (jobs_shop.noted, jobs_shop.stored()) == ([], [])
 
 
-def test_a_chain_goes_to_the_connection_of_its_first_link(jobs_shop: Shop) -> None:
+def test_a_chain_goes_to_the_connection_of_its_first_link(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("step")(Step)
     jobs_shop.jobs.register("at-once")(AtOnce)
 
@@ -163,7 +165,7 @@ def test_a_chain_goes_to_the_connection_of_its_first_link(jobs_shop: Shop) -> No
     assert jobs_shop.noted == ["1", "2"]
 
 
-def test_an_empty_chain_ends_at_once_as_an_empty_batch_does(jobs_shop: Shop) -> None:
+def test_an_empty_chain_ends_at_once_as_an_empty_batch_does(jobs_shop: InProcessShop) -> None:
     answer = jobs_shop.jobs.chain([], catch=Note("sorry"))
 
     assert answer.status is Status.RAN

@@ -10,7 +10,7 @@ import pytest
 from flask_jobs import InvalidArgument, Job, KeyHeld, Status, current_job, job_discarded
 from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Order, Ship, Shop, note
+from tests.support.apps import InProcessShop, Order, Ship, note
 
 from .conftest import Once, Stage, UntilRunning
 
@@ -263,7 +263,7 @@ def test_jobs_of_two_names_share_no_key(queued: Stage) -> None:
     assert queued.dispatch(UntilRunning("a"))
 
 
-def test_each_connection_has_its_own_keys(jobs_shop: Shop) -> None:
+def test_each_connection_has_its_own_keys(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("once")(Once)
 
     answers = [jobs_shop.jobs.dispatch(Once("a"), connection=name) for name in ("database", "fake") * 2]

@@ -18,7 +18,7 @@ from flask_jobs.operations.health.status import StoreStatus
 from flask_jobs.operations.notes.stats import Stats, raw_note
 from flask_jobs.operations.queues import QueueStatus
 from flask_jobs.supervisor.leader import LeaderTasks
-from tests.support.apps import Note, Shop
+from tests.support.apps import InProcessShop, Note
 from tests.support.processes import wait_until
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
@@ -71,7 +71,7 @@ def test_a_supervisor_that_is_not_on_duty_tells_nothing_of_the_store() -> None:
     assert not any("queue" in name or "findings" in name for name in names)
 
 
-def test_a_hundred_deploys_add_no_time_series(jobs_shop: Shop) -> None:
+def test_a_hundred_deploys_add_no_time_series(jobs_shop: InProcessShop) -> None:
     driver, series = jobs_shop.driver(), set()
 
     for number in range(100):  # each on hosts of its own, as containers have them
@@ -94,7 +94,7 @@ def test_without_the_extra_the_answer_names_it(monkeypatch: pytest.MonkeyPatch) 
     assert 'extra "metrics"' in answer.text
 
 
-def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: Shop) -> None:
+def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.dispatch(Note("one"))
     driver = jobs_shop.driver()
     for host in ("one", "two"):
@@ -109,7 +109,7 @@ def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: Shop) -> Non
     assert labels <= {"queue", "name", "outcome", "le", "pool", "state", "kind"}
 
 
-def test_a_former_leader_stops_reporting_the_store(jobs_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_former_leader_stops_reporting_the_store(jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 0.01)
     leader = LeaderTasks(
         BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), jobs_shop.driver())

@@ -6,10 +6,10 @@ import sqlalchemy as sa
 
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.health.status import read_findings
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 
-def test_looking_for_findings_asks_a_quiet_store_six_times_at_most(open_shop: Callable[..., Shop]) -> None:
+def test_looking_for_findings_asks_a_quiet_store_six_times_at_most(open_shop: Callable[..., InProcessShop]) -> None:
     """An idle host makes less than two statements a second to be seen, and most of them are these."""
     shop, statements = open_shop(), list[str]()
     state = shop.app.extensions["flask_jobs"]
