@@ -23,7 +23,7 @@ from sybil.parsers.markdown import CodeBlockParser
 from .stage import ID, Stage
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", *(ROOT / "docs").rglob("*.md")])
 
 _FILE = re.compile(r"<!-- (file|change): (\S+) -->\n\s*$")
 _python = PythonEvaluator()

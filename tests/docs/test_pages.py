@@ -13,7 +13,7 @@ from .stage import set_stage
 DIRECTIVES = {"{toctree}", "{eval-rst}", "{literalinclude}", "{include}"}
 LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml", *DIRECTIVES}
 
-# Where the paths in CONTRIBUTING.md begin.
+# Where the paths in CONTRIBUTING.md and tests/README.md begin.
 PLACES = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
 
 
@@ -46,7 +46,7 @@ def test_no_page_tells_to_install_another_project(page: Path) -> None:
 
 
 def test_the_way_into_the_code_leads_to_files_that_exist() -> None:
-    text = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
+    text = "".join((ROOT / page).read_text("utf-8") for page in ("CONTRIBUTING.md", "tests/README.md"))
     paths = re.findall(r"`((?:[\w.]+/)*(?:\w+\.py|\w+/))`", text)
 
     assert len(paths) > 50
