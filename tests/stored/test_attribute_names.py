@@ -14,7 +14,7 @@ import pytest
 
 from flask_jobs import Access, Job, WithoutOverlapping, current_job
 from flask_jobs.cli import jobs_cli
-from tests.support.apps import Shop
+from tests.support.apps import InProcessShop
 
 METHODS = {"handle", "middleware", "failed", "tags", "display_name", "unique_id", "partition_key"}
 OPTIONS = {
@@ -72,7 +72,7 @@ def record_static_lookups(monkeypatch: pytest.MonkeyPatch, observed: type[Job], 
 
 
 def test_the_library_reads_only_the_known_attributes_of_a_job(
-    open_shop: Callable[..., Shop], observed: type[Job], names: set[str]
+    open_shop: Callable[..., InProcessShop], observed: type[Job], names: set[str]
 ) -> None:
     shop = open_shop()
     jobs = shop.jobs

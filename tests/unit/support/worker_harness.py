@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from typing import Any
 
 from blinker import NamedSignal
 
-from flask_jobs import clock, events
+from flask_jobs import events
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Envelope, Exchange, Popped, Reservation, Room, Settled, Settlement
 from flask_jobs.driver.pushes import Push
@@ -152,13 +151,6 @@ class Bench:
 
 def fail(self: Job) -> None:
     raise ValueError("boom")
-
-
-def eventually(condition: Callable[[], bool]) -> None:
-    ends = clock.monotonic() + 10
-    while not condition():
-        assert clock.monotonic() < ends, "It never came true."
-        time.sleep(0.005)
 
 
 def aside(bench: Bench, **settings: object) -> tuple[threading.Thread, list[StopReason], Callable[[], None]]:
