@@ -11,10 +11,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support import rotation
-from tests.support.apps import KINDS, Shop
+from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
 from tests.support.processes import running_tests
 from tests.support.ran_where import RanWhere
+from tests.support.system import SystemTests
 from tests.support.watchdog import Watchdog
 
 _run = ExitStack()
@@ -42,6 +43,7 @@ settings.load_profile("untimed")
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(RanWhere())
     config.pluginmanager.register(Watchdog())
+    config.pluginmanager.register(SystemTests())
     config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))
     _keep_files_in_memory()
     if not hasattr(config, "workerinput"):  # one of several processes shares the servers of the one that started it
@@ -76,14 +78,20 @@ def pytest_collection_finish() -> None:
     os.environ.pop("PYTEST_ADDOPTS", None)
 
 
-@pytest.fixture
-def open_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
-    shops: list[Shop] = []
+@pytest.fixture(scope="session", autouse=True)
+def _template_database() -> None:
+    """Build the template up front, so that no test's patches affect it and no test captures its log records."""
+    build_template_database()
 
-    def open_(kind: str = "flask_sqlalchemy", **config: object) -> Shop:
+
+@pytest.fixture
+def open_shop(tmp_path: Path) -> Iterator[Callable[..., InProcessShop]]:
+    shops: list[InProcessShop] = []
+
+    def open_(kind: str = "flask_sqlalchemy", **config: object) -> InProcessShop:
         folder = tmp_path / f"shop{len(shops)}"
         folder.mkdir()
-        shops.append(Shop(kind, folder, **config))
+        shops.append(InProcessShop(kind, folder, **config))
         return shops[-1]
 
     yield open_
@@ -92,7 +100,7 @@ def open_shop(tmp_path: Path) -> Iterator[Callable[..., Shop]]:
 
 
 @pytest.fixture
-def jobs_shop(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def jobs_shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
     """A shop, within an app context."""
     shop = open_shop()
     with shop.context():
@@ -100,7 +108,7 @@ def jobs_shop(open_shop: Callable[..., Shop]) -> Iterator[Shop]:
 
 
 @pytest.fixture(params=KINDS)
-def each_shop(request: pytest.FixtureRequest, open_shop: Callable[..., Shop]) -> Iterator[Shop]:
+def each_shop(request: pytest.FixtureRequest, open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
     """A shop on each kind of session, within an app context."""
     shop = open_shop(request.param)
     with shop.context():

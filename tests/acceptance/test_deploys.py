@@ -13,14 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.shop import ORDER, Shop, kill, wait_for
+from tests.acceptance.shop import ORDER, ExampleShop, kill
 from tests.acceptance.test_example_app_on_servers import post
+from tests.support.processes import wait_until
 
 
 class ProcessManager:
     """Keeps `flask jobs work` running as systemd does, and keeps what it has said."""
 
-    def __init__(self, shop: Shop) -> None:
+    def __init__(self, shop: ExampleShop) -> None:
         self.codes: list[int] = []
         self.said = ""
         self._shop = shop
@@ -57,7 +58,7 @@ class ProcessManager:
 
 
 @contextmanager
-def customers(shop: Shop, every: float) -> Iterator[list[int]]:
+def customers(shop: ExampleShop, every: float) -> Iterator[list[int]]:
     """Orders that come in all the while; gives the status of each answer."""
     answers: list[int] = []
     is_open = threading.Event()
@@ -86,17 +87,17 @@ def customers(shop: Shop, every: float) -> Iterator[list[int]]:
 def test_deploys_under_load_fail_no_request_spend_no_attempt_and_lose_no_job(
     tmp_path: Path, deploys: int, every: float, orders_every: float
 ) -> None:
-    shop = Shop(tmp_path)
+    shop = ExampleShop(tmp_path)
     manager = ProcessManager(shop)
     try:
         with customers(shop, orders_every) as answers:
             for done in range(deploys):
                 time.sleep(every)
-                wait_for(manager.has_workers, "the workers of the code before")
+                wait_until(manager.has_workers, what="the workers of the code before")
                 shop.flask("jobs", "restart")
-                wait_for(lambda done=done: len(manager.codes) > done, "the restart", limit=60)
-            wait_for(manager.has_workers, "the workers of the last code")
-        wait_for(lambda: {order["status"] for order in shop.orders()} == {"shipped"}, "all orders", limit=120)
+                wait_until(lambda done=done: len(manager.codes) > done, what="the restart", within=60)
+            wait_until(manager.has_workers, what="the workers of the last code")
+        wait_until(lambda: {order["status"] for order in shop.orders()} == {"shipped"}, what="all orders", within=120)
     finally:
         manager.close()
 

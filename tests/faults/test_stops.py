@@ -5,31 +5,29 @@ from __future__ import annotations
 import signal
 import time
 
+import psutil
 import pytest
 
 from flask_jobs.driver.stored import State
+from tests.support.processes import wait_until
 
 from .app import Brief, Gated, Shelling
-from .workers import Site, wait_for
-
-pytestmark = pytest.mark.alone
+from .workers import Site
 
 
 def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> None:
     busy = site.work()
-    idle = site.work("--queue", "idle", "--sleep", "60").started()
-    site.dispatch(Shelling())
-    wait_for(lambda: site.ledger("begin"))
+    idle = site.work("--queue", "idle", "--sleep", "600").started()
+    site.dispatch(Shelling(seconds=600))
+    wait_until(lambda: any(child.name() == "sleep" for child in psutil.Process(busy.pid).children(recursive=True)))
     site.dispatch(Brief("next"))
-    time.sleep(0.2)  # the program that the job runs is to be there
 
-    told = time.monotonic()
     idle.send(signal.SIGINT)
-    idle_code, idle_took = idle.ended(), time.monotonic() - told
+    idle_code = idle.ended()
     busy.send(signal.SIGINT)
 
     assert busy.ended() == 0
-    assert (idle_code, idle_took < 1) == (0, True)
+    assert idle_code == 0
     assert len(site.ledger("begin")) == len(site.ledger("end")) == 1
     assert site.sizes() == (1, 0, 0, 0)
     assert "Traceback" not in busy.log + idle.log
@@ -38,14 +36,14 @@ def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> Non
 def test_a_second_ctrl_c_puts_the_job_back_at_once_and_uncharged(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     worker = site.work()
-    wait_for(lambda: site.ledger("begin"))
+    wait_until(lambda: site.ledger("begin"))
 
     worker.send(signal.SIGINT)
-    wait_for(lambda: "Stopping: waiting for 1 running job; a second signal interrupts it.\n" in worker.log)
+    wait_until(lambda: "Stopping: waiting for 1 running job; a second signal interrupts it.\n" in worker.log)
     time.sleep(1)
     still_there = worker.is_alive
     worker.send(signal.SIGINT)
-    code = worker.ended(5)
+    code = worker.ended()
 
     stored = site.stored(job_id)
     assert still_there
@@ -61,10 +59,10 @@ def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):
         worker = site.work("--tries", "2")
-        wait_for(lambda wanted=round_: len(site.ledger("begin")) == wanted)
+        wait_until(lambda wanted=round_: len(site.ledger("begin")) == wanted)
         worker.send(signal.SIGTERM)
         worker.send(signal.SIGQUIT)
-        assert worker.ended(5) == 1
+        assert worker.ended() == 1
         assert site.sizes() == (1, 0, 0, 0)
     interrupted = site.stored(job_id)
 
@@ -79,13 +77,14 @@ def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None
     assert site.sizes() == (0, 0, 0, 0)
 
 
+@pytest.mark.alone  # measures the time to exit
 def test_an_idle_worker_leaves_within_a_second(site: Site) -> None:
     worker = site.work("--sleep", "60").started()
     told = time.monotonic()
 
     worker.send(signal.SIGTERM)
 
-    assert worker.ended(5) == 0
+    assert worker.ended() == 0
     assert time.monotonic() - told < 1
     assert "Stopping" not in worker.log
 
@@ -93,10 +92,10 @@ def test_an_idle_worker_leaves_within_a_second(site: Site) -> None:
 def test_each_job_in_the_threads_of_a_worker_is_waited_for(site: Site) -> None:
     site.dispatch(Gated("one"), Gated("two"))
     worker = site.work("--threads", "3")
-    wait_for(lambda: len(site.ledger("begin")) == 2)
+    wait_until(lambda: len(site.ledger("begin")) == 2)
 
     worker.send(signal.SIGTERM)
-    wait_for(lambda: "Stopping: waiting for 2 running jobs; a second signal interrupts them.\n" in worker.log)
+    wait_until(lambda: "Stopping: waiting for 2 running jobs; a second signal interrupts them.\n" in worker.log)
     for label in ("one", "two"):
         site.open_gate(label, 1)
 

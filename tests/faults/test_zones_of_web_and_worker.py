@@ -8,11 +8,10 @@ from datetime import datetime
 import pytest
 
 from flask_jobs.errors import InvalidArgument
+from tests.support.processes import wait_until
 
 from .app import Brief
-from .workers import Site, wait_for
-
-pytestmark = pytest.mark.alone
+from .workers import Site
 
 
 def test_delays_dispatched_in_phoenix_are_kept_in_kolkata(site: Site) -> None:
@@ -21,13 +20,13 @@ def test_delays_dispatched_in_phoenix_are_kept_in_kolkata(site: Site) -> None:
     web = site.flask("dispatch-for-later", TZ="America/Phoenix")
     assert web.ended() == 0, web.log
     meant = json.loads(web.output)
-    wait_for(lambda: len(site.ledger("end")) == len(meant))
+    wait_until(lambda: len(site.ledger("end")) == len(meant))
 
     began = {line["label"]: line["at"] for line in site.ledger("begin")}
     late = {label: began[label] - instant for label, instant in meant.items()}
     assert set(late) == {"seconds", "duration", "in Berlin", "in Lord Howe"}
     assert min(late.values()) > -0.01, late
-    assert max(late.values()) < 1, late
+    assert max(late.values()) < 60, late  # a wrong time zone is off by 30 minutes or more
 
 
 def test_a_naive_instant_is_refused_and_nothing_is_stored(site: Site) -> None:
