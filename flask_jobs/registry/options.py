@@ -412,7 +412,7 @@ _DEFAULTS = {name: getattr(Job, name, None) for name in _CHECKS} | {"atomic": Fa
 # Added after the first release, so a job class may already use these names for its own attributes.
 _CLASS_OPTIONS = ("expires", "keep_result", "atomic")
 
-_METHODS = ("middleware", "failed", "tags", "unique_id", "partition_key", "display_name")
+_METHODS = ("middleware", "failed", "tags", "unique_id", "partition_key")
 
 # A dispatch may override the other three, so they cannot make a job invalid.
 _INSTANCE_OPTIONS = [name for name in _CHECKS if name not in (*_CLASS_OPTIONS, "queue", "connection", "after_commit")]

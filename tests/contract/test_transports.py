@@ -10,15 +10,15 @@ from tests.support.processes import wait_until
 from tests.support.sqs import own_sqs_queues
 
 
-@pytest.fixture(params=[own_queues, pytest.param(own_sqs_queues, marks=pytest.mark.slow)], scope="module")
+@pytest.fixture(params=[own_queues, pytest.param(own_sqs_queues, marks=pytest.mark.slow)])
 def queues(request):
+    """New for each test: a long poll of the previous test may still be waiting for a message."""
     with request.param() as queues:
         yield queues
 
 
 @pytest.fixture
 def transport(queues):
-    queues.empty()
     transport = queues.transport()
     yield transport
     transport.close()

@@ -184,7 +184,7 @@ def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: In
     assert jobs_shop.jobs.find_job(dispatched).value == "value"
 
 
-@pytest.mark.parametrize("name", ["middleware", "failed", "tags", "unique_id", "partition_key", "display_name"])
+@pytest.mark.parametrize("name", ["middleware", "failed", "tags", "unique_id", "partition_key"])
 @pytest.mark.parametrize(
     "value", ["customer:7", ["billing"], property(lambda job: 7)], ids=["text", "list", "property"]
 )
