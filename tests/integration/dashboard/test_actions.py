@@ -14,7 +14,7 @@ import pytest
 from flask_jobs import job_retried
 from flask_jobs._internal.ids import new_id
 from flask_jobs.cli.dashboard import private_app
-from flask_jobs.driver import pushes
+from flask_jobs.driver import notes
 from flask_jobs.driver.envelope import At, Room
 from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.stored import State
@@ -197,7 +197,7 @@ def test_a_delayed_job_runs_now(ops: InProcessShop, browser: Browser) -> None:
 
 def test_workers_are_shut_down_after_a_confirmation(ops: InProcessShop, browser: Browser) -> None:
     report = SupervisorReport("web-1", 4711, ("default",), 60, workers=(WorkerReport(1, 4712),))
-    ops.driver().write_notes([pushes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
+    ops.driver().write_notes([notes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
     confirmation = browser.press(browser.open("workers"), "Shut down")
     assert not read_commands(ops.driver()).workers

@@ -18,7 +18,7 @@ from werkzeug.test import TestResponse
 from flask_jobs import Access, Job, clock
 from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
-from flask_jobs.driver import pushes
+from flask_jobs.driver import notes
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.execution.attempt_log import DONE, FAILED, RETRIED, EndedAttempt
 from flask_jobs.operations.jobs.browsing import read_causes
@@ -364,7 +364,7 @@ def ended(ops: InProcessShop, outcome: str, count: int, name: str = "burst") -> 
 def report_workers(ops: InProcessShop, *workers: WorkerReport, up: float = 3_600.0) -> None:
     """Report the workers of a supervisor that has been at work for `up` seconds."""
     report = SupervisorReport("web-1", 4711, ("default",), up, workers=workers)
-    ops.driver().write_notes([pushes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
+    ops.driver().write_notes([notes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
 
 def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: InProcessShop, browser: Browser) -> None:
