@@ -1,4 +1,4 @@
-"""Finds drivers: the built-in ones, and those of the application and other packages."""
+"""Driver lookup: built-in drivers, and those registered by the application or by other packages."""
 
 from __future__ import annotations
 
@@ -65,11 +65,11 @@ class Surroundings:
 
 
 class DriverFactory(Protocol):
-    """Creates the driver of a connection. `keys` names the driver's own settings, beside the common ones."""
+    """Creates the driver of a connection. `keys` lists its driver-specific settings."""
 
     @property
     def keys(self) -> frozenset[str]:
-        """The names of the driver's own settings."""
+        """The names of the driver-specific settings."""
 
     def __call__(self, settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
         """Create the driver for a connection with these settings."""
@@ -79,7 +79,7 @@ class DriverFactory(Protocol):
 class BuiltIn:
     """Creates a built-in driver. Imports its module on first use.
 
-    `requires` is the package that the module imports and that only the extra `extra` installs.
+    `requires` is the module's optional dependency, and `extra` is the extra that installs it.
     """
 
     module: str
@@ -118,7 +118,7 @@ BUILT_IN: Mapping[str, DriverFactory] = {
 
 
 def factory(driver: str, extended: Mapping[str, DriverFactory]) -> DriverFactory:
-    """Return the factory of a driver: given to `Jobs.extend`, built in, or announced by an installed package."""
+    """Return a driver's factory, looking in `Jobs.extend` registrations, built-in drivers and then entry points."""
     known = {**BUILT_IN, **extended}
     if driver in known:
         return known[driver]
@@ -132,7 +132,7 @@ def factory(driver: str, extended: Mapping[str, DriverFactory]) -> DriverFactory
 
 
 def checked(driver: str, found: DriverFactory) -> DriverFactory:
-    """Return the factory. Raises `ConfigurationError` if it is none."""
+    """Return the factory, or raise `ConfigurationError` if it is not a valid one."""
     if callable(found) and isinstance(getattr(found, "keys", None), Set):
         return found
     raise ConfigurationError(

@@ -13,22 +13,22 @@ from ..driver import Driver
 from ..job import Job
 
 READING_SECONDS = 2.0
-"""How long a store may take for each reading of a page."""
+"""The timeout of each dashboard query, in seconds."""
 
 Subject = str | Collection[type[Job]]
 """What a driver is needed for: jobs of these classes, or the stored job, chain or batch with this id."""
 
 Replacement = Callable[[ConnectionSettings, Subject], Driver | None]
-"""Returns the driver that replaces the connection's own for this subject, or None."""
+"""Returns the driver that overrides the connection's driver for this subject, or None."""
 
 
 class Connections:
     """Finds the driver of a connection by name. Creates each driver on first use.
 
-    A forked process creates its own drivers, because two processes must not share a socket or file handle. The
-    built-in drivers are closed when their app is garbage collected.
+    A forked process creates its own drivers, because two processes must not share a socket or file handle. The built-in
+    drivers are closed when their app is garbage collected.
 
-    `make` creates a driver, and gives it `Surroundings.answer_within` where `has_limit` says that the driver keeps it.
+    `make` creates a driver. It receives `Surroundings.answer_within` if `has_limit` is true for the connection.
     """
 
     def __init__(
@@ -38,8 +38,8 @@ class Connections:
         has_limit: Callable[[ConnectionSettings], bool],
     ) -> None:
         self.config = config
-        self._make = make
-        self._has_limit = has_limit
+        self._create_driver = make
+        self._supports_timeout = has_limit
         self._drivers: dict[str | tuple[str, float], Driver] = {}
         self._finalizers: list[weakref.finalize[[Driver, int], Connections]] = []
         self._replacements: list[Replacement] = []
@@ -64,23 +64,23 @@ class Connections:
         return found
 
     def reader(self, name: str | None = None) -> Driver:
-        """Return the driver with which pages read: each reading ends after `READING_SECONDS`.
+        """Return the driver for dashboard queries, which time out after `READING_SECONDS`.
 
-        Without that limit it is the connection's own driver: a fake, or one that is not of this package.
+        Fakes and third-party drivers do not support that timeout, so their regular driver is returned.
         """
         settings = self.settings(name)
-        if not self._has_limit(settings) or self._replacement(settings, ()) is not None:
+        if not self._supports_timeout(settings) or self._replacement(settings, ()) is not None:
             return self.driver_of(settings)
         return self._open(settings, READING_SECONDS)
 
     def stores(self, name: str | None, subject: Subject) -> bool:
-        """Whether the named or default connection stores such jobs now. `sync` and a fake store none."""
+        """Whether the named or default connection currently stores such jobs. `sync` and fakes do not."""
         settings = self.settings(name)
         return settings.driver not in WITHOUT_STORE and self._replacement(settings, subject) is None
 
     @contextmanager
     def diverted(self, to: Replacement) -> Iterator[None]:
-        """Within the block, use the drivers that `to` returns. Blocks can be nested: the innermost is asked first."""
+        """Within the block, use the drivers that `to` returns. In nested blocks, the innermost takes precedence."""
         self._replacements.append(to)
         try:
             yield
@@ -99,7 +99,7 @@ class Connections:
                 self._finalizers.pop().detach()
 
     def close_idle(self) -> None:
-        """Close the connections that no thread is using. A worker in this process is not disturbed."""
+        """Close the connections that no thread is using. Safe while a worker runs in this process."""
         for driver in list(self._drivers.values()) if self._process == os.getpid() else ():
             driver.close_idle()
 
@@ -117,9 +117,9 @@ class Connections:
                 self._drivers = {}  # the parent process closes its own drivers
                 self._process = os.getpid()
             if key not in self._drivers:
-                self._drivers[key] = self._make(settings, answer_within)
-                # A finalizer keeps its driver alive, and other drivers may refer to the app.
-                if self._has_limit(settings):
+                self._drivers[key] = self._create_driver(settings, answer_within)
+                # Built-in drivers only: a finalizer keeps its driver alive, and other drivers may refer to the app.
+                if self._supports_timeout(settings):
                     self._finalizers.append(weakref.finalize(self, _close, self._drivers[key], self._process))
                     self._finalizers[-1].atexit = False
             return self._drivers[key]

@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """One recorded package, and when it was pushed. `holder`: the job that had the unique key of a dropped one."""
+    """A pushed package and its timestamp. For a dropped duplicate, `holder` is the job that held the unique key."""
 
     connection: str
     package: Package
@@ -30,7 +30,7 @@ class Recorded:
 
 
 class Recording:
-    """What was pushed to one or several fake drivers, in order. The drivers share its clock."""
+    """The ordered log of pushes to one or more fake drivers, which share its clock."""
 
     def __init__(self) -> None:
         self.drivers: dict[str, FakeDriver] = {}
@@ -39,10 +39,10 @@ class Recording:
         self.cancelled_ids: list[str] = []
         self.seconds_ahead = 0.0
         self.memory = MemoryStore(now=self.now)
-        """The store for locks and limits that the application keeps in memory, not beside its jobs."""
+        """The store for locks and limits that the application configures as in-memory."""
 
     def now(self) -> float:
-        """Return the time of the test, plus what `FakeQueue` has skipped."""
+        """Return the current time, plus the seconds that `FakeQueue` has skipped."""
         return clock.now() + self.seconds_ahead
 
     def driver(self, settings: ConnectionSettings) -> FakeDriver:
@@ -52,7 +52,7 @@ class Recording:
         return self.drivers[settings.name]
 
     def store_of(self, settings: ConnectionSettings | None) -> MemoryStore:
-        """Return the store for locks and limits in place of that of a connection, or (None) of the app's memory."""
+        """Return the fake lock store for a connection, or for the app's in-memory store if `settings` is None."""
         return self.memory if settings is None else self.driver(settings).store
 
     def has(self, id_: str) -> bool:
@@ -63,7 +63,7 @@ class Recording:
         )
 
     def reset(self) -> None:
-        """Forget all records and all jobs."""
+        """Clear the recording and delete all jobs."""
         for records in (self.pushed, self.duplicates, self.cancelled_ids):
             records.clear()
         self.memory = MemoryStore(now=self.now)
@@ -80,48 +80,48 @@ class FakeDriver(MemoryDriver):
         self.reset()
 
     def reset(self) -> None:
-        """Forget all jobs, locks and limits."""
+        """Delete all jobs, locks and limits."""
         settings = self._settings
         super().__init__(now=self.recording.now, retry_after=settings.retry_after, remember_ids=settings.remember_ids)
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the jobs, and record the new ones."""
-        answers = super().push(pushes)
-        self._record_stored(pushes, answers)
-        return answers
+        results = super().push(pushes)
+        self._record_stored(pushes, results)
+        return results
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Take the steps of schedules, and record the jobs of their ticks."""
-        answers = super().advance(steps)
-        for step, answer in zip(steps, answers, strict=True):
-            if step.push is not None and isinstance(answer, Pushed):
-                self._record_stored([step.push], [answer])
-                if answer.holder is not None:
-                    self.duplicate_dropped(step.push, answer.holder)
-        return answers
+        """Advance the schedules, and record the jobs that they dispatch."""
+        results = super().advance(steps)
+        for step, result in zip(steps, results, strict=True):
+            if step.push is not None and isinstance(result, Pushed):
+                self._record_stored([step.push], [result])
+                if result.holder is not None:
+                    self.duplicate_dropped(step.push, result.holder)
+        return results
 
     def push_chain(self, chain: ChainPush) -> Pushed:
         """Store the chain, and record the chain and its first job."""
-        answer = super().push_chain(chain)
-        if answer.stored:
+        result = super().push_chain(chain)
+        if result.stored:
             self._record(chain)
-            self._record_stored(chain.links[:1], [answer])
-        return answer
+            self._record_stored(chain.links[:1], [result])
+        return result
 
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
         """Store the batch, and record the batch and its jobs."""
         is_new = self.batch(batch.id) is None
-        answers = super().push_batch(batch)
+        results = super().push_batch(batch)
         if is_new:
             self._record(batch)
-        self._record_stored(batch.members, answers)
-        return answers
+        self._record_stored(batch.members, results)
+        return results
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
         """Store more members, and record them as jobs."""
-        answers = super().add_to_batch(batch_id, members, by=by)
-        self._record_stored(members, answers or ())
-        return answers
+        results = super().add_to_batch(batch_id, members, by=by)
+        self._record_stored(members, results or ())
+        return results
 
     def duplicate_dropped(self, push: Push, holder: str) -> None:
         """Record the dropped job."""
@@ -142,9 +142,9 @@ class FakeDriver(MemoryDriver):
                 self._record(Push(one.envelope))
         return settled
 
-    def _record_stored(self, pushes: Sequence[Push], answers: Sequence[Pushed]) -> None:
-        for push, answer in zip(pushes, answers, strict=False):
-            if answer.stored:
+    def _record_stored(self, pushes: Sequence[Push], results: Sequence[Pushed]) -> None:
+        for push, result in zip(pushes, results, strict=False):
+            if result.stored:
                 self._record(push)
 
     def _record(self, package: Package) -> None:

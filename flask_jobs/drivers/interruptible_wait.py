@@ -1,4 +1,4 @@
-"""Waits for data from a server, until a signal arrives."""
+"""A wait for socket data that signals can interrupt."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from typing import Any
 from .._internal.portability import can_poll, wait_readable
 
 WOKEN, UNWOKEN = 0.5, 0.1
-"""Longest wait in seconds: where signals interrupt the wait, and where they do not."""
+"""The maximum wait in seconds, when signals can and cannot interrupt it."""
 
 
 class InterruptibleWait:
     """Lets signals interrupt a wait for a socket. Use as a context manager.
 
-    Works in the main thread, for signals with a handler. In other threads, without `select.poll`, and if other code
-    has set a wakeup file descriptor, each wait ends after `UNWOKEN` seconds at the latest.
+    Works in the main thread, for signals with a handler. In other threads, without `select.poll`, or if other code has
+    set a wakeup file descriptor, each wait lasts at most `UNWOKEN` seconds.
     """
 
     def __init__(self) -> None:

@@ -17,22 +17,21 @@ from . import Surroundings
 from .memory.driver import MemoryDriver
 from .transitions import End
 
-# Seconds for which a finished batch can still be read.
-_KEEP_BATCHES = 3_600.0
+# How long a finished batch stays readable, in seconds.
+_BATCH_RETENTION = 3_600.0
 
-# How many ended jobs, and how many records, `jobs.find_job` can still find.
-_KEEP_ENDED = 1_000
+# How many finished jobs, and how many records, are retained for `jobs.find_job`.
+_MAX_RECENT_JOBS = 1_000
 
 AttemptResult = tuple[Settled, Exception | None]
-"""The result of an attempt: the answer to its settlement, and the error to raise from the dispatch."""
+"""The result of an attempt's settlement, and the error to raise from the dispatch."""
 
 
 class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
-    """Runs pushed jobs in the same call, and raises their errors there.
+    """Runs jobs synchronously, and raises their errors from the dispatch.
 
-    Ignores delays and retries nothing: a job that is released is dropped, and so is its chain. Of jobs that are pushed
-    together, each one runs, even if others fail. A job runs after the one that dispatched it if both have the same
-    partition.
+    Ignores delays and never retries: a released job is dropped, along with its chain. Jobs that are pushed together all
+    run, even if some fail. A job dispatched by a job of the same partition runs after that job.
     """
 
     durable: ClassVar[bool] = False
@@ -43,7 +42,7 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
 
     @property
     def inline_store(self) -> MemoryDriver:
-        """The running jobs, the most recently ended ones, and their records."""
+        """The running jobs, the most recently finished ones, and their records."""
         return self._jobs
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
@@ -56,11 +55,11 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
 
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
         """Store the batch until `run` runs it."""
-        self._jobs.prune_batches(older_than=_KEEP_BATCHES)
+        self._jobs.prune_batches(older_than=_BATCH_RETENTION)
         return self._jobs.push_batch(batch)
 
     def run(self, ids: Sequence[str]) -> Collection[str]:
-        """Run the jobs in order, then the jobs that follow from them, then raise the first error.
+        """Run the jobs in order, then their follow-up jobs, then raise the first error.
 
         Returns the ids of the jobs that were released. They are dropped, because nothing would run them again.
         """
@@ -81,7 +80,7 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
                 if error is not None:
                     errors.append(error)
         finally:
-            # Delete the remaining jobs also when an exception stops the loop.
+            # Delete the remaining jobs even if an exception stops the loop.
             for job_id in waiting:
                 self._jobs.delete(job_id)
         if len(errors) > 1:
@@ -117,7 +116,7 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
         return self._jobs.batches(before=before, limit=limit)
 
     def cancel_batch(self, batch_id: str) -> bool:
-        """Cancel a batch: its remaining members end without running."""
+        """Cancel a batch: its remaining members are skipped."""
         return self._jobs.cancel_batch(batch_id)
 
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
@@ -125,11 +124,11 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
         return self._jobs.prune_batches(older_than=older_than, limit=limit)
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Return no jobs, because none ever waits."""
+        """Return no jobs, because jobs are never queued."""
         return Popped((), clock.now())
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Refuse all settlements, because `pop` reserves no jobs."""
+        """Report all settlements as stale, because `pop` reserves no jobs."""
         return Settled(tuple(settlements))
 
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
@@ -141,10 +140,10 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
         return []
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Return at once, because no job ever waits."""
+        """Return immediately, because jobs are never queued."""
 
     def size(self, queue: str) -> Sizes:
-        """Return zeros, because no job ever waits."""
+        """Return zeros, because jobs are never queued."""
         return Sizes()
 
 
@@ -158,7 +157,7 @@ class _InlineStore(MemoryDriver):
         self._recent: dict[str, tuple[float, FailedJob | None]] = {}
 
     def ended_at(self, job_id: str) -> float | None:
-        """Return when a recent job ended."""
+        """Return when a recent job finished."""
         return self._recent.get(job_id, (None, None))[0]
 
     def find_failed(self, job_id: str) -> FailedJob | None:
@@ -166,7 +165,7 @@ class _InlineStore(MemoryDriver):
         return super().find_failed(job_id) or self._recent.get(job_id, (None, None))[1]
 
     def first_of_partition(self, envelope: Envelope) -> list[str]:
-        """Return the job that is now the first in the partition of this ended job, if there is one."""
+        """Return the id of the job that now heads this finished job's partition, if any."""
         with self.lock:
             partition = envelope.partition
             return [] if partition is None else [id_ for id_ in [self.first.get(partition.number)] if id_ is not None]
@@ -176,12 +175,12 @@ class _InlineStore(MemoryDriver):
         with self.lock:
             job = self.table.jobs.get(job_id)
             is_free = job is not None and job.state not in (State.RESERVED, State.WAITING)
-            if is_free:  # nothing resumes here, so a record belongs to an earlier job with this id
+            if is_free:  # jobs never resume here, so any record is from an earlier job with this id
                 self._records.pop(job_id, None)
             return self.reserve_alone(job, new_id()) if job is not None and is_free else None
 
     def delete(self, job_id: str) -> bool:
-        """Delete the job, also if it has failed. Returns whether it was waiting: released, or not run."""
+        """Delete the job, even if it has failed. Returns whether it was waiting (released, or never run)."""
         with self.lock:
             job, failure = self.table.jobs.get(job_id), self.failures.pop(job_id, None)
             if job is not None:
@@ -194,9 +193,9 @@ class _InlineStore(MemoryDriver):
             return job is not None
 
     def _evict_oldest(self) -> None:
-        if len(self._recent) > _KEEP_ENDED:
+        if len(self._recent) > _MAX_RECENT_JOBS:
             del self._recent[next(iter(self._recent))]
-        while len(self._records) > _KEEP_ENDED:
+        while len(self._records) > _MAX_RECENT_JOBS:
             oldest, _ = next(iter(self._records.values()))
             if self.table.jobs and self._is_in_use(oldest):  # a callback needs all results of its batch
                 return

@@ -1,4 +1,4 @@
-"""Rules that all drivers share for changes of a job's state. Pure functions."""
+"""Job state transitions shared by all drivers. Pure functions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..driver.stored import StoredBatch
 from ..errors import KeyHeld
 
 RECLAIMED_AT_ONCE = 100
-"""Largest number of expired leases that one pop handles."""
+"""The maximum number of expired leases that one pop reclaims."""
 
 
 class Placed(Protocol):
@@ -29,10 +29,10 @@ R = TypeVar("R", bound=Placed)
 
 
 def in_turn(ready: Iterator[R], due: Iterator[R], *, due_first: bool) -> Iterator[R]:
-    """Yield the jobs of a queue in the order in which to pop them. Reads the iterators only as far as needed.
+    """Yield the jobs of a queue in pop order. Consumes the iterators lazily.
 
     Jobs at the front of the queue come first. Then ready jobs and due delayed jobs alternate, so that neither kind
-    waits for all jobs of the other kind.
+    starves the other.
     """
     row = next(ready, None)
     while row is not None and row.at < 0:
@@ -50,7 +50,7 @@ def in_turn(ready: Iterator[R], due: Iterator[R], *, due_first: bool) -> Iterato
 
 
 def taken_in(counters: Counters, *, alone: bool, now: float) -> tuple[Counters, Entry]:
-    """Return counters and history entry of a job whose lease has expired.
+    """Return the updated counters and the history entry for a job whose lease has expired.
 
     A job that was popped alone may have crashed its worker: the attempt counts. A job that was popped with other jobs
     may not have started: the attempt does not count, and from now on the job is popped alone.
@@ -68,7 +68,7 @@ def retried(job_id: str, counters: Counters, now: float) -> Entry:
 
 
 def key_held(job: Envelope, holder: str) -> KeyHeld:
-    """Return the error of a retry whose unique key another job holds."""
+    """Return the error for a retry whose unique key is held by another job."""
     said = "" if job.ties is None or job.ties.key is None else f" {job.ties.key.said!r}"
     return KeyHeld(
         f"The failed job {job.id} ({job.name}) is not retried: its unique key{said} is held by the job {holder}. "
@@ -78,7 +78,7 @@ def key_held(job: Envelope, holder: str) -> KeyHeld:
 
 
 def storable(error: ErrorRecord) -> ErrorRecord:
-    """Return the error without characters that a store may refuse."""
+    """Return the error without characters that a store may reject."""
     return ErrorRecord(
         type=history.storable(error.type),
         message=history.storable(error.message),
@@ -88,14 +88,14 @@ def storable(error: ErrorRecord) -> ErrorRecord:
 
 
 def moved_deadline(retry_until: float | None, *, pushed_at: float, now: float) -> float | None:
-    """Return the deadline of a retried job: as long after now as the old deadline was after the push."""
+    """Return the deadline of a retried job, which gets the same time window as the original, starting now."""
     return None if retry_until is None else now + (retry_until - pushed_at)
 
 
 class End(Enum):
-    """How a job has ended, for its chain and its batch.
+    """The outcome of a job, as its chain and batch see it.
 
-    `REMOVED`: the job was deleted (cancel, clear, forget). `SKIPPED`: the job ended without running, or skipped itself.
+    `REMOVED`: the job was deleted (cancel, clear, forget). `SKIPPED`: the job never ran, or skipped itself.
     """
 
     DONE = "done"
@@ -105,19 +105,19 @@ class End(Enum):
 
     @classmethod
     def of(cls, settlement: Ack | Fail) -> End:
-        """Return how a job with this settlement has ended."""
+        """Return the outcome that this settlement represents."""
         if isinstance(settlement, Fail):
             return cls.FAILED
         return cls.SKIPPED if settlement.skipped else cls.DONE
 
 
 def has_failed_before(member: Envelope) -> bool:
-    """Whether the batch has counted this member as failed before: it is a retry."""
+    """Whether this member is a retry, which the batch has already counted as failed."""
     return member.retried_from is not None
 
 
 def counted(batch: StoredBatch, end: End, *, again: bool, now: float) -> StoredBatch:
-    """Return the batch after one member has ended. `again`: the member failed before and is counted as failed."""
+    """Return the batch with one member's outcome counted. `again`: the member is already counted as failed."""
     if again and end is End.FAILED:
         return batch
     moved = replace(batch, failed=batch.failed - 1) if again else replace(batch, pending=batch.pending - 1)
@@ -132,7 +132,7 @@ def counted(batch: StoredBatch, end: End, *, again: bool, now: float) -> StoredB
 
 
 def callbacks_due(batch: StoredBatch) -> tuple[Role, ...]:
-    """Return the callbacks that are due in the present state of the batch, including those that have run."""
+    """Return the callbacks that the batch's current state calls for, including those that have already run."""
     roles: list[Role] = []
     if batch.failed:
         roles.append(Role.CATCH)

@@ -1,4 +1,4 @@
-"""Retries while the store is unavailable: growing pauses, and few log lines."""
+"""Retrying while the store is unavailable, with exponential backoff and rate-limited logging."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ logger = logging.getLogger(__name__)
 
 _SHORTEST, _LONGEST = 0.1, 5.0
 
-# How often `sleep` checks whether it must end, in seconds.
+# How often `sleep` checks its `until` condition, in seconds.
 _CHECK_EVERY = 0.05
 
-# How often a lasting outage is logged, in seconds.
+# How often an ongoing outage is logged, in seconds.
 _LOG_EVERY = 60.0
 
 
 def sleep(seconds: float, *, until: Callable[[], bool] = lambda: False) -> None:
-    """Sleep for so many seconds, or until `until()` returns true."""
+    """Sleep for `seconds`, or until `until()` returns true."""
     ends = clock.monotonic() + seconds
     while not until() and (left := ends - clock.monotonic()) > 0:
         time.sleep(min(left, _CHECK_EVERY))

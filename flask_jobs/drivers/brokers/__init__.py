@@ -1,7 +1,7 @@
-"""Message brokers as ways into a store: RabbitMQ and Amazon SQS.
+"""Drivers that put a message broker in front of a store: RabbitMQ and Amazon SQS.
 
-A job travels through the broker. A worker writes it to the store, and only then confirms the message. From there on it
-is a job like any other.
+Jobs are sent to the broker. A worker writes each one to the store, and only then acknowledges the message. From then on
+it is an ordinary stored job.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .transport import Transport
 
 @dataclass(frozen=True, slots=True)
 class QueueNames:
-    """What the broker calls the queues of jobs: by `names`, or the same behind `prefix`."""
+    """Maps job queues to broker queues: by an entry in `names`, or else by adding `prefix`."""
 
     prefix: str
     names: Mapping[str, str]
@@ -30,14 +30,14 @@ class QueueNames:
 
 
 def create(settings: ConnectionSettings, surroundings: Surroundings, transport: Transport) -> Driver:
-    """Create the driver of a connection whose jobs come by this transport."""
+    """Create the driver of a connection that uses this transport."""
     name = settings.options.get("store")
     where = f"JOBS_CONNECTIONS[{settings.name!r}]['store']"
     if not isinstance(name, str):
         raise ConfigurationError(f'{where} must name the connection that stores the jobs, such as "database".')
-    store, of_store = surroundings.connection(name)
-    of_store = replace(of_store, answer_within=surroundings.answer_within)
-    # Leases are those of this connection, because its workers renew them.
+    store, store_surroundings = surroundings.connection(name)
+    store_surroundings = replace(store_surroundings, answer_within=surroundings.answer_within)
+    # Use this connection's lease duration, because its workers renew the leases.
     store = replace(
         store,
         retry_after=settings.retry_after,
@@ -47,9 +47,9 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
     )
     match store.driver:
         case "database":
-            driver: Driver = database.create_as(through_broker(database.TableDriver), store, of_store)
+            driver: Driver = database.create_as(through_broker(database.TableDriver), store, store_surroundings)
         case "redis":
-            driver = redis.create_as(through_broker, store, of_store)
+            driver = redis.create_as(through_broker, store, store_surroundings)
         case other:
             raise ConfigurationError(
                 f"{where} names the connection {name!r} with the driver {other!r}. Jobs received from a broker can "
@@ -70,11 +70,11 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
 def queue_names(settings: ConnectionSettings, *, prefix: str) -> QueueNames:
     """Read the settings `prefix` and `queues`."""
     where = f"JOBS_CONNECTIONS[{settings.name!r}]"
-    given, names = settings.options.get("prefix", prefix), settings.options.get("queues", {})
-    if not isinstance(given, str):
-        raise ConfigurationError(f"{where}['prefix'] must be text, not {type(given).__name__}.")
+    configured_prefix, names = settings.options.get("prefix", prefix), settings.options.get("queues", {})
+    if not isinstance(configured_prefix, str):
+        raise ConfigurationError(f"{where}['prefix'] must be text, not {type(configured_prefix).__name__}.")
     if not isinstance(names, Mapping) or not all(isinstance(text, str) for pair in names.items() for text in pair):
         raise ConfigurationError(
             f"{where}['queues'] must be a dict with the broker's name for each queue, such as {{'default': 'shop'}}."
         )
-    return QueueNames(given, names)
+    return QueueNames(configured_prefix, names)

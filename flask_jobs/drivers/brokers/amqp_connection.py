@@ -1,4 +1,4 @@
-"""A connection to RabbitMQ that opens when it is needed, and again when the broker may have closed it."""
+"""A connection to RabbitMQ that opens lazily, and reopens when the broker may have closed it."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from ...errors import ConfigurationError
 from .amqp_frames import BufferedConnection, Delivery, delivering
 
 ERRORS = (OSError, AMQPError, MessageNacked)
-"""What py-amqp raises if the broker is away or refuses."""
+"""The errors that py-amqp raises if the broker is unavailable or rejects a request."""
 
 HEARTBEAT = 60
-"""Seconds after which the broker closes a connection from which it has heard nothing."""
+"""The heartbeat timeout in seconds, after which the broker closes a silent connection."""
 
 DELIVERY_LIMIT = 2**31 - 1
 """The delivery limit of new quorum queues. -1 means unlimited on RabbitMQ 4, but makes 3.10 drop messages."""
 
-# Time limits in seconds: for opening a connection, for an answer, and for a polite end.
-_CONNECT_WITHIN, _ANSWER_WITHIN, _CLOSE_WITHIN = 5.0, 10.0, 1.0
+# Timeouts in seconds: for connecting, for a reply, and for a graceful close.
+_CONNECT_TIMEOUT, _REPLY_TIMEOUT, _CLOSE_TIMEOUT = 5.0, 10.0, 1.0
 
-# For how many seconds after its last use a connection counts as open without a look.
-_TRUSTED = 1.0
+# For this many seconds after its last use, a connection is assumed to be open.
+_ASSUME_OPEN_FOR = 1.0
 
 _TLS_OPTIONS = {"cacertfile": "ca_certs", "certfile": "certfile", "keyfile": "keyfile"}
 
@@ -42,7 +42,7 @@ class Blocked(OSError):
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where the broker is, and how to log in. `tls` is False or has the options of py-amqp."""
+    """The broker's address and credentials. `tls` is False, or py-amqp's TLS options."""
 
     host: str
     port: int
@@ -53,7 +53,7 @@ class Address:
 
     @classmethod
     def of(cls, url: object, where: str) -> Address:
-        """Read a URL like ``amqp://user:password@host:5672/virtual-host``. `where` names the setting in errors."""
+        """Parse a URL like ``amqp://user:password@host:5672/virtual-host``. `where` names the setting in errors."""
         if isinstance(url, str) and has_unescaped_password(url):
             raise ConfigurationError(f"{where} is not a valid URL: {ENCODE_PASSWORD}.")
         try:
@@ -65,7 +65,7 @@ class Address:
             if options.keys() - _TLS_OPTIONS.keys() and "@" in parts.query + parts.fragment:
                 raise ValueError
             port = parts.port
-        except ValueError:  # the URL may have a password, so it is not repeated
+        except ValueError:  # the URL may contain a password, so it is not quoted
             raise ConfigurationError(
                 f"{where} must be a URL like 'amqp://user:password@host:5672/virtual-host', or amqps:// with the "
                 f"options {', '.join(_TLS_OPTIONS)}."
@@ -83,7 +83,7 @@ class Address:
         )
 
     def connect(self, deliver: Callable[[Delivery], None] = lambda delivery: None) -> Any:
-        """Open a connection. `deliver` gets the messages that it receives."""
+        """Open a connection. `deliver` is called with each received message."""
         connection = BufferedConnection(
             host=f"{self.host}:{self.port}",
             userid=self.user,
@@ -91,9 +91,9 @@ class Address:
             login_method="EXTERNAL" if self.user is None else "PLAIN",
             virtual_host=self.virtual_host,
             ssl=self.tls,
-            connect_timeout=_CONNECT_WITHIN,
-            read_timeout=_ANSWER_WITHIN,
-            write_timeout=_ANSWER_WITHIN,
+            connect_timeout=_CONNECT_TIMEOUT,
+            read_timeout=_REPLY_TIMEOUT,
+            write_timeout=_REPLY_TIMEOUT,
             heartbeat=HEARTBEAT,
             client_properties={"connection_name": "flask_jobs"},
             frame_handler=delivering(deliver),
@@ -118,8 +118,8 @@ def _tls_options(options: Mapping[str, str], where: str, *, is_tls: bool) -> dic
 class AmqpConnection:
     """One connection with a `channel` for publishing, one for inspecting queues, and one per consumed queue.
 
-    RabbitMQ closes a channel that asks for a missing queue, with all that is under way on it. Not safe to use from
-    several threads. `deliver` gets the messages that come.
+    RabbitMQ closes a channel that refers to a missing queue, aborting everything in flight on it. Not thread-safe.
+    `deliver` is called with each received message.
     """
 
     def __init__(
@@ -129,26 +129,26 @@ class AmqpConnection:
         self._queue_type = queue_type
         self._deliver = deliver
         self._used_at = 0.0
-        self._looks: Any = None
-        self._found: set[str] = set()
+        self._inspect_channel: Any = None
+        self._known_queues: set[str] = set()
         self._consuming: dict[str, Any] = {}
         self._is_blocked = False
         self.connection: Any = None
         self.channel: Any = None
 
     def open(self) -> bool:
-        """Make sure that the connection is open. Return whether it is a new one. Raises `Blocked`."""
+        """Ensure that the connection is open. Return whether it was newly opened. Raises `Blocked`."""
         if self._is_blocked:
             if self._is_still_blocked():
                 raise Blocked
             self.close()  # replies to interrupted requests may still arrive
         idle = clock.monotonic() - self._used_at
-        if self.connection is not None and (idle < _TRUSTED or (idle < HEARTBEAT and self._answers())):
+        if self.connection is not None and (idle < _ASSUME_OPEN_FOR or (idle < HEARTBEAT and self._is_alive())):
             return False
         self.close()
         self.connection = self._address.connect(self._deliver)
         self.connection.on_blocked, self.connection.on_unblocked = self._on_blocked, self._on_unblocked
-        self.channel, self._looks = self.connection.channel(), self.connection.channel()
+        self.channel, self._inspect_channel = self.connection.channel(), self.connection.channel()
         self.channel.auto_decode = False
         self._used_at = clock.monotonic()
         return True
@@ -178,8 +178,8 @@ class AmqpConnection:
             self._consuming[queue] = self.connection.channel()
         return self._consuming[queue]
 
-    def _answers(self) -> bool:
-        """Read what has come meanwhile, and so notice if the broker has closed the connection."""
+    def _is_alive(self) -> bool:
+        """Read pending frames, to detect whether the broker has closed the connection."""
         try:
             self.read(0)
         except Blocked:
@@ -189,7 +189,7 @@ class AmqpConnection:
         return True
 
     def read(self, seconds: float) -> bool:
-        """Wait up to so many seconds for an event, and handle it. Return whether there was one."""
+        """Wait up to `seconds` for an event, and handle it. Return whether there was one."""
         try:
             self.connection.drain_events(timeout=seconds)
         except TimeoutError:
@@ -200,22 +200,22 @@ class AmqpConnection:
     def depth(self, queue: str) -> int | None:
         """Return how many messages are ready in the queue, or None if there is no such queue."""
         try:
-            return int(self._looks.queue_declare(queue, passive=True).message_count)
-        except NotFound:  # py-amqp has opened the channel again
+            return int(self._inspect_channel.queue_declare(queue, passive=True).message_count)
+        except NotFound:  # py-amqp has reopened the channel
             return None
 
     def require(self, queues: Collection[str]) -> None:
-        """Create those queues that do not exist. An account without that right works with existing ones of any type."""
+        """Create missing queues. Existing queues of any type work without the permission to create them."""
         for queue in queues:
-            if queue not in self._found and self.depth(queue) is None:
+            if queue not in self._known_queues and self.depth(queue) is None:
                 with suppress(PreconditionFailed):  # another process has just created it with other arguments
                     self._declare(queue, self._queue_type)
-            self._found.add(queue)
+            self._known_queues.add(queue)
 
     def may_limit_deliveries(self, queue: str) -> bool:
         """Whether the queue exists and may be a quorum queue that was declared without `DELIVERY_LIMIT`.
 
-        AMQP cannot read arguments. Declaring the queue again changes nothing, and reports the first that differs.
+        AMQP cannot read a queue's arguments. Redeclaring it changes nothing, and reports the first mismatch.
         """
         if self.depth(queue) is None:
             return False
@@ -229,31 +229,31 @@ class AmqpConnection:
 
     def _declare(self, queue: str, queue_type: str) -> None:
         limit = {"x-delivery-limit": DELIVERY_LIMIT} if queue_type == "quorum" else {}
-        self._looks.queue_declare(
+        self._inspect_channel.queue_declare(
             queue, durable=True, auto_delete=False, arguments={"x-queue-type": queue_type, **limit}
         )
 
     def forget(self, queue: str) -> None:
-        """Look for the queue again before its next use."""
-        self._found.discard(queue)
+        """Check again that the queue exists before its next use."""
+        self._known_queues.discard(queue)
 
     def close(self) -> None:
-        """Close the connection, politely if the broker answers. What was received is handed out again."""
-        connection, self.connection, self.channel, self._looks = self.connection, None, None, None
-        self._found.clear()
+        """Close the connection, gracefully if the broker responds. Unacknowledged messages are redelivered."""
+        connection, self.connection, self.channel, self._inspect_channel = self.connection, None, None, None
+        self._known_queues.clear()
         self._consuming.clear()
         self._is_blocked = False
         if connection is None or connection.transport is None:
             return
         connection.on_blocked = None
-        with suppress(*ERRORS), connection.transport.having_timeout(_CLOSE_WITHIN):
+        with suppress(*ERRORS), connection.transport.having_timeout(_CLOSE_TIMEOUT):
             connection.close()
         with suppress(*ERRORS):
             connection.collect()
 
     @contextmanager
     def closing_after_errors(self) -> Iterator[None]:
-        """Close the connection if the block raises an error: the state of its channels is unknown then."""
+        """Close the connection if the block raises, because the state of its channels is then unknown."""
         try:
             yield
         except Blocked:  # stays open to learn when the alarm ends; a new connection would be blocked too

@@ -1,7 +1,7 @@
-"""The frames of AMQP that carry messages, written and read many at a time. py-amqp does the rest of the protocol.
+"""Reads and writes AMQP message frames in bulk. py-amqp handles the rest of the protocol.
 
-py-amqp reads each frame with three calls of the system. Each of them lets other threads run, and then waits for its
-turn, so that a process with busy threads would receive a few hundred messages a second.
+py-amqp makes three system calls per frame. Each releases the GIL and must reacquire it, so a process with busy threads
+would receive only a few hundred messages a second.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from amqp.transport import SSLTransport, TCPTransport
 
 from .transport import decode_losslessly
 
-# Bytes that one read may bring.
+# The maximum number of bytes per read.
 _READ = 131_072
 
 _METHOD, _HEADER, _BODY, _END = 1, 2, 3, 0xCE
@@ -33,7 +33,7 @@ _PUBLISH = b"\x00\x3c\x00\x28\x00\x00\x00"
 
 _MANDATORY = b"\x01"
 
-# The properties of the messages that are sent: content type, delivery mode and message id.
+# The properties of outgoing messages: content type, delivery mode and message id.
 _PROPERTIES = 0x9080
 _PERSISTENT_JSON = b"\x10application/json\x02"
 
@@ -63,11 +63,13 @@ def _publish_frame(channel: int, queue: str) -> bytes:
 
 
 def publishing(channel: int, queue: str, message_id: str, body: bytes, *, frame_max: int) -> bytes:
-    """Return the frames that publish a persistent message to the queue. The broker returns it if there is no queue."""
+    """Return the frames that publish a persistent message. The broker returns it if the queue is missing."""
     properties = b"%b%c%b" % (_PERSISTENT_JSON, len(message_id), message_id.encode())
     header = _framed(_HEADER, channel, _header.pack(60, 0, len(body), _PROPERTIES) + properties)
-    most = frame_max - _frame.size - 1
-    bodies = [_framed(_BODY, channel, body[start : start + most]) for start in range(0, len(body), most)]
+    max_body_size = frame_max - _frame.size - 1
+    bodies = [
+        _framed(_BODY, channel, body[start : start + max_body_size]) for start in range(0, len(body), max_body_size)
+    ]
     return b"".join([_publish_frame(channel, queue), header, *bodies])
 
 
@@ -77,7 +79,7 @@ def _framed(kind: int, channel: int, payload: bytes) -> bytes:
 
 @dataclass(slots=True)
 class Delivery:
-    """A received message. `tag` confirms it on its channel."""
+    """A received message. `tag` acknowledges it on its channel."""
 
     subscription: str
     tag: int
@@ -129,7 +131,7 @@ def _read_header(delivery: Delivery, payload: bytes) -> None:
     if flags == _PROPERTIES and payload.startswith(_PERSISTENT_JSON, _header.size):
         delivery.message_id = decode_losslessly(payload[_header.size + len(_PERSISTENT_JSON) + 1 :])
         return
-    # py-amqp raises for a property that is not UTF-8, which would cost all deliveries of the connection.
+    # py-amqp raises for a property that is not UTF-8, which would abort all deliveries on the connection.
     offset = _header.size
     for flag in (flag for flag in _FLAGS if flags & flag):
         if flag in (_DELIVERY_MODE, _PRIORITY):
@@ -170,14 +172,14 @@ def _read_table(table: bytes) -> dict[str, str]:
 
 
 class _Buffering:
-    """Reads as much from the socket as is there."""
+    """A transport mixin that reads all available data from the socket."""
 
     sock: Any
     connected: bool
     _data, _at = b"", 0
 
     def read_frame(self) -> Frame:
-        """Return the next frame. Raises `TimeoutError` if it does not come in time."""
+        """Return the next frame. Raises `TimeoutError` if it does not arrive in time."""
         while (frame := self.buffered_frame()) is None:
             try:
                 more = self.sock.recv(_READ)
@@ -190,7 +192,7 @@ class _Buffering:
         return frame
 
     def buffered_frame(self) -> Frame | None:
-        """Return the next frame if it was read already."""
+        """Return the next frame if it is already buffered."""
         start = self._at + _frame.size
         if start > len(self._data):
             return None
@@ -213,10 +215,10 @@ class _Tls(_Buffering, SSLTransport):  # type: ignore[misc]
 
 
 class BufferedConnection(amqp.Connection):  # type: ignore[misc]
-    """A connection of py-amqp that reads many frames at once."""
+    """A py-amqp connection with buffered reads."""
 
     def Transport(self, host: str, connect_timeout: float, ssl: Any, *timeouts: float, **options: Any) -> Any:  # noqa: N802
-        """Create the transport. The name is that of py-amqp."""
+        """Create the transport. py-amqp dictates this method's name."""
         read_timeout, write_timeout = timeouts
         options |= {"connect_timeout": connect_timeout, "read_timeout": read_timeout, "write_timeout": write_timeout}
         return (_Tls if ssl else _Tcp)(host, ssl=ssl, **options)

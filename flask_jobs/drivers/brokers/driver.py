@@ -1,6 +1,6 @@
-"""Puts a broker before a store: jobs travel through the broker, and are stored before the broker forgets them.
+"""Puts a broker in front of a store. Jobs are sent to the broker, and stored before their messages are acknowledged.
 
-`through_broker` adds that to the class of a store's driver. All that concerns running jobs is the store's.
+`through_broker` mixes this into a store's driver class. The store handles everything about running jobs.
 """
 
 from __future__ import annotations
@@ -28,45 +28,45 @@ from ...registry.consumers import Message
 from .. import Consumer
 from .message import id_of, pack, unpack, unreadable
 from .outage import BrokerOutage
-from .prefetch import LARGEST, Supply
-from .receiver import SMALLEST, Receiver
-from .transport import BrokerAway, NotAccepted, NotSent, Parcel, Transport, Unsure
+from .prefetch import MAX_CHUNK_SIZE, Prefetcher
+from .receiver import MIN_CHUNK_SIZE, Receiver
+from .transport import BrokerUnavailable, NotAccepted, NotSent, Parcel, Transport, Unsure
 
 if TYPE_CHECKING:
-    # Any driver with these capabilities follows in the order of base classes. The type checker wants one with bodies.
+    # At runtime, any driver with these capabilities is next in the MRO. The type checker needs a concrete class.
     from ..redis.driver import RedisDriver as StoreDriver
 else:
     StoreDriver = Driver
 
 logger = logging.getLogger(__name__)
 
-# How long a pop waits for the broker, in seconds: while the store may have jobs, and after it had none.
+# How long a pop waits for the broker, in seconds: if the store may have jobs, and if it is empty.
 _PATIENCE, _PATIENCE_WHEN_EMPTY = 1.0, 5.0
 
-# A message is sent a second time only if the first try has failed within so many seconds.
-_SEND_AGAIN_WITHIN = 5.0
+# An unconfirmed message is resent only if the first attempt failed within this many seconds.
+_RESEND_WINDOW = 5.0
 
-# The longest pause between two tries to send, in seconds. A try may keep a request of the app waiting.
-_LONGEST_PAUSE = 30.0
+# The maximum backoff between attempts to send, in seconds. Each attempt may block a request of the app.
+_MAX_SEND_BACKOFF = 30.0
 
-# Longer than any probe stays in the store, in seconds.
+# The delay of a probe job, in seconds. Long enough that it never becomes due.
 _NEVER = 365 * 86_400.0
 
-# The size of a probe, and of the largest job that a healthy store is expected to accept, in characters. A full
+# The minimum size of a probe job, and the largest job that a healthy store is expected to accept, in characters. A full
 # database often still has room for a small row.
-_PROBE_SIZE, _LARGEST_PROBE = 262_144, 1_048_576
+_PROBE_SIZE, _MAX_PROBE_SIZE = 262_144, 1_048_576
 
 _PROBE_QUEUE = "flask_jobs.probe"
 
 SENT_AND_STORED = "sent-and-stored"
-"""The kind of note that remembers a job which was stored although the broker may have a copy of it."""
+"""The kind of note that marks a job as stored directly while the broker may also have a copy."""
 
 
 class Intake(StoreDriver):
-    """Sends plain jobs through a broker, and takes them into the store a little before workers need them.
+    """Sends plain jobs through a broker, and prefetches them into the store shortly before workers need them.
 
-    Jobs that need an answer, a place or an instant are stored at once: those with a unique key or an id of the caller's
-    choice or with `keep_result`, members of chains and batches, delayed jobs, and jobs for the front of a queue.
+    Other jobs go directly to the store: those with a unique key, a caller-supplied id or `keep_result`, members of
+    chains and batches, delayed jobs, and jobs for the front of a queue.
     """
 
     _transport: Transport
@@ -80,34 +80,34 @@ class Intake(StoreDriver):
         consumer: Callable[[str], Consumer | None] = lambda queue: None,
         used_queues: set[str] | None = None,
     ) -> None:
-        """Connect to the broker. Called once, before any other method.
+        """Attach the broker. Called once, before any other method.
 
-        `queues` returns the names of queues that may have jobs, for operators. The store remembers the id of an ended
-        job for `remember_ids` seconds. `consumer` and `used_queues` are those of `Surroundings`.
+        `queues` returns the queues that may have jobs, for admin queries. The store remembers the id of a finished job
+        for `remember_ids` seconds. For `consumer` and `used_queues`, see `Surroundings`.
         """
         self._transport = transport
-        self._likely_queues = queues
+        self._declared_queues = queues
         self._consumer_of = consumer
         self._remember_ids = remember_ids
         self._used_queues = set[str]() if used_queues is None else used_queues
-        self._sending = BrokerOutage(f"Storing jobs directly, bypassing {transport.name}", longest=_LONGEST_PAUSE)
-        self._supply = Supply()
-        self._receiver = Receiver(transport, paused=self._ask_store, store=self._store_parcels)
+        self._sending = BrokerOutage(f"Storing jobs directly, bypassing {transport.name}", longest=_MAX_SEND_BACKOFF)
+        self._prefetcher = Prefetcher()
+        self._receiver = Receiver(transport, paused=self._query_paused, store=self._store_messages)
         self._must_probe = True
         self._probing = BrokerOutage(f"Messages stay in {transport.name}", longest=1.0, subject="The store")
 
     # Dispatch
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Send the jobs if all of them can travel by the broker and it answers; otherwise store them."""
+        """Send the jobs to the broker if it is available and all of them are eligible; otherwise store them."""
         for push in pushes:
             queue_name(push.envelope.queue)
-        if not pushes or self._sending.must_pause or not all(map(self._can_travel, pushes)):
+        if not pushes or self._sending.must_pause or not all(map(self._is_eligible, pushes)):
             return super().push(pushes)
-        parcels = [pack(push) for push in pushes]
-        self._used_queues.update(parcel.queue for parcel in parcels)
+        messages = [pack(push) for push in pushes]
+        self._used_queues.update(message.queue for message in messages)
         try:
-            self._send_parcels(parcels)
+            self._send_messages(messages)
         except NotAccepted:
             return super().push(pushes)
         except NotSent as error:
@@ -117,45 +117,45 @@ class Intake(StoreDriver):
             self._sending.note_failure(error)
             return self._store_sent(pushes)
         self._sending.note_answer()
-        self._supply.note_sent()
+        self._prefetcher.record_sent()
         return [Pushed(push.envelope.id) for push in pushes]
 
-    def _can_travel(self, push: Push) -> bool:
-        """Whether the job stands alone, is due now, and needs neither a place nor an answer.
+    def _is_eligible(self, push: Push) -> bool:
+        """Whether the job is standalone and due now, and needs no queue position or duplicate check from the store.
 
-        In a queue with a consumer it would be taken for a message of another program.
+        Queues with a consumer are excluded, because the job would be mistaken for an external message.
         """
         is_due = isinstance(push.due, After) and push.due.seconds <= 0
         is_plain = is_due and push.envelope.ties is None and not push.front and not push.is_named
         return is_plain and self._consumer_of(push.envelope.queue) is None
 
-    def _send_parcels(self, parcels: Sequence[Parcel]) -> None:
+    def _send_messages(self, messages: Sequence[Parcel]) -> None:
         began = clock.monotonic()
         try:
-            self._transport.send(parcels)
+            self._transport.send(messages)
         except Unsure:
-            if clock.monotonic() - began > _SEND_AGAIN_WITHIN:
+            if clock.monotonic() - began > _RESEND_WINDOW:
                 raise
             try:
-                self._transport.send(parcels)
-            except NotSent as error:  # this time; the first time is as unsure as before
+                self._transport.send(messages)
+            except NotSent as error:  # the first attempt may still have succeeded
                 raise Unsure(str(error)) from error
 
     def _store_sent(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store jobs of which the broker may have copies, and remember that for as long as the broker may keep them.
+        """Store jobs that the broker may also have, and mark them as stored for the broker's retention period.
 
-        The store forgets the ids of ended jobs sooner, and then would run a copy as a new job.
+        The store forgets the ids of finished jobs sooner than that, and would then run a copy as a new job.
         """
-        answers: list[Pushed] = []
+        results: list[Pushed] = []
         steps = [
-            ScheduleStep(Note(SENT_AND_STORED, push.envelope.id, "", self._transport.keeps), None, push)
+            ScheduleStep(Note(SENT_AND_STORED, push.envelope.id, "", self._transport.max_retention), None, push)
             for push in pushes
         ]
         try:
             for start in range(0, len(steps), PORTION):
-                answers += [
-                    answer if isinstance(answer, Pushed) else Pushed(push.envelope.id, stored=False)
-                    for push, answer in zip(pushes[start:], self.advance(steps[start : start + PORTION]), strict=False)
+                results += [
+                    result if isinstance(result, Pushed) else Pushed(push.envelope.id, stored=False)
+                    for push, result in zip(pushes[start:], self.advance(steps[start : start + PORTION]), strict=False)
                 ]
         except SchemaMissing:  # tables of an earlier release have no notes; the ids are remembered as usual
             return super().push(pushes)
@@ -164,61 +164,63 @@ class Intake(StoreDriver):
                 f"{self._transport.name} did not confirm the jobs, and the store also failed: {error}",
                 stored=Stored.UNKNOWN,
             ) from error
-        return answers
+        return results
 
-    # Work
+    # Fetching
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Reserve due jobs of the store, after taking some in if it has few."""
-        seen = self._look_before(queues, room.limit)
-        return self._popped(super().pop(queues, token, room), seen, queues, token, room)
+        """Reserve due jobs from the store, prefetching first if it is running low."""
+        seen = self._prefetch(queues, room.limit)
+        return self._retry_if_empty(super().pop(queues, token, room), seen, queues, token, room)
 
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
-        """Settle, then do the same as `pop`."""
-        seen = self._look_before(queues, room.limit)
+        """Settle, then behave like `pop`."""
+        seen = self._prefetch(queues, room.limit)
         exchange = super().exchange(settlements, queues, token, room)
-        return replace(exchange, popped=self._popped(exchange.popped, seen, queues, token, room))
+        return replace(exchange, popped=self._retry_if_empty(exchange.popped, seen, queues, token, room))
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Wait for work in the store. Jobs that come by the broker meanwhile are stored, which ends the wait."""
+        """Wait for work in the store. Jobs that arrive from the broker meanwhile are stored, which ends the wait."""
         with self._receiver.listening(queues):
             super().wait(queues, timeout=timeout, stopping=stopping)
 
-    def _look_before(self, queues: Sequence[str], limit: int) -> tuple[int, bool]:
-        """Take in jobs if the store may have few of them.
+    def _prefetch(self, queues: Sequence[str], limit: int) -> tuple[int, bool]:
+        """Prefetch jobs if the store may be running low.
 
-        Returns how many were ever taken in, and whether all queues of the broker seemed empty.
+        Returns the total number prefetched so far, and whether all of the broker's queues appeared empty.
         """
-        wanted, most = self._supply.next_look(queues, limit)
-        taken = self._take(wanted, most, patience=_PATIENCE) if wanted else None
-        return self._supply.total, taken == 0 and wanted is queues
+        to_poll, max_jobs = self._prefetcher.next_poll(queues, limit)
+        taken = self._take(to_poll, max_jobs, timeout=_PATIENCE) if to_poll else None
+        return self._prefetcher.total, taken == 0 and to_poll is queues
 
-    def _popped(self, popped: Popped, seen: tuple[int, bool], queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Return what was popped. If that is nothing, take in jobs, and pop again if any have come since."""
+    def _retry_if_empty(
+        self, popped: Popped, seen: tuple[int, bool], queues: Sequence[str], token: str, room: Room
+    ) -> Popped:
+        """Return the popped jobs. If there are none, prefetch, and pop again if any have arrived."""
         if not popped.reservations:
             total, is_empty = seen
-            most = max(self._supply.portion, room.limit)
-            is_empty = is_empty or self._take(queues, most, patience=_PATIENCE_WHEN_EMPTY) == 0
-            if is_empty and self._supply.total == total:
-                self._receiver.recheck(queues, patience=_PATIENCE_WHEN_EMPTY)
-            if self._supply.total != total:
+            max_jobs = max(self._prefetcher.chunk_size, room.limit)
+            is_empty = is_empty or self._take(queues, max_jobs, timeout=_PATIENCE_WHEN_EMPTY) == 0
+            if is_empty and self._prefetcher.total == total:
+                self._receiver.recheck(queues, timeout=_PATIENCE_WHEN_EMPTY)
+            if self._prefetcher.total != total:
                 again = super().pop(queues, token, room)
                 popped = replace(again, reclaimed=popped.reclaimed + again.reclaimed)
-        self._supply.note_popped(queues, popped.reservations)
-        if popped.reservations and self._supply.must_refill():
-            self._receiver.take_soon(queues, self._supply.portion)
+        self._prefetcher.record_popped(queues, popped.reservations)
+        if popped.reservations and self._prefetcher.must_refill():
+            self._receiver.take_in_background(queues, self._prefetcher.chunk_size)
         return popped
 
-    def _take(self, queues: Sequence[str], most: int, *, patience: float) -> int | None:
+    def _take(self, queues: Sequence[str], max_jobs: int, *, timeout: float) -> int | None:
         names = [queue_name(queue) for queue in queues]
-        taken = self._receiver.take(names, most, patience=patience)
+        taken = self._receiver.take(names, max_jobs, timeout=timeout)
         if taken == 0:
-            self._supply.note_taken(0, is_whole=False)
+            self._prefetcher.record_fetched(0, is_full=False)
         return taken
 
-    # Taking in
+    # Ingestion
 
-    def _ask_store(self) -> Collection[str]:
+    def _query_paused(self) -> Collection[str]:
         """Return the paused queues. Raise if the store is unavailable or full."""
         if self._must_probe:
             if self._probing.must_pause:
@@ -229,64 +231,67 @@ class Intake(StoreDriver):
     def _probe_store(self, size: int = 0) -> None:
         """Raise unless the store has room for a job of this size. A full store may still serve reads."""
         self._must_probe = True
-        filler = secrets.token_hex(min(max(size, _PROBE_SIZE), _LARGEST_PROBE) // 2)  # random, so not compressed away
+        filler = secrets.token_hex(min(max(size, _PROBE_SIZE), _MAX_PROBE_SIZE) // 2)  # random, so incompressible
         try:
             super().push([Push(Envelope(new_id(), "probe", _PROBE_QUEUE, filler), due=After(_NEVER))])
         except StoreRefused as error:
             self._probing.note_failure(error)
             raise
-        super().clear(_PROBE_QUEUE)  # also the probe of a process that was killed here
+        super().clear(_PROBE_QUEUE)  # includes probes left by killed processes
         self._probing.note_answer()
         self._must_probe = False
 
-    def _store_parcels(self, parcels: Sequence[Parcel], is_whole: bool, *, is_retry: bool = False) -> Sequence[Parcel]:
-        """Store the jobs of these messages, and return the messages that are stored.
+    def _store_messages(self, messages: Sequence[Parcel], is_full: bool, *, is_retry: bool = False) -> Sequence[Parcel]:
+        """Store the jobs of these messages, and return the messages that were stored.
 
-        Raises if the store is unavailable or full. Otherwise an error affects only the message that causes it.
+        Raises if the store is unavailable or full. Any other error affects only the message that caused it.
         """
-        pushes = [push for push, sent in map(self._job_of, parcels) if not self._was_stored(push, sent)]
+        pushes = [push for push, sent in map(self._job_of, messages) if not self._was_stored(push, sent)]
         try:
             if pushes:
                 super().push(pushes)
-                self._supply.note_taken(len(pushes), is_whole=is_whole)
+                self._prefetcher.record_fetched(len(pushes), is_full=is_full)
             self._must_probe = False
-            return parcels
+            return messages
         except ConnectionLost:
             raise
-        except Exception as error:  # a database driver may raise anything for a value from another program
+        except Exception as error:  # a database driver may raise anything for external data
             self._probe_store(max(len(push.envelope.body) for push in pushes))
-            if len(parcels) > 1:
-                return [parcel for parcel in parcels if self._store_parcels([parcel], is_whole)]
+            if len(messages) > 1:
+                return [message for message in messages if self._store_messages([message], is_full)]
             if not is_retry:  # the store may have been full until just before the probe
-                return self._store_parcels(parcels, is_whole, is_retry=True)
-            message = "The store rejected a job from %s, which remains in the broker: id %r, queue %s: %s"
-            log.write(logger, logging.ERROR, message, self._transport.name, parcels[0].id, parcels[0].queue, error)
+                return self._store_messages(messages, is_full, is_retry=True)
+            template = "The store rejected a job from %s, which remains in the broker: id %r, queue %s: %s"
+            log.write(logger, logging.ERROR, template, self._transport.name, messages[0].id, messages[0].queue, error)
             return []
 
-    def _job_of(self, parcel: Parcel) -> tuple[Push, float]:
-        """Return the job that a message becomes, and when it was sent."""
-        build = self._consumer_of(parcel.queue)
+    def _job_of(self, message: Parcel) -> tuple[Push, float]:
+        """Convert a message to a job. Also returns when it was sent."""
+        build = self._consumer_of(message.queue)
         if build is None:
-            return unpack(parcel)
+            return unpack(message)
         try:
-            message = Message(parcel.text, dict(parcel.attributes), parcel.id)
-            return build(message, id_of(parcel)), clock.now()
-        except Exception:  # code of the application may raise anything, and the message must not come again for ever
+            external = Message(message.text, dict(message.attributes), message.id)
+            return build(external, id_of(message)), clock.now()
+        except Exception:  # application code may raise anything, and the message must not be redelivered forever
             log.exception(
-                logger, "The consumer of queue %s could not create a job from the message %r.", parcel.queue, parcel.id
+                logger,
+                "The consumer of queue %s could not create a job from the message %r.",
+                message.queue,
+                message.id,
             )
-            return unreadable(parcel), clock.now()
+            return unreadable(message), clock.now()
 
     def _was_stored(self, push: Push, sent: float) -> bool:
-        """Whether this is the copy of a job that was stored when it was sent, and that may have been forgotten."""
-        # Half the time, because clocks differ.
+        """Whether this is a copy of a job that was stored at dispatch, and whose id may have expired since."""
+        # Halved to allow for clock skew.
         if clock.now() - sent <= self._remember_ids / 2:
             return False
-        with suppress(SchemaMissing):  # then there can be no such note
+        with suppress(SchemaMissing):  # without the table, there is no such note
             return self.find_note(SENT_AND_STORED, push.envelope.id) is not None
         return False
 
-    # Operators
+    # Administration
 
     def size(self, queue: str) -> Sizes:
         """Count the jobs of the queue in the store and in the broker."""
@@ -294,7 +299,7 @@ class Intake(StoreDriver):
         return replace(stored, ready=stored.ready + waiting, in_broker=waiting)
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
-        """Count the jobs of each queue in the store, to a bound, and in the broker, which does not tell their age."""
+        """Count each queue's jobs in the store (up to `upto`) and in the broker, which does not report their age."""
         levels = {}
         for queue, found in super().levels_of(queues, upto=upto).items():
             waiting = self._depth(queue)
@@ -303,30 +308,30 @@ class Intake(StoreDriver):
         return levels
 
     def queues(self) -> list[str]:
-        """Return the queues that hold a job or are paused. Of those with jobs in the broker only, known ones."""
+        """Return the queues that hold a job or are paused. The broker is checked for known queues only."""
         stored = super().queues()
-        likely = {*self._likely_queues(), *self._used_queues}.difference(stored)
-        return sorted([*stored, *(queue for queue in likely if self._depth(queue))])
+        candidates = {*self._declared_queues(), *self._used_queues}.difference(stored)
+        return sorted([*stored, *(queue for queue in candidates if self._depth(queue))])
 
     def _depth(self, queue: str) -> int:
-        """Return how many jobs wait in the broker; 0 if it is away, which `problems` says."""
+        """Return the number of jobs in the broker, or 0 if it is unavailable (which `problems` reports)."""
         try:
             return self._transport.depth(queue)
-        except BrokerAway:
+        except BrokerUnavailable:
             return 0
 
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of the queue's jobs in the store, after taking in some if it has few."""
+        """Return a page of the queue's stored jobs, prefetching first if there are few."""
         if after is None:
-            self._show_some([queue])
+            self._prefetch_for_listing([queue])
         return super().jobs(queue, state=state, after=after, limit=limit)
 
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
-        """Do the same for all queues, if the store can."""
+        """Like `jobs`, but for all queues. Requires support by the store."""
         if after is None:
-            self._show_some(self.queues())
+            self._prefetch_for_listing(self.queues())
         return cast("ListsAllJobs", super()).all_jobs(after=after, limit=limit)
 
     def jobs_in_order(
@@ -338,16 +343,16 @@ class Intake(StoreDriver):
         limit: int = 50,
         backwards: bool = False,
     ) -> list[tuple[str, StoredJob]]:
-        """Return a page of the jobs in the store in their order, after taking in some if there are few."""
+        """Return a page of stored jobs in queue order, prefetching first if there are few."""
         if not after:
-            self._show_some(self.queues() if queue is None else [queue])
+            self._prefetch_for_listing(self.queues() if queue is None else [queue])
         listing = cast("ListsInOrder", super())
         return listing.jobs_in_order(queue=queue, state=state, after=after, limit=limit, backwards=backwards)
 
     def find(self, job_id: str) -> StoredJob | None:
-        """Return the job if it is in the store, or among the next ones of the broker."""
+        """Return the job if it is in the store, or near the front of a broker queue."""
         found = super().find(job_id)
-        if found is None and self._show_some([*self._likely_queues(), *self._used_queues]):
+        if found is None and self._prefetch_for_listing([*self._declared_queues(), *self._used_queues]):
             found = super().find(job_id)
         return found
 
@@ -356,26 +361,28 @@ class Intake(StoreDriver):
         return super().find(job_id)
 
     def cancel(self, job_id: str) -> bool:
-        """Remove a waiting job if it is in the store, or among the next ones of the broker."""
+        """Remove a waiting job if it is in the store, or near the front of a broker queue."""
         if super().cancel(job_id):
             return True
-        return self._show_some([*self._likely_queues(), *self._used_queues]) and super().cancel(job_id)
+        return self._prefetch_for_listing([*self._declared_queues(), *self._used_queues]) and super().cancel(job_id)
 
     def clear(self, queue: str, *, limit: int = PORTION) -> int:
-        """Remove up to `limit` waiting jobs from the store, after taking in so many."""
+        """Remove up to `limit` waiting jobs, first moving enough of them from the broker to the store."""
         queue_name(queue)
-        wanted = min(limit, PORTION) - super().size(queue).ready
-        while wanted > 0:
-            taken = self._receiver.take([queue], min(wanted, LARGEST), patience=_PATIENCE_WHEN_EMPTY, also_paused=True)
+        missing = min(limit, PORTION) - super().size(queue).ready
+        while missing > 0:
+            taken = self._receiver.take(
+                [queue], min(missing, MAX_CHUNK_SIZE), timeout=_PATIENCE_WHEN_EMPTY, include_paused=True
+            )
             if taken == 0:
-                taken = self._receiver.recheck([queue], patience=_PATIENCE_WHEN_EMPTY, also_paused=True)
+                taken = self._receiver.recheck([queue], timeout=_PATIENCE_WHEN_EMPTY, include_paused=True)
             if taken is None and self._probing.is_on:
                 return self._clear_full_store(queue, limit)
             if taken is None:
                 raise ConnectionLost(f"Could not clear {queue!r}: cannot receive its jobs from {self._transport.name}.")
             if not taken:
                 break
-            wanted -= taken
+            missing -= taken
         return super().clear(queue, limit=limit)
 
     def _clear_full_store(self, queue: str, limit: int) -> int:
@@ -383,7 +390,7 @@ class Intake(StoreDriver):
         if removed := super().clear(queue, limit=limit):
             self._probing.reset()
             return removed
-        with suppress(BrokerAway):
+        with suppress(BrokerUnavailable):
             if not self._transport.depth(queue):
                 return 0
         raise StoreRefused(
@@ -391,28 +398,28 @@ class Intake(StoreDriver):
             "space, or purge the queue in the broker."
         )
 
-    def _show_some(self, queues: Collection[str]) -> bool:
-        """Take in jobs of those queues that have few in the store. Return whether there were any.
+    def _prefetch_for_listing(self, queues: Collection[str]) -> bool:
+        """Prefetch jobs for the queues that have few in the store. Return whether there were any.
 
-        So operators see the next jobs, and a page that is shown again and again does not empty the broker.
+        This lets operators see the next jobs, while reloading a page does not drain the broker.
         """
         size = super().size
-        short = [queue for queue in dict.fromkeys(queues) if size(queue).ready < SMALLEST and self._depth(queue)]
+        short = [queue for queue in dict.fromkeys(queues) if size(queue).ready < MIN_CHUNK_SIZE and self._depth(queue)]
         if short:  # a message that is received but not stored would count against its delivery limit
             self._must_probe = True
-        patience = _PATIENCE_WHEN_EMPTY
-        taken = [self._receiver.take([queue], SMALLEST, patience=patience, also_paused=True) for queue in short]
+        timeout = _PATIENCE_WHEN_EMPTY
+        taken = [self._receiver.take([queue], MIN_CHUNK_SIZE, timeout=timeout, include_paused=True) for queue in short]
         return any(taken)
 
     def problems(self) -> list[str]:
-        """Return what to change in the store and in the broker."""
+        """Return the problems of the store and of the broker."""
         return [*super().problems(), *self._transport.problems()]
 
     def warnings(self) -> list[str]:
         """Return possible misconfigurations of the broker's queues."""
         try:
-            return self._transport.warnings(self._likely_queues())
-        except BrokerAway:  # reported by `problems`
+            return self._transport.warnings(self._declared_queues())
+        except BrokerUnavailable:  # reported by `problems`
             return []
 
     def close(self) -> None:
@@ -432,5 +439,5 @@ D = TypeVar("D", bound=Driver)
 
 
 def through_broker(driver_class: type[D]) -> type[D]:
-    """Return a class like that of the store's driver, for jobs that come by a broker."""
+    """Return a subclass of the store's driver class that sends jobs through a broker."""
     return cast("type[D]", types.new_class(f"{driver_class.__name__}BehindBroker", (Intake, driver_class)))

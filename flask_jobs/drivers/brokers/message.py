@@ -1,4 +1,4 @@
-"""Turns a job into the text of a message, and back."""
+"""Serializes jobs to broker messages, and back."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from .transport import Parcel
 VERSION = 1
 
 UNREADABLE = "unreadable-message"
-"""The name of the job that a message becomes if it cannot be read. No class has it, so the job fails with its text."""
+"""The job name for an unreadable message. No class has this name, so the job fails, which preserves the text."""
 
-# Characters that brokers or stores refuse. `json.dumps` writes those below the blank as escapes itself.
-_REFUSED = re.compile("[\x00\ud800-\udfff\ufffe\uffff]")
+# Characters that brokers or stores reject. `json.dumps` already escapes those below U+0020.
+_REJECTED_CHARACTERS = re.compile("[\x00\ud800-\udfff\ufffe\uffff]")
 
 _NAMESPACE = uuid.UUID("5e1b6f0e-3c52-4b0f-9d0c-9f3f0f6a7c11")
 
 
 def pack(push: Push) -> Parcel:
-    """Return the message for a single job that is due now. This host's clock fixes the job's deadline."""
+    """Return the message for a single job that is due now. The job's deadline is computed with this host's clock."""
     job, now = push.envelope, clock.now()
     text: dict[str, Any] = {"v": VERSION, "id": job.id, "name": job.name, "queue": job.queue, "sent": now}
     if push.retry_until is not None:
@@ -36,37 +36,43 @@ def pack(push: Push) -> Parcel:
     if push.deferred:
         text["deferred"] = True
     text["body"] = job.body
-    return Parcel(job.queue, job.id, _REFUSED.sub(_escape, json.dumps(text, ensure_ascii=False, separators=(",", ":"))))
+    return Parcel(
+        job.queue,
+        job.id,
+        _REJECTED_CHARACTERS.sub(_escape, json.dumps(text, ensure_ascii=False, separators=(",", ":"))),
+    )
 
 
-def unpack(parcel: Parcel) -> tuple[Push, float]:
-    """Return the job of a received message, and when it was sent. The job goes to the queue that the message was in.
+def unpack(message: Parcel) -> tuple[Push, float]:
+    """Return the job of a received message, and when it was sent. The job's queue is the one the message was in.
 
-    A message that cannot be read becomes a job that fails, so that its text is kept and no other message waits for it.
+    An unreadable message becomes a job that fails, so that its text is preserved and it blocks no other message.
     """
     try:
-        text = json.loads(parcel.text)
+        text = json.loads(message.text)
         if text["v"] != VERSION:
             raise ValueError("a later version of the format")
         retried_from = None if text.get("retries") is None else _text(text["retries"], 36)
-        job = Envelope(_text(text["id"], 36), _text(text["name"], 120), parcel.queue, _text(text["body"]), retried_from)
+        job = Envelope(
+            _text(text["id"], 36), _text(text["name"], 120), message.queue, _text(text["body"]), retried_from
+        )
         until = None if text.get("until") is None else At(_finite(text["until"]))
         return Push(job, retry_until=until, deferred=bool(text.get("deferred"))), float(text["sent"])
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        return unreadable(parcel), clock.now()
+        return unreadable(message), clock.now()
 
 
-def unreadable(parcel: Parcel) -> Push:
-    """Return the job that fails with the text of this message; as a JSON string if a store may reject the text."""
-    body = json.dumps(parcel.text) if _REFUSED.search(parcel.text) else parcel.text
-    return Push(Envelope(id_of(parcel), UNREADABLE, parcel.queue, body))
+def unreadable(message: Parcel) -> Push:
+    """Return a job that will fail, with the message text as its body (JSON-encoded if a store may reject it)."""
+    body = json.dumps(message.text) if _REJECTED_CHARACTERS.search(message.text) else message.text
+    return Push(Envelope(id_of(message), UNREADABLE, message.queue, body))
 
 
-def id_of(parcel: Parcel) -> str:
-    """Return the id of the job that a message of another program becomes: the same for each copy with the same id."""
-    if not parcel.id:
-        return parcel.local_id or new_id()
-    return str(uuid.uuid5(_NAMESPACE, f"{parcel.queue}/{parcel.id}".encode(errors="backslashreplace").decode()))
+def id_of(message: Parcel) -> str:
+    """Return the job id for an external message. Copies with the same message id get the same job id."""
+    if not message.id:
+        return message.local_id or new_id()
+    return str(uuid.uuid5(_NAMESPACE, f"{message.queue}/{message.id}".encode(errors="backslashreplace").decode()))
 
 
 def _finite(value: float) -> float:
@@ -75,8 +81,8 @@ def _finite(value: float) -> float:
     return float(value)
 
 
-def _text(value: object, longest: int | None = None) -> str:
-    if isinstance(value, str) and value and (longest is None or len(value) <= longest) and "\x00" not in value:
+def _text(value: object, max_length: int | None = None) -> str:
+    if isinstance(value, str) and value and (max_length is None or len(value) <= max_length) and "\x00" not in value:
         value.encode()  # raises for lone surrogates, which stores reject
         return value
     raise ValueError("no text of this length")

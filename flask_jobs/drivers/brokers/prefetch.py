@@ -1,4 +1,4 @@
-"""Decides how many jobs a process takes from its broker, and when."""
+"""Decides how many jobs a process prefetches from its broker, and when."""
 
 from __future__ import annotations
 
@@ -6,77 +6,82 @@ from collections.abc import Sequence
 
 from ... import clock
 from ...driver.envelope import Reservation
-from .receiver import SMALLEST
+from .receiver import MIN_CHUNK_SIZE
 
-LARGEST = 500
-"""How many messages are taken in at most in one portion."""
+MAX_CHUNK_SIZE = 500
+"""The maximum number of messages in one chunk."""
 
-# A portion is made larger if the workers have used it up sooner, and smaller if they have needed longer, in seconds.
-_SOON, _LATE = 0.5, 2.0
+# The chunk size grows if workers consume a chunk faster than the first value, and shrinks if they take longer than the
+# second. In seconds.
+_GROW_BELOW, _SHRINK_ABOVE = 0.5, 2.0
 
-# Portions of this size are used up so quickly that the next one is taken in before the store runs dry.
-_QUICK = 4 * SMALLEST
+# Chunks of this size are consumed so quickly that the next one is prefetched before the store is empty.
+_REFILL_THRESHOLD = 4 * MIN_CHUNK_SIZE
 
-# How often to look for jobs of a queue that comes before the one that has jobs in the store, in seconds.
-_LOOK_AHEAD_EVERY = 1.0
+# How often to poll queues with a higher priority than the one being worked on, in seconds.
+_PRIORITY_POLL_INTERVAL = 1.0
 
-# How often to look while the broker is empty and the store is not, in seconds.
-_LOOK_AGAIN_AFTER = 0.05
+# How often to poll while the broker is empty and the store is not, in seconds.
+_EMPTY_POLL_INTERVAL = 0.05
 
 
-class Supply:
-    """Keeps a little more in the store than the workers of this process work off; the rest stays in the broker.
+class Prefetcher:
+    """Keeps slightly more jobs in the store than this process's workers consume.
 
-    There metrics and scaling rules see it. `total` is how many jobs were ever taken in.
-    Threads may share one object: its numbers need not be exact.
+    The rest stay in the broker, where metrics and scaling rules see them. `total` counts all prefetched jobs. Threads
+    may share an instance, because its counts need not be exact.
     """
 
     def __init__(self) -> None:
-        self.portion = SMALLEST
+        self.chunk_size = MIN_CHUNK_SIZE
         self.total = 0
         self._left = 0
-        self._taken_at = self._look_at = self._refill_at = self._looked_ahead_at = float("-inf")
-        self._earlier: Sequence[str] = ()
+        self._taken_at = self._poll_at = self._refill_at = self._priority_polled_at = float("-inf")
+        self._higher_priority: Sequence[str] = ()
 
-    def next_look(self, queues: Sequence[str], wanted: int) -> tuple[Sequence[str], int]:
-        """Return the queues to look at before a pop of up to `wanted` jobs, and for how many jobs.
+    def next_poll(self, queues: Sequence[str], limit: int) -> tuple[Sequence[str], int]:
+        """Return the queues to poll before popping up to `limit` jobs, and how many jobs to request.
 
-        No queue: the store has enough.
+        Returns no queues if the store has enough.
         """
         now = clock.monotonic()
-        if self._left < wanted and now >= self._look_at:
-            return queues, max(self.portion, wanted)
-        if self._earlier and now >= self._looked_ahead_at + _LOOK_AHEAD_EVERY:
-            self._looked_ahead_at = now
-            return self._earlier, SMALLEST
+        if self._left < limit and now >= self._poll_at:
+            return queues, max(self.chunk_size, limit)
+        if self._higher_priority and now >= self._priority_polled_at + _PRIORITY_POLL_INTERVAL:
+            self._priority_polled_at = now
+            return self._higher_priority, MIN_CHUNK_SIZE
         return (), 0
 
     def must_refill(self) -> bool:
-        """Whether to take in the next portion while the workers work off the last one."""
+        """Whether to prefetch the next chunk while the workers consume the current one."""
         now = clock.monotonic()
-        if self.portion < _QUICK or self._left > self.portion // 2 or now < max(self._look_at, self._refill_at):
+        if (
+            self.chunk_size < _REFILL_THRESHOLD
+            or self._left > self.chunk_size // 2
+            or now < max(self._poll_at, self._refill_at)
+        ):
             return False
-        self._refill_at = now + _LOOK_AGAIN_AFTER
+        self._refill_at = now + _EMPTY_POLL_INTERVAL
         return True
 
-    def note_taken(self, amount: int, *, is_whole: bool) -> None:
-        """So many jobs were taken in. `is_whole`: as many as were asked for, so that the broker may have more."""
+    def record_fetched(self, count: int, *, is_full: bool) -> None:
+        """Record prefetched jobs. `is_full`: the request was filled completely, so the broker may have more."""
         now = clock.monotonic()
         seconds = now - self._taken_at
-        if not is_whole or seconds > _LATE:
-            self.portion = max(SMALLEST, self.portion // 2)
-        elif seconds < _SOON:
-            self.portion = min(LARGEST, 4 * self.portion)
-        self.total += amount
-        self._left = max(0, self._left) + amount
+        if not is_full or seconds > _SHRINK_ABOVE:
+            self.chunk_size = max(MIN_CHUNK_SIZE, self.chunk_size // 2)
+        elif seconds < _GROW_BELOW:
+            self.chunk_size = min(MAX_CHUNK_SIZE, 4 * self.chunk_size)
+        self.total += count
+        self._left = max(0, self._left) + count
         self._taken_at = now
-        self._look_at = now if is_whole else now + _LOOK_AGAIN_AFTER
+        self._poll_at = now if is_full else now + _EMPTY_POLL_INTERVAL
 
-    def note_sent(self) -> None:
-        """This process has sent jobs, so the broker is not empty."""
-        self._look_at = float("-inf")
+    def record_sent(self) -> None:
+        """Record that this process has sent jobs, so the broker is not empty."""
+        self._poll_at = float("-inf")
 
-    def note_popped(self, queues: Sequence[str], reservations: Sequence[Reservation]) -> None:
-        """A pop from these queues has reserved these jobs."""
+    def record_popped(self, queues: Sequence[str], reservations: Sequence[Reservation]) -> None:
+        """Record the jobs that a pop from these queues has reserved."""
         self._left = self._left - len(reservations) if reservations else 0
-        self._earlier = queues[: queues.index(reservations[0].envelope.queue)] if reservations else ()
+        self._higher_priority = queues[: queues.index(reservations[0].envelope.queue)] if reservations else ()

@@ -1,4 +1,4 @@
-"""RabbitMQ as a way into a store: the transport behind ``"driver": "rabbitmq"``."""
+"""The RabbitMQ transport, used by ``"driver": "rabbitmq"``."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ from . import create as create_through
 from .amqp_connection import DELIVERY_LIMIT, ERRORS, HEARTBEAT, Address, AmqpConnection, Blocked
 from .amqp_frames import Delivery
 from .amqp_publisher import Publisher, reason
-from .transport import BrokerAway, Parcel, Transport, decode_losslessly
+from .transport import BrokerUnavailable, Parcel, Transport, decode_losslessly
 
-# How long to wait for the next message of a queue that has some, in seconds.
-_SILENCE = 0.01
+# How long to wait for the next message from a non-empty queue, in seconds.
+_READ_TIMEOUT = 0.01
 
 _QUEUE_TYPES = ("quorum", "classic")
 
@@ -45,10 +45,10 @@ def create(settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
 
 
 class RabbitMq(Transport):
-    """Sends and receives on two connections. Queues that do not exist are created as durable ones of `queue_type`."""
+    """Uses separate connections to send and receive. Missing queues are created as durable, with `queue_type`."""
 
     name = "RabbitMQ"
-    keeps = 30 * 86_400.0
+    max_retention = 30 * 86_400.0
 
     def __init__(self, address: Address, names: QueueNames, *, queue_type: str = "quorum") -> None:
         super().__init__()
@@ -62,17 +62,17 @@ class RabbitMq(Transport):
         self._numbers = itertools.count()
         self._waker: socket.socket | None = None
 
-    def send(self, parcels: Sequence[Parcel]) -> None:
+    def send(self, messages: Sequence[Parcel]) -> None:
         """Publish persistent messages, and return when the broker has confirmed all."""
-        self._publisher.send([(self._names.of(parcel.queue), parcel) for parcel in parcels])
+        self._publisher.send([(self._names.of(message.queue), message) for message in messages])
 
     def depth(self, queue: str) -> int:
-        """Return how many messages are ready: neither received nor on their way to a worker."""
+        """Return the number of ready messages, excluding those delivered or in flight to a worker."""
         with _translating():
             return self._publisher.inspect(lambda connection: connection.depth(self._names.of(queue))) or 0
 
     def problems(self) -> list[str]:
-        """Say whether RabbitMQ cannot be reached."""
+        """Report whether RabbitMQ is unreachable or blocking publishers."""
         try:
             self._publisher.open(())
         except Blocked as error:
@@ -95,33 +95,33 @@ class RabbitMq(Transport):
                     warnings.append(f"Cannot use RabbitMQ queue {name!r}: {reason(error)}. Check the permissions.")
         return [*warnings, _policy_advice(limited, self._virtual_host)] if limited else warnings
 
-    def receive(self, queues: Sequence[str], most: int) -> list[Parcel]:
-        """Subscribe for as many messages as are there, and cancel when they have come."""
+    def receive(self, queues: Sequence[str], limit: int) -> list[Parcel]:
+        """Subscribe for the available messages, and cancel the subscription once they have arrived."""
         with self._receiving():
-            # Counted first: a queue that breaks the connection does so before any message is delivered.
+            # Count first, so that a queue that breaks the connection does so before any message is delivered.
             depths: dict[str, int] = {}
             for queue in self._open_queues(queues):
                 with self._isolating(queue):
                     # Only a subscription shows that a queue has recovered, so try one even if the queue is empty.
                     depths[queue] = self._receiver.depth(self._names.of(queue)) or int(self.outages.of(queue).is_on)
             for queue, ready in depths.items():
-                if (wanted := min(ready, most - len(self._received))) > 0:
-                    expected = len(self._received) + wanted
-                    self._subscribe(queue, wanted)
+                if (prefetch_count := min(ready, limit - len(self._received))) > 0:
+                    expected = len(self._received) + prefetch_count
+                    self._subscribe(queue, prefetch_count)
                     self._read_until(expected)
-                    # The broker sends at most `wanted` unconfirmed messages. If fewer have come, more may be on their
-                    # way: they arrive before the answer to the cancellation.
+                    # The broker sends at most `prefetch_count` messages. If fewer have arrived, more may be in
+                    # flight, and will arrive before the reply to the cancellation.
                     self._cancel_subscriptions(nowait=len(self._received) >= expected)
             return self._take_received(queues)
 
-    def listen(self, queues: Sequence[str], most: int, stopping: Callable[[], bool]) -> list[Parcel]:
-        """Subscribe to all queues until a message comes. Meanwhile the connection is kept alive by heartbeats."""
+    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[Parcel]:
+        """Subscribe to all queues until a message arrives. Heartbeats keep the connection alive meanwhile."""
         with self._receiving(), self._waking() as waker:
-            # One message of one queue: then no other can be under way, and its job need not wait for the end below.
+            # With one queue, prefetch one message: no other can then be in flight, so the cancel need not block.
             is_single = len(queues) == 1
             for queue in self._open_queues(queues):
-                self._subscribe(queue, 1 if is_single else most)
-            # Also ends when a queue without a subscription is due for another attempt.
+                self._subscribe(queue, 1 if is_single else limit)
+            # Also exits when a queue without a subscription is due for another attempt.
             while not (self._received or stopping() or self.outages.due(queues) - self._subscriptions.keys()):
                 if not self._receiver.read(0):
                     wait_readable([self._receiver.connection.sock.fileno(), waker.fileno()], HEARTBEAT / 4)
@@ -138,17 +138,17 @@ class RabbitMq(Transport):
             self._receiver.connection.heartbeat_tick()
 
     def interrupt(self) -> None:
-        """Wake the thread that listens."""
+        """Wake the listening thread."""
         waker = self._waker
         if waker is not None:
             with suppress(OSError):
                 waker.send(b"!")
 
-    def done(self, parcels: Sequence[Parcel]) -> None:
-        """Acknowledge the messages, with one frame for a queue if these are all that were received from it."""
+    def done(self, messages: Sequence[Parcel]) -> None:
+        """Acknowledge the messages, with a single frame per queue if none of its messages remain held."""
         with _translating(), self._receiver.closing_after_errors():
-            for queue in {parcel.queue for parcel in parcels}:
-                tags = {each.receipt for each in parcels if each.queue == queue and isinstance(each.receipt, int)}
+            for queue in {message.queue for message in messages}:
+                tags = {each.receipt for each in messages if each.queue == queue and isinstance(each.receipt, int)}
                 channel = self._receiver.channel_for(queue)
                 if tags == self._held[queue]:
                     channel.basic_ack(max(tags), multiple=True)
@@ -158,7 +158,7 @@ class RabbitMq(Transport):
                 self._held[queue] -= tags
 
     def give_back(self) -> None:
-        """Close the connection that receives. RabbitMQ then hands out again what was not acknowledged."""
+        """Close the receiving connection, so that RabbitMQ redelivers the unacknowledged messages."""
         self._held.clear()
         self._receiver.close()
 
@@ -168,7 +168,7 @@ class RabbitMq(Transport):
         self._publisher.close()
 
     def close_idle(self) -> None:
-        """Close the connection that publishes, once it has its confirmations."""
+        """Close the publishing connection, once its messages are confirmed."""
         self._publisher.close()
 
     @contextmanager
@@ -198,10 +198,10 @@ class RabbitMq(Transport):
                 available.append(queue)
         return available
 
-    def _subscribe(self, queue: str, most: int) -> None:
-        """Ask for messages. They begin to come with the answer."""
+    def _subscribe(self, queue: str, limit: int) -> None:
+        """Subscribe to the queue. Messages may start arriving with the reply."""
         channel, subscription = self._receiver.channel_for(queue), f"{queue}/{next(self._numbers)}"
-        channel.send_method(spec.Basic.Qos, "lBb", (0, most, False))  # for the next subscription, not for the channel
+        channel.send_method(spec.Basic.Qos, "lBb", (0, limit, False))  # for the next subscription, not for the channel
         with self._isolating(queue):
             channel.basic_consume(
                 self._names.of(queue), consumer_tag=subscription, on_cancel=lambda _: self._on_deleted(queue)
@@ -222,13 +222,13 @@ class RabbitMq(Transport):
             queue, subscription = self._subscriptions.popitem()
             channel = self._receiver.channel_for(queue)
             channel.basic_cancel(subscription, nowait=nowait)
-            # py-amqp forgets a subscription only with the answer.
+            # py-amqp would remove the callbacks only on receiving the reply.
             channel.callbacks.pop(subscription, None)
             channel.cancel_callbacks.pop(subscription, None)
 
     def _read_until(self, amount: int) -> None:
-        """Read until so many messages were received, or no more come: other processes may be quicker."""
-        while len(self._received) < amount and self._receiver.read(_SILENCE):
+        """Read until `amount` messages have arrived, or a read times out because other consumers took them."""
+        while len(self._received) < amount and self._receiver.read(_READ_TIMEOUT):
             pass
 
     def _receive(self, delivery: Delivery) -> None:
@@ -236,11 +236,11 @@ class RabbitMq(Transport):
         self._held[delivery.queue].add(delivery.tag)
 
     def _take_received(self, queues: Sequence[str]) -> list[Parcel]:
-        """Return what was received, in the order of the queues. A message of an earlier subscription can come late."""
+        """Return the received messages in queue order. Some may be late arrivals from an earlier subscription."""
         received, self._received = self._received, []
-        parcels = [_parcel(delivery) for delivery in received]
-        places = {queue: place for place, queue in enumerate(queues)}
-        return sorted(parcels, key=lambda parcel: places.get(parcel.queue, len(places)))
+        messages = [_to_message(delivery) for delivery in received]
+        ranks = {queue: rank for rank, queue in enumerate(queues)}
+        return sorted(messages, key=lambda message: ranks.get(message.queue, len(ranks)))
 
     @contextmanager
     def _waking(self) -> Iterator[socket.socket]:
@@ -255,7 +255,7 @@ class RabbitMq(Transport):
                 self._waker = None
 
 
-def _parcel(delivery: Delivery) -> Parcel:
+def _to_message(delivery: Delivery) -> Parcel:
     text, local_id = decode_losslessly(b"".join(delivery.parts)), "" if delivery.message_id else new_id()
     return Parcel(delivery.queue, delivery.message_id, text, delivery.headers, delivery.tag, local_id)
 
@@ -276,4 +276,4 @@ def _translating() -> Iterator[None]:
     try:
         yield
     except ERRORS as error:
-        raise BrokerAway(reason(error)) from error
+        raise BrokerUnavailable(reason(error)) from error

@@ -1,4 +1,4 @@
-"""Takes messages from a broker into the store, in a thread of its own."""
+"""Moves messages from a broker into the store, in a background thread."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from ..._internal import log
 from ..._internal.threads import start_with_signals_blocked
 from ...errors import JobsError, StoreRefused
 from .outage import RECEIVE_BACKOFF, BrokerOutage
-from .transport import BrokerAway, Parcel, Transport
+from .transport import BrokerUnavailable, Parcel, Transport
 
 logger = logging.getLogger(__name__)
 
-SMALLEST = 10
-"""How many messages are taken in at least, if so many are there."""
+MIN_CHUNK_SIZE = 10
+"""The minimum number of messages to request."""
 
-# The pause after any reason not to listen, other than an outage of the broker, in seconds.
-_REST = 1.0
+# The delay before listening again, in seconds, unless the broker's backoff applies.
+_LISTEN_DELAY = 1.0
 
 # How long to hold messages that cannot be stored, in seconds. A full store is full for all workers, so hold them for
-# almost RabbitMQ's acknowledgement timeout. Otherwise another worker may succeed.
+# almost RabbitMQ's acknowledgement timeout. After other errors, another worker may succeed.
 _HOLD_WHILE_FULL, _HOLD = 1_500.0, 30.0
 
 # How long `close` waits for the thread, in seconds.
-_PATIENCE = 5.0
+_CLOSE_TIMEOUT = 5.0
 
 
 class _Mode(Enum):
-    """The method of the transport that serves a request."""
+    """The transport method that serves a request."""
 
     RECEIVE = auto()
     RECHECK = auto()
@@ -45,14 +45,14 @@ class _Mode(Enum):
 
 @dataclass(slots=True, eq=False)
 class _Request:
-    """Take in up to `most` messages of these queues. `taken` is None after an error.
+    """A request to ingest up to `limit` messages from these queues. `taken` is None after an error.
 
-    `also_paused`: an operator has asked, and not a worker.
+    `include_paused` is set for requests from operators rather than workers.
     """
 
     queues: Sequence[str]
-    most: int
-    also_paused: bool = False
+    limit: int
+    include_paused: bool = False
     mode: _Mode = _Mode.RECEIVE
     taken: int | None = None
     began: float = field(default_factory=clock.monotonic)
@@ -60,14 +60,14 @@ class _Request:
 
 
 class Receiver:
-    """Receives messages, has them stored, and only then confirms them.
+    """Receives messages, stores them, and only then acknowledges them.
 
-    `paused` asks the store for the paused queues. It is called before each reception, so that nothing is received while
-    the store is away: brokers count how often a message was received, and drop it in the end. `store` stores the jobs
-    of the messages, and returns those messages that are stored; it is told whether as many came as were asked for.
-    If it raises, the messages are held and offered to it again, because each redelivery would count.
+    `paused` queries the store for the paused queues. It is called before each receive, so that nothing is received
+    while the store is unavailable: brokers count deliveries, and eventually drop the message. `store` stores the jobs
+    and returns the messages that it stored; its second argument is whether the request was filled completely. If it
+    raises, the messages are held and retried, because each redelivery would count.
 
-    Only this thread waits for the broker. So a worker that has found jobs in the store never does.
+    Only this thread blocks on the broker, so a worker that has found jobs in the store never does.
     """
 
     def __init__(
@@ -84,61 +84,61 @@ class Receiver:
         self._storing = BrokerOutage(
             f"Cannot store messages from {transport.name}", longest=RECEIVE_BACKOFF, subject="The store"
         )
-        self._give_back_at = math.inf
+        self._requeue_at = math.inf
         self._changed = threading.Condition()
         self._requests: deque[_Request] = deque()
-        self._late: _Request | None = None
-        self._waits: list[Sequence[str]] = []
+        self._overdue: _Request | None = None
+        self._listeners: list[Sequence[str]] = []
         self._listen_at = 0.0
         self._thread: threading.Thread | None = None
         self._is_closing = False
 
-    def take(self, queues: Sequence[str], most: int, *, patience: float, also_paused: bool = False) -> int | None:
-        """Take in up to `most` messages that are there now, and return how many were.
+    def take(self, queues: Sequence[str], limit: int, *, timeout: float, include_paused: bool = False) -> int | None:
+        """Ingest up to `limit` messages that are available now, and return their number.
 
-        Returns None if that is unknown: the broker is away, or has not answered after `patience` seconds.
+        Returns None if the broker is unavailable, or does not respond within `timeout` seconds.
         """
-        return self._await(_Request(queues, most, also_paused), patience)
+        return self._await(_Request(queues, limit, include_paused), timeout)
 
-    def recheck(self, queues: Sequence[str], *, patience: float, also_paused: bool = False) -> int | None:
-        """Take in messages that an empty `take` may have missed. Returns the same as `take`."""
+    def recheck(self, queues: Sequence[str], *, timeout: float, include_paused: bool = False) -> int | None:
+        """Ingest messages that an empty `take` may have missed. Returns the same as `take`."""
         if not self._transport.may_miss_messages:
             return 0
-        return self._await(_Request(queues, SMALLEST, also_paused, _Mode.RECHECK), patience)
+        return self._await(_Request(queues, MIN_CHUNK_SIZE, include_paused, _Mode.RECHECK), timeout)
 
-    def _await(self, request: _Request, patience: float) -> int | None:
+    def _await(self, request: _Request, timeout: float) -> int | None:
         if self._outage.must_pause or self._storing.is_on:
             return None
-        # Several calls together wait no longer for a broker that does not answer than one of them would.
-        late = self._late
-        if late is not None and not late.ended.wait(max(0.0, late.began + patience - clock.monotonic())):
+        # Successive calls share one timeout while the broker is unresponsive.
+        overdue = self._overdue
+        if overdue is not None and not overdue.ended.wait(max(0.0, overdue.began + timeout - clock.monotonic())):
             return None
         request = self._add(request)
-        # While the broker is away, the tries go on in the thread alone.
-        if not request.ended.wait(0.0 if self._outage.is_on else patience):
-            self._late = request
+        # During an outage, the thread retries in the background and callers do not wait.
+        if not request.ended.wait(0.0 if self._outage.is_on else timeout):
+            self._overdue = request
         return request.taken
 
-    def take_soon(self, queues: Sequence[str], most: int) -> None:
-        """Take in up to `most` messages, without waiting for them."""
+    def take_in_background(self, queues: Sequence[str], limit: int) -> None:
+        """Ingest up to `limit` messages in the background."""
         if not self._outage.is_on:
-            self._add(_Request(queues, most))
+            self._add(_Request(queues, limit))
 
     @contextmanager
     def listening(self, queues: Sequence[str]) -> Iterator[None]:
-        """Within the block, take in messages as they come."""
+        """Within the block, ingest messages as they arrive."""
         with self._changed:
-            self._waits.append(queues)
+            self._listeners.append(queues)
             self._wake()
         try:
             yield
         finally:
             with self._changed:
-                self._waits.remove(queues)
+                self._listeners.remove(queues)
             self._transport.interrupt()
 
     def close(self) -> None:
-        """End the thread. The next call starts it again."""
+        """Stop the thread. The next request restarts it."""
         with self._changed:
             thread, self._thread = self._thread, None
             self._is_closing = True
@@ -146,22 +146,26 @@ class Receiver:
             self._changed.notify_all()
         self._transport.interrupt()
         if thread is not None:
-            thread.join(_PATIENCE)
-        self._late = None
+            thread.join(_CLOSE_TIMEOUT)
+        self._overdue = None
 
     def close_idle(self) -> None:
         """Let the thread close its connection, unless a worker is waiting for messages."""
         with self._changed:
-            if self._thread is not None and not self._waits:
-                self._give_back_at = 0.0
+            if self._thread is not None and not self._listeners:
+                self._requeue_at = 0.0
                 self._collect_soon()
 
     def _add(self, request: _Request) -> _Request:
-        """Add the request, or join it to the same one of another thread that has not begun."""
+        """Queue the request, or merge it into an equivalent one that is still pending."""
         with self._changed:
             for other in self._requests:
-                if (other.queues, other.also_paused, other.mode) == (request.queues, request.also_paused, request.mode):
-                    other.most = max(other.most, request.most)
+                if (other.queues, other.include_paused, other.mode) == (
+                    request.queues,
+                    request.include_paused,
+                    request.mode,
+                ):
+                    other.limit = max(other.limit, request.limit)
                     return other
             self._requests.append(request)
             self._wake()
@@ -170,7 +174,7 @@ class Receiver:
     def _collect_soon(self) -> None:
         with self._changed:
             if not self._is_closing:
-                self._add(_Request((), SMALLEST, mode=_Mode.COLLECT))
+                self._add(_Request((), MIN_CHUNK_SIZE, mode=_Mode.COLLECT))
 
     def _wake(self) -> None:
         if self._thread is None:
@@ -184,13 +188,13 @@ class Receiver:
     def _run(self) -> None:
         while (request := self._next()) is not None:
             try:
-                request.taken = self._carry_out(request)
+                request.taken = self._execute(request)
             finally:
                 request.ended.set()
-            if clock.monotonic() >= self._give_back_at:
-                self._give_back()
+            if clock.monotonic() >= self._requeue_at:
+                self._requeue_held()
             if request.taken is None:
-                self._listen_at = clock.monotonic() + (self._outage.seconds_left or _REST)
+                self._listen_at = clock.monotonic() + (self._outage.seconds_left or _LISTEN_DELAY)
 
     def _next(self) -> _Request | None:
         with self._changed:
@@ -198,62 +202,62 @@ class Receiver:
                 if self._requests:
                     return self._requests.popleft()
                 left = self._listen_at - clock.monotonic()
-                if self._waits and left <= 0:
-                    queues = dict.fromkeys(queue for wait in self._waits for queue in wait)
-                    return _Request(list(queues), SMALLEST, mode=_Mode.LISTEN)
-                self._changed.wait(left if self._waits else None)
+                if self._listeners and left <= 0:
+                    queues = dict.fromkeys(queue for wait in self._listeners for queue in wait)
+                    return _Request(list(queues), MIN_CHUNK_SIZE, mode=_Mode.LISTEN)
+                self._changed.wait(left if self._listeners else None)
             return None
 
-    def _carry_out(self, request: _Request) -> int | None:
+    def _execute(self, request: _Request) -> int | None:
         try:
-            return self._take_in(request)
-        except BrokerAway as error:
+            return self._ingest(request)
+        except BrokerUnavailable as error:
             self._outage.note_failure(error)
-        except JobsError as error:  # the worker's own calls meet the same error, and it waits for the store
+        except JobsError as error:  # the worker gets the same error itself, and waits for the store
             log.write(logger, logging.DEBUG, "Messages stay in %s: %s", self._transport.name, error)
-        except Exception:  # a bug must not end the thread: no more jobs would come
+        except Exception:  # a bug must not kill the thread, or no more jobs would arrive
             log.exception(logger, "Could not ingest messages from %s; retrying.", self._transport.name)
-        self._give_back()
+        self._requeue_held()
         return None
 
-    def _take_in(self, request: _Request) -> int | None:
+    def _ingest(self, request: _Request) -> int | None:
         if request.mode is _Mode.COLLECT:
             return self._settle(request, self._transport.collect())
         paused = self._paused()
-        queues = [queue for queue in request.queues if request.also_paused or queue not in paused]
+        queues = [queue for queue in request.queues if request.include_paused or queue not in paused]
         if not queues:
             return None if request.mode is _Mode.LISTEN else 0
-        parcels = self._receive(request, queues)
+        messages = self._receive(request, queues)
         failing = [self._transport.outages.of(queue).is_on for queue in queues]
         if not all(failing):
             self._outage.note_answer()
-        # An operator must not take an unavailable queue for an empty one.
-        if request.also_paused and any(failing) and not parcels:
+        # An operator must not mistake an unavailable queue for an empty one.
+        if request.include_paused and any(failing) and not messages:
             return None
-        return self._settle(request, parcels)
+        return self._settle(request, messages)
 
     def _receive(self, request: _Request, queues: Sequence[str]) -> list[Parcel]:
         if request.mode is _Mode.LISTEN:
-            return self._transport.listen(queues, request.most, self._must_stop_listening)
+            return self._transport.listen(queues, request.limit, self._must_stop_listening)
         if request.mode is _Mode.RECHECK:
             return self._transport.recheck(queues)
-        return self._transport.receive(queues, request.most)
+        return self._transport.receive(queues, request.limit)
 
-    def _settle(self, request: _Request, parcels: Sequence[Parcel]) -> int:
-        """Store and confirm the messages. Those that the store rejects are held, so that later ones can pass."""
-        if parcels:
-            stored = self._store_with_retries(request, parcels)
+    def _settle(self, request: _Request, messages: Sequence[Parcel]) -> int:
+        """Store and acknowledge the messages. Those that the store rejects are held, so they do not block others."""
+        if messages:
+            stored = self._store_with_retries(request, messages)
             self._transport.done(stored)
-            if len(stored) < len(parcels):
-                self._give_back_at = min(self._give_back_at, clock.monotonic() + _HOLD)
-        return len(parcels)
+            if len(stored) < len(messages):
+                self._requeue_at = min(self._requeue_at, clock.monotonic() + _HOLD)
+        return len(messages)
 
-    def _store_with_retries(self, request: _Request, parcels: Sequence[Parcel]) -> Sequence[Parcel]:
+    def _store_with_retries(self, request: _Request, messages: Sequence[Parcel]) -> Sequence[Parcel]:
         began = clock.monotonic()
         try:
             while True:
                 try:
-                    stored = self._store(parcels, len(parcels) >= request.most)
+                    stored = self._store(messages, len(messages) >= request.limit)
                 except JobsError as error:
                     self._storing.note_failure(error)
                     request.ended.set()
@@ -272,9 +276,9 @@ class Receiver:
         with self._changed:
             return not self._changed.wait_for(lambda: self._is_closing, seconds)
 
-    def _give_back(self) -> None:
-        self._give_back_at = math.inf
+    def _requeue_held(self) -> None:
+        self._requeue_at = math.inf
         self._transport.give_back()
 
     def _must_stop_listening(self) -> bool:
-        return bool(self._is_closing or self._requests or not self._waits)
+        return bool(self._is_closing or self._requests or not self._listeners)

@@ -1,4 +1,4 @@
-"""Amazon SQS as a way into a store: the transport behind ``"driver": "sqs"``."""
+"""The Amazon SQS transport, used by ``"driver": "sqs"``."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from .. import Surroundings
 from . import QueueNames, queue_names
 from . import create as create_through
 from .sqs_client import BATCH_SIZE, ERRORS, SqsClient
-from .transport import BrokerAway, Parcel, Transport, decode_losslessly
+from .transport import BrokerUnavailable, Parcel, Transport, decode_losslessly
 
 logger = logging.getLogger(__name__)
 
-LONGEST_POLL = 20
-"""For how many seconds SQS lets a request wait for messages."""
+MAX_POLL_SECONDS = 20
+"""The longest long poll that SQS allows, in seconds."""
 
-# Seconds for which a received message is hidden from others. It is stored and deleted within that time.
-_HIDDEN = 30
+# The visibility timeout in seconds. A received message is stored and deleted within this time.
+_VISIBILITY_TIMEOUT = 30
 
-# How long `receive` waits for the request that listens already, in seconds. That one gets messages at once.
+# How long `receive` waits for a long poll in progress, in seconds. That poll gets new messages immediately.
 _PATIENCE = 0.1
 
-# The shortest long poll, in seconds. A short poll samples only some of the servers of SQS.
+# The shortest long poll, in seconds. A short poll samples only some SQS servers.
 _SHORTEST_POLL = 1
 
 
@@ -69,62 +69,62 @@ def _read_endpoint(settings: ConnectionSettings) -> str | None:
 
 
 class Sqs(Transport):
-    """Uses queues that exist. The credentials are those that boto3 finds.
+    """Uses existing queues, and boto3's default credentials.
 
-    A request that waits for messages cannot be broken off. It goes on in a thread of its own after `listen` has
-    returned, and what it gets then is kept for `collect`: giving it back would count against `maxReceiveCount`.
+    A long poll cannot be cancelled. It continues in its own thread after `listen` has returned, and its messages are
+    buffered for `collect`, because returning them to SQS would count against `maxReceiveCount`.
     """
 
     name = "SQS"
-    keeps = 14 * 86_400.0
+    max_retention = 14 * 86_400.0
     may_miss_messages = True
 
     def __init__(
-        self, names: QueueNames, *, region: str | None = None, endpoint: str | None = None, poll: int = LONGEST_POLL
+        self, names: QueueNames, *, region: str | None = None, endpoint: str | None = None, poll: int = MAX_POLL_SECONDS
     ) -> None:
         super().__init__()
         self._poll = poll
         self._client = SqsClient(names, region=region, endpoint=endpoint, read_timeout=poll + 10)
         self._changed = threading.Condition()
-        # For each queue with a poll in progress: from when its silence shows that the queue is empty.
+        # For each queue with a poll in progress: the time after which no response means that the queue is empty.
         self._polls: dict[str, float] = {}
         self._arrived: list[Parcel] = []
         self._is_closed = False
         self._held: list[Parcel] = []
 
-    def send(self, parcels: Sequence[Parcel]) -> None:
+    def send(self, messages: Sequence[Parcel]) -> None:
         """Send the messages in batches."""
-        self._client.send(parcels)
+        self._client.send(messages)
 
     def depth(self, queue: str) -> int:
-        """Return about how many messages wait: SQS only estimates the number."""
+        """Return the approximate number of waiting messages."""
         return self._client.depth(queue)
 
     def problems(self) -> list[str]:
-        """Say whether SQS cannot be used, or a queue is missing."""
+        """Report whether SQS is unusable, or a queue is missing."""
         return self._client.problems()
 
     def warnings(self, queues: Collection[str]) -> list[str]:
         """Report missing queues. They may be meant for another connection."""
         return self._client.check_queues(queues)
 
-    def receive(self, queues: Sequence[str], most: int) -> list[Parcel]:
-        """Ask for ten messages at a time until a queue gives none, or the first ones must be stored."""
+    def receive(self, queues: Sequence[str], limit: int) -> list[Parcel]:
+        """Request ten messages at a time, until the queue is empty or the first ones are due to be stored."""
         self._is_closed = False
         found: list[Parcel] = []
-        ends = clock.monotonic() + _HIDDEN / 3
+        ends = clock.monotonic() + _VISIBILITY_TIMEOUT / 3
         for queue in self.outages.due(queues):
             try:
-                while queue not in self._polls and len(found) < most and clock.monotonic() < ends:
-                    more = self._request(queue, min(BATCH_SIZE, most - len(found)), seconds=0)
+                while queue not in self._polls and len(found) < limit and clock.monotonic() < ends:
+                    more = self._request(queue, min(BATCH_SIZE, limit - len(found)), seconds=0)
                     found += more
-                    # The next messages of a FIFO group come when these are deleted.
+                    # A FIFO group delivers its next messages only after these are deleted.
                     if not more or self._client.is_fifo(queue):
                         break
             except ERRORS as error:
                 self.outages.of(queue).note_failure(error)
                 if not found and not isinstance(error, ClientError):
-                    raise BrokerAway(str(error)) from error
+                    raise BrokerUnavailable(str(error)) from error
         with self._changed:
             self._changed.wait_for(lambda: found or self._arrived or self._polls.keys().isdisjoint(queues), _PATIENCE)
         self._held += found
@@ -138,16 +138,17 @@ class Sqs(Transport):
                 left = max(self._polls.get(queue, -math.inf) for queue in queues) - clock.monotonic()
                 if left <= 0:
                     break
-                self._changed.wait(min(left, LONGEST_POLL))
+                self._changed.wait(min(left, MAX_POLL_SECONDS))
         return _by_priority(queues, self.collect())
 
-    def listen(self, queues: Sequence[str], most: int, stopping: Callable[[], bool]) -> list[Parcel]:
-        """Let one request wait in each queue, until one of them ends or a backoff does."""
+    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[Parcel]:
+        """Long-poll each queue, until one of the polls returns or a backoff expires."""
         polled = self._start_polls(queues, self._poll, conclusive_at=clock.monotonic() + _SHORTEST_POLL)
         backoffs = [left for queue in queues if (left := self.outages.of(queue).seconds_left)]
         with self._changed:
             self._changed.wait_for(
-                lambda: self._arrived or stopping() or polled - self._polls.keys(), min(backoffs, default=LONGEST_POLL)
+                lambda: self._arrived or stopping() or polled - self._polls.keys(),
+                min(backoffs, default=MAX_POLL_SECONDS),
             )
         return _by_priority(queues, self.collect())
 
@@ -159,32 +160,32 @@ class Sqs(Transport):
         return found
 
     def keep_alive(self) -> None:
-        """Extend the visibility timeout of the unconfirmed messages."""
-        self._hide([*self._held, *self._arrived], _HIDDEN)
+        """Extend the visibility timeout of the unacknowledged messages."""
+        self._set_visibility([*self._held, *self._arrived], _VISIBILITY_TIMEOUT)
 
     def interrupt(self) -> None:
-        """Wake the thread that listens."""
+        """Wake the listening thread."""
         with self._changed:
             self._changed.notify_all()
 
-    def done(self, parcels: Sequence[Parcel]) -> None:
+    def done(self, messages: Sequence[Parcel]) -> None:
         """Delete the messages. One that cannot be deleted is redelivered, and then recognized as a duplicate."""
-        for url, entries in _receipts(parcels):
+        for url, entries in _receipts(messages):
             try:
                 self._client.call_batch(self._client.api.delete_message_batch, url, entries)
-            except BrokerAway as error:
-                message = "Could not delete stored messages from %s, so SQS will redeliver them: %s"
-                log.write(logger, logging.WARNING, message, url, error)
-        done = {parcel.receipt for parcel in parcels}
-        self._held = [parcel for parcel in self._held if parcel.receipt not in done]
+            except BrokerUnavailable as error:
+                template = "Could not delete stored messages from %s, so SQS will redeliver them: %s"
+                log.write(logger, logging.WARNING, template, url, error)
+        done = {message.receipt for message in messages}
+        self._held = [message for message in self._held if message.receipt not in done]
 
     def give_back(self) -> None:
-        """End the time for which the messages are hidden."""
+        """Make the held messages visible again."""
         held, self._held = self._held, []
-        self._hide(held, 0)
+        self._set_visibility(held, 0)
 
     def close(self) -> None:
-        """Give back what was received. Requests that wait end by themselves."""
+        """Return received messages to SQS. Long polls in progress finish on their own."""
         with self._changed:
             self._is_closed = True
         self.collect()
@@ -192,22 +193,22 @@ class Sqs(Transport):
         self.close_idle()
 
     def close_idle(self) -> None:
-        """Close the HTTP connections that are kept alive. Running requests continue."""
+        """Close idle HTTP connections. Running requests continue."""
         self._client.api.close()
 
-    def _request(self, queue: str, most: int, *, seconds: int) -> list[Parcel]:
+    def _request(self, queue: str, limit: int, *, seconds: int) -> list[Parcel]:
         found = self._client.find(queue)
         if found is None:
             return []
-        answer = self._client.api.receive_message(
+        response = self._client.api.receive_message(
             QueueUrl=found.url,
-            MaxNumberOfMessages=most,
+            MaxNumberOfMessages=limit,
             WaitTimeSeconds=seconds,
-            VisibilityTimeout=_HIDDEN,
+            VisibilityTimeout=_VISIBILITY_TIMEOUT,
             MessageAttributeNames=["All"],
         )
         self.outages.of(queue).note_answer()
-        return [_parcel(queue, found.url, message) for message in answer.get("Messages", ())]
+        return [_to_message(queue, found.url, raw) for raw in response.get("Messages", ())]
 
     def _start_polls(self, queues: Sequence[str], seconds: int, *, conclusive_at: float) -> set[str]:
         """Start a long poll on each available queue that has none. Return the queues that have one."""
@@ -227,7 +228,7 @@ class Sqs(Transport):
         found: list[Parcel] = []
         try:
             found = self._request(queue, BATCH_SIZE, seconds=seconds)
-        except Exception as error:  # whatever it is, the next poll must not follow immediately
+        except Exception as error:  # back off after any error, to avoid a busy loop
             self.outages.of(queue).note_failure(error)
         with self._changed:
             del self._polls[queue]
@@ -235,36 +236,36 @@ class Sqs(Transport):
                 self._arrived += found
             self._changed.notify_all()
         if is_closed:
-            self._hide(found, 0)
+            self._set_visibility(found, 0)
         elif found and (notify := self.on_late_arrival) is not None:
             notify()
 
-    def _hide(self, parcels: Sequence[Parcel], seconds: int) -> None:
-        with suppress(BotoCoreError):  # they reappear by themselves
-            for url, receipts in _receipts(parcels):
+    def _set_visibility(self, messages: Sequence[Parcel], seconds: int) -> None:
+        with suppress(BotoCoreError):  # the visibility timeout expires anyway
+            for url, receipts in _receipts(messages):
                 entries = [{**receipt, "VisibilityTimeout": seconds} for receipt in receipts]
                 with suppress(ClientError):
                     self._client.api.change_message_visibility_batch(QueueUrl=url, Entries=entries)
 
 
-def _by_priority(queues: Sequence[str], parcels: Sequence[Parcel]) -> list[Parcel]:
-    return sorted(parcels, key=lambda parcel: queues.index(parcel.queue) if parcel.queue in queues else len(queues))
+def _by_priority(queues: Sequence[str], messages: Sequence[Parcel]) -> list[Parcel]:
+    return sorted(messages, key=lambda message: queues.index(message.queue) if message.queue in queues else len(queues))
 
 
-def _receipts(parcels: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
-    """Yield the URL of a queue and the entries of one batch request, until all parcels are covered."""
+def _receipts(messages: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
+    """Yield the queue URL and the entries of each batch request needed for these messages."""
     by_url: dict[str, list[dict[str, str]]] = {}
-    for number, parcel in enumerate(parcels):
-        url, handle = cast("tuple[str, str]", parcel.receipt)
+    for number, message in enumerate(messages):
+        url, handle = cast("tuple[str, str]", message.receipt)
         by_url.setdefault(url, []).append({"Id": str(number), "ReceiptHandle": handle})
     for url, entries in by_url.items():
         for start in range(0, len(entries), BATCH_SIZE):
             yield url, entries[start : start + BATCH_SIZE]
 
 
-def _parcel(queue: str, url: str, message: Any) -> Parcel:
+def _to_message(queue: str, url: str, raw: Any) -> Parcel:
     attributes = {
         name: value.get("StringValue") or decode_losslessly(value.get("BinaryValue", b""))
-        for name, value in message.get("MessageAttributes", {}).items()
+        for name, value in raw.get("MessageAttributes", {}).items()
     }
-    return Parcel(queue, message["MessageId"], message["Body"], attributes, (url, message["ReceiptHandle"]))
+    return Parcel(queue, raw["MessageId"], raw["Body"], attributes, (url, raw["ReceiptHandle"]))

@@ -27,18 +27,18 @@ from ... import clock
 from ..._internal import log
 from ...errors import ConfigurationError, InvalidArgument
 from . import QueueNames
-from .transport import BrokerAway, NotAccepted, NotSent, Parcel, Unsure
+from .transport import BrokerUnavailable, NotAccepted, NotSent, Parcel, Unsure
 
 logger = logging.getLogger(__name__)
 
 BATCH_SIZE = 10
-"""How many messages one request of SQS can carry."""
+"""The maximum number of messages in one SQS request."""
 
-# What one request can carry, in bytes, unless the queue allows more.
-_LARGEST = 262_144
+# The maximum size of one request in bytes, unless the queue allows more.
+_MAX_REQUEST_BYTES = 262_144
 
-# After how many seconds to look again for a queue that did not exist.
-_LOOK_AGAIN = 60.0
+# How long to cache that a queue does not exist, in seconds.
+_MISSING_QUEUE_TTL = 60.0
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
 
@@ -47,24 +47,24 @@ ERRORS = (BotoCoreError, ClientError)
 # These errors occur before a request is sent.
 _NOT_CONNECTED = (ConnectTimeoutError, EndpointConnectionError, NoCredentialsError)
 
-# The longest pause before each retry, in seconds. Quotas are per second.
+# The maximum delay before each retry, in seconds. Quotas are per second.
 _RETRY_PAUSES = (0.1, 0.3, 0.6, 1.0)
 
 
 @dataclass(frozen=True, slots=True)
 class _Queue:
-    """A queue of SQS. `largest` is how many bytes a message may have."""
+    """An SQS queue. `max_size` is its maximum message size in bytes."""
 
     url: str
-    largest: int
+    max_size: int
 
 
 class SqsClient:
-    """Wraps the boto3 client `api`. Safe to use from several threads."""
+    """Wraps the boto3 client `api`. Thread-safe."""
 
     def __init__(self, names: QueueNames, *, region: str | None, endpoint: str | None, read_timeout: float) -> None:
         self._names = names
-        # Repeated by this library, which has to know whether a request may have been carried out.
+        # Disable boto3's retries, because we must know whether a request may have been executed.
         config = Config(retries={"total_max_attempts": 1}, connect_timeout=5, read_timeout=read_timeout)
         try:
             session = boto3.session.Session(region_name=region)
@@ -74,12 +74,12 @@ class SqsClient:
         self._queues: dict[str, _Queue] = {}
         self._missing: dict[str, float] = {}
 
-    def send(self, parcels: Sequence[Parcel]) -> None:
-        """Send in batches, in order. In a FIFO queue the job's id prevents copies, and its queue is the group."""
+    def send(self, messages: Sequence[Parcel]) -> None:
+        """Send in batches, in order. In a FIFO queue, the job id is the deduplication id and the queue is the group."""
         batches = [
             batch
-            for queue in dict.fromkeys(parcel.queue for parcel in parcels)
-            for batch in self._batches(queue, parcels)
+            for queue in dict.fromkeys(message.queue for message in messages)
+            for batch in self._batches(queue, messages)
         ]
         for number, (url, entries) in enumerate(batches):
             try:
@@ -107,21 +107,21 @@ class SqsClient:
             _back_off(pause)
 
     def depth(self, queue: str) -> int:
-        """Return about how many messages wait: SQS only estimates the number."""
+        """Return the approximate number of waiting messages."""
         with _translating():
             found = self.find(queue)
             if found is None:
                 return 0
             count = "ApproximateNumberOfMessages"
-            answer = self.api.get_queue_attributes(QueueUrl=found.url, AttributeNames=[count])
-            return int(answer["Attributes"][count])
+            response = self.api.get_queue_attributes(QueueUrl=found.url, AttributeNames=[count])
+            return int(response["Attributes"][count])
 
     def problems(self) -> list[str]:
-        """Say whether SQS cannot be used, or a queue is missing."""
+        """Report whether SQS is unusable, or a queue is missing."""
         try:
             with _translating():
                 self.api.list_queues(MaxResults=1)
-        except BrokerAway as error:
+        except BrokerUnavailable as error:
             if "AccessDenied" not in str(error):
                 return [f"SQS cannot be used: {error}. Check the region and credentials. New jobs bypass the broker."]
         return self.check_queues({*self._names.names, *self._missing})
@@ -148,8 +148,8 @@ class SqsClient:
         """Whether this is a FIFO queue."""
         return self._names.of(queue).endswith(".fifo")
 
-    def _batches(self, queue: str, parcels: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
-        """Yield the queue's parcels as batches of a size that SQS takes."""
+    def _batches(self, queue: str, messages: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
+        """Yield the queue's messages in batches that fit the limits of SQS."""
         if not _NAME.fullmatch(self._names.of(queue)):
             raise InvalidArgument(
                 f"SQS has no queue named {self._names.of(queue)!r}: it allows letters, digits, dashes and underscores. "
@@ -158,30 +158,30 @@ class SqsClient:
         try:
             with _translating():
                 found = self.find(queue)
-        except BrokerAway as error:
+        except BrokerUnavailable as error:
             raise NotSent(str(error)) from error
         if found is None:
             raise NotAccepted(f"SQS has no queue {self._names.of(queue)!r}")
         entries: list[dict[str, str]] = []
-        left = found.largest
-        for parcel in parcels:
-            if parcel.queue != queue:
+        left = found.max_size
+        for message in messages:
+            if message.queue != queue:
                 continue
-            size = len(parcel.text.encode())
-            if size > found.largest:
-                raise NotAccepted(f"the queue's maximum message size is {found.largest} bytes")
+            size = len(message.text.encode())
+            if size > found.max_size:
+                raise NotAccepted(f"the queue's maximum message size is {found.max_size} bytes")
             if len(entries) == BATCH_SIZE or size > left:
                 yield found.url, entries
-                entries, left = [], found.largest
-            entry = {"Id": str(len(entries)), "MessageBody": parcel.text}
+                entries, left = [], found.max_size
+            entry = {"Id": str(len(entries)), "MessageBody": message.text}
             if self.is_fifo(queue):
-                entry |= {"MessageGroupId": queue, "MessageDeduplicationId": parcel.id}
+                entry |= {"MessageGroupId": queue, "MessageDeduplicationId": message.id}
             entries.append(entry)
             left -= size
         yield found.url, entries
 
     def find(self, queue: str) -> _Queue | None:
-        """Return the queue, or None if it does not exist. Asks SQS once for each queue that exists."""
+        """Return the queue, or None if it does not exist. Existing queues are cached."""
         if (known := self._queues.get(queue)) is not None:
             return known
         if self.is_missing(queue):
@@ -197,18 +197,18 @@ class SqsClient:
         if url is None:
             if queue not in self._missing:
                 log.write(logger, logging.WARNING, "SQS has no queue %r: jobs of %r are stored directly.", name, queue)
-            self._missing[queue] = clock.monotonic() + _LOOK_AGAIN
+            self._missing[queue] = clock.monotonic() + _MISSING_QUEUE_TTL
             return None
         self._missing.pop(queue, None)
-        self._queues[queue] = _Queue(url, self._largest(url))
+        self._queues[queue] = _Queue(url, self._read_max_size(url))
         return self._queues[queue]
 
-    def _largest(self, url: str) -> int:
-        largest = "MaximumMessageSize"
+    def _read_max_size(self, url: str) -> int:
+        attribute = "MaximumMessageSize"
         with suppress(ClientError):  # the account may lack the permission
-            answer = self.api.get_queue_attributes(QueueUrl=url, AttributeNames=[largest])
-            return int(answer["Attributes"][largest])
-        return _LARGEST
+            response = self.api.get_queue_attributes(QueueUrl=url, AttributeNames=[attribute])
+            return int(response["Attributes"][attribute])
+        return _MAX_REQUEST_BYTES
 
 
 def _retry_throttled(request: Callable[[], Any]) -> Any:
@@ -222,8 +222,8 @@ def _retry_throttled(request: Callable[[], Any]) -> Any:
     return request()
 
 
-def _back_off(longest: float) -> None:
-    time.sleep(random.uniform(longest / 2, longest))
+def _back_off(max_delay: float) -> None:
+    time.sleep(random.uniform(max_delay / 2, max_delay))
 
 
 def _is_throttling(code: object) -> bool:
@@ -241,4 +241,4 @@ def _translating() -> Iterator[None]:
     try:
         yield
     except ERRORS as error:
-        raise BrokerAway(str(error)) from error
+        raise BrokerUnavailable(str(error)) from error

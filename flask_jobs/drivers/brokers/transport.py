@@ -1,4 +1,4 @@
-"""The port of a message broker: it takes parcels, and hands them out until they are confirmed."""
+"""The interface of a message broker, which accepts messages and delivers them until they are acknowledged."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from typing import ClassVar
 from .outage import QueueOutages
 
 
-class BrokerAway(Exception):
-    """The broker does not answer, or refuses. The message says why."""
+class BrokerUnavailable(Exception):
+    """The broker is unreachable, or rejected the request."""
 
 
-class NotSent(BrokerAway):
-    """The broker has none of the parcels."""
+class NotSent(BrokerUnavailable):
+    """The broker accepted none of the messages."""
 
 
 class NotAccepted(NotSent):
-    """The broker does not take these parcels: they are too large, or their queue does not exist. It takes others."""
+    """The broker is available, but rejected these messages: they are too large, or their queue does not exist."""
 
 
-class Unsure(BrokerAway):
-    """The connection was lost before the broker had confirmed all parcels: it may have some of them."""
+class Unsure(BrokerUnavailable):
+    """The connection dropped before all messages were confirmed. Some may have been accepted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Parcel:
-    """One message. `queue` is the name that jobs and workers use; the broker may know the queue by another one.
+    """One message. `queue` is the name that jobs and workers use, which may differ from the broker's name.
 
-    `id` is the message's own, or empty. `attributes` are the headers that other programs have added. `receipt` belongs
-    to the transport that has received the parcel. `local_id` identifies a message without an id while it is held.
+    `id` is the message id, or empty. `attributes` are headers added by other programs. `receipt` is private to the
+    receiving transport. `local_id` identifies a message without an id while it is held.
     """
 
     queue: str
@@ -48,18 +48,18 @@ def decode_losslessly(data: bytes) -> str:
 
 
 class Transport(ABC):
-    """Connects to a broker. `send`, `depth` and `problems` are safe to use from several threads.
+    """Connects to a broker. `send`, `depth` and `problems` are thread-safe.
 
-    One thread at a time receives and settles messages. Every method may raise `BrokerAway`, but an error in receiving
-    from a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has parcels.
-    Connections open at their first use, and again after an error or `close`.
+    One thread at a time receives and settles messages. Every method may raise `BrokerUnavailable`, but an error in receiving
+    from a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has messages.
+    Connections open on first use, and reopen after an error or `close`.
     """
 
     name: ClassVar[str]
-    """The name of the broker, for messages."""
+    """The name of the broker, for logs and errors."""
 
-    keeps: ClassVar[float]
-    """For how many seconds the broker may keep a message that no consumer takes."""
+    max_retention: ClassVar[float]
+    """How long the broker may retain an unconsumed message, in seconds."""
 
     may_miss_messages: ClassVar[bool] = False
     """Whether `receive` can return nothing although messages are waiting."""
@@ -69,49 +69,49 @@ class Transport(ABC):
         self.on_late_arrival: Callable[[], object] | None = None
 
     @abstractmethod
-    def send(self, parcels: Sequence[Parcel]) -> None:
-        """Return when the broker has all parcels on its disk. Raises `NotAccepted`, `NotSent` or `Unsure` otherwise."""
+    def send(self, messages: Sequence[Parcel]) -> None:
+        """Block until the broker has persisted all messages. Raises `NotAccepted`, `NotSent` or `Unsure`."""
 
     @abstractmethod
-    def receive(self, queues: Sequence[str], most: int) -> list[Parcel]:
-        """Return up to `most` parcels that are there now: those of the first queue first, each queue in its order."""
+    def receive(self, queues: Sequence[str], limit: int) -> list[Parcel]:
+        """Return up to `limit` messages that are available now, ordered by `queues` and then by arrival."""
 
     @abstractmethod
-    def listen(self, queues: Sequence[str], most: int, stopping: Callable[[], bool]) -> list[Parcel]:
-        """Wait for parcels, and return them as `receive` does.
+    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[Parcel]:
+        """Wait for messages, and return them as `receive` does.
 
-        May return none after a while, and does so soon after `stopping()` is true.
+        May time out and return an empty list, and does so soon after `stopping()` becomes true.
         """
 
     def recheck(self, queues: Sequence[str]) -> list[Parcel]:
-        """Return parcels that `receive` has missed. Slower, but an empty result is reliable."""
+        """Return messages that `receive` has missed. Slower, but an empty result is reliable."""
         return []
 
     def collect(self) -> list[Parcel]:
-        """Return the parcels that arrived after the call that requested them had returned."""
+        """Return the messages that arrived after the call that requested them had returned."""
         return []
 
     @abstractmethod
     def keep_alive(self) -> None:
-        """Prevent the redelivery of unconfirmed parcels. Called every few seconds while they cannot be stored."""
+        """Prevent redelivery of unacknowledged messages. Called every few seconds while they cannot be stored."""
 
     def interrupt(self) -> None:
-        """Let `listen` ask `stopping` at once. Called by other threads, also while nothing listens. Does not raise."""
+        """Make `listen` check `stopping` now. Called from other threads, even if nothing listens. Never raises."""
 
     @abstractmethod
-    def done(self, parcels: Sequence[Parcel]) -> None:
-        """Confirm received parcels, so that the broker forgets them. A confirmation may be lost on its way."""
+    def done(self, messages: Sequence[Parcel]) -> None:
+        """Acknowledge received messages, so that the broker deletes them. An acknowledgement may be lost."""
 
     @abstractmethod
     def give_back(self) -> None:
-        """Let the broker hand out again what was received and is not confirmed. Does not raise."""
+        """Return all unacknowledged messages to the broker for redelivery. Never raises."""
 
     @abstractmethod
     def depth(self, queue: str) -> int:
-        """Return how many parcels wait in the queue."""
+        """Return the number of messages waiting in the queue."""
 
     def problems(self) -> list[str]:
-        """Return what an operator should change, each with what to do; nothing if all is well."""
+        """Return the problems that an operator should fix, each with its remedy."""
         return []
 
     def warnings(self, queues: Collection[str]) -> list[str]:
@@ -124,4 +124,4 @@ class Transport(ABC):
 
     @abstractmethod
     def close_idle(self) -> None:
-        """Close the connections that neither send nor receive now."""
+        """Close the connections that are not currently sending or receiving."""

@@ -1,4 +1,4 @@
-"""The memory driver: keeps jobs in lists and dicts of this process, behind one lock."""
+"""The memory driver: stores jobs in lists and dicts, guarded by a single lock."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from .storage import FailedRecord, JobRecord
 from .workflows import Workflows
 
 
-class Operators(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable, Pausable):
+class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable, Pausable):
     """Lists queues and jobs, deletes waiting jobs, and pauses queues."""
 
     def queues(self) -> list[str]:
@@ -53,22 +53,22 @@ class Operators(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable,
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of a queue's jobs by id. `after` is the last id of the page before."""
+        """Return a page of a queue's jobs by id. `after` is the last id of the previous page."""
         queue_name(queue)
         with self.lock:
             now = self.now()
             of_queue = [job.to_stored(now) for each in State for job in self.table.in_state(queue, each)]
-            wanted = [job for job in of_queue if state in (None, job.state) and job.envelope.id > (after or "")]
-            return sorted(wanted, key=lambda job: job.envelope.id)[:limit]
+            matching = [job for job in of_queue if state in (None, job.state) and job.envelope.id > (after or "")]
+            return sorted(matching, key=lambda job: job.envelope.id)[:limit]
 
     def find(self, job_id: str) -> StoredJob | None:
         """Return the stored job with this id, or None."""
         with self.lock:
             job = self.table.jobs.get(job_id)
-            return None if job is None else replace(job.to_stored(self.now()), line=self.line_of(job))
+            return None if job is None else replace(job.to_stored(self.now()), line=self.partition_position(job))
 
     def cancel(self, job_id: str) -> bool:
-        """Delete a waiting job. Returns whether the job was waiting. A reserved job stays."""
+        """Delete a waiting job, and return whether there was one. Reserved jobs are not deleted."""
         with self.lock:
             job = self.table.jobs.get(job_id)
             now = self.now()
@@ -80,12 +80,12 @@ class Operators(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable,
             return True
 
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job ended, as long as its id is remembered."""
+        """Return when the job finished, if its id is still remembered."""
         with self.lock:
             return self.end_times[job_id] if self.ended.get(job_id, 0.0) > self.now() else None
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as that of a cancelled or cleared job."""
+        """Whether the id is remembered as belonging to a cancelled or cleared job."""
         with self.lock:
             return job_id in self.cancelled and self.is_known(job_id, self.now())
 
@@ -104,7 +104,7 @@ class Operators(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable,
         with self.lock:
             now = self.now()
             waiting = chain(
-                # First, so that none of these jobs takes the place of a deleted one.
+                # These go first, so that deleting a partition's head does not promote one of them.
                 self.table.in_state(queue, State.WAITING),
                 self.table.in_state(queue, State.READY),
                 self.table.in_state(queue, State.DELAYED),
@@ -139,7 +139,7 @@ class Operators(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable,
             return dict(self.pauses(self.now()))
 
 
-class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
+class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgress):
     """Keeps jobs in the memory of this process. They are lost when the process ends."""
 
     durable: ClassVar[bool] = False
@@ -159,7 +159,7 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
         self._due_first: dict[str, bool] = {}
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs, each id once."""
+        """Store the jobs, skipping ids that are already known."""
         for push in pushes:
             queue_name(push.envelope.queue)
         with self.lock:
@@ -180,7 +180,7 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
             return Popped(tuple(_reservation(job, now) for job in taken), now, next_due, tuple(reclaimed))
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Settle reservations, each completely or not at all. Returns late settlements and the jobs that followed."""
+        """Apply each settlement atomically. Returns the stale settlements and the follow-up jobs."""
         with self.lock:
             now = self.now()
             followed: list[Followed] = []
@@ -197,17 +197,17 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
             return job is not None
 
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Return the jobs of the pop with this token to the front of their queues, without counting an attempt."""
+        """Return the jobs reserved with this token to the front of their queues, without counting an attempt."""
         with self.lock:
             lost = [job for job in self._held_by(token) if job.envelope.id not in keep]
-            # The last job first, because each job goes to the front.
+            # In reverse, because each job goes to the front.
             for job in reversed(lost):
                 job.counters = job.counters.plus(attempts=-1)
                 self.requeue(job, State.READY, self.front(job.envelope.queue))
             return len(lost)
 
     def held(self, token: str) -> list[Reservation]:
-        """Return the jobs that the pop with this token still holds, in the order of the pop or of the last renewal."""
+        """Return the jobs still reserved with this token, in the order in which they were popped or last renewed."""
         with self.lock:
             now = self.now()
             return [_reservation(job, now) for job in self._held_by(token)]
@@ -218,7 +218,7 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
         deadline = clock.monotonic() + timeout
         with self.lock:
             while not stopping() and (left := deadline - clock.monotonic()) > 0 and not self._has_work(names):
-                # Briefly, because neither a due time nor a stop request notifies the condition.
+                # Poll, because neither a due time nor a stop request notifies the condition.
                 self.lock.wait(min(left, 0.01))
 
     def size(self, queue: str) -> Sizes:
@@ -249,7 +249,7 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
             return job is not None
 
     def _held_by(self, token: str) -> list[JobRecord]:
-        # The table has them in the order in which they were popped or renewed.
+        # The table is ordered by the time of the pop or renewal.
         return [job for job in self.table.jobs.values() if job.token == token and job.state is State.RESERVED]
 
     def _reclaim(self, queues: Sequence[str], now: float) -> list[Reclaimed]:
@@ -330,7 +330,7 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
         return True
 
     def _forget_settled(self, now: float) -> None:
-        # The oldest settlements come first. No worker repeats a settlement after the lease has ended.
+        # Oldest first. No worker repeats a settlement after its lease has expired.
         while self._settled and (oldest := next(iter(self._settled.items())))[1] < now - self.retry_after:
             del self._settled[oldest[0]]
 
@@ -343,7 +343,7 @@ class MemoryDriver(Operators, FailedJobs, Notes, Renewable, TracksProgress):
 
 
 def _reservation(job: JobRecord, now: float) -> Reservation:
-    # By position: keywords in a call of a class cost a dictionary for each job.
+    # Positional arguments, because keywords would allocate a dictionary for each job.
     return Reservation(
         job.envelope, job.counters, job.receipt, now, job.pushed_at, job.retry_until, job.history, job.due
     )

@@ -1,4 +1,4 @@
-"""Keeps failed jobs in memory, and retries or forgets them."""
+"""Failed jobs in memory: listing, retrying and deleting."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .storage import FailedRecord, JobRecord
 
 
 class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, FindsStoppedPartitions, ReportsJobStates):
-    """Keeps failed jobs, the oldest first, until they are retried or deleted."""
+    """Stores failed jobs, oldest first, until they are retried or deleted."""
 
     def failed(
         self,
@@ -36,7 +36,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         before: int | None = None,
         limit: int = 50,
     ) -> list[FailedJob]:
-        """Return a page of failed jobs, newest first. `before` is the last `position` of the page before."""
+        """Return a page of failed jobs, newest first. `before` is the last `position` of the previous page."""
         with self.lock:
             newest_first = reversed(list(self._matching(queue, name, cause)))
             page = (failure for failure in newest_first if before is None or failure.position < before)
@@ -54,7 +54,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return sum(1 for _ in self._matching(queue, name, cause))
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Give their causes to failed jobs that have none, and return how many."""
+        """Assign a cause to failed jobs that have none, and return how many."""
         with self.lock:
             new = [failure for failure in self.failures.values() if failure.cause is None][: min(limit, PORTION)]
             for failure in new:
@@ -62,7 +62,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return len(new)
 
     def causes(self, *, limit: int = 50) -> list[FailureCause]:
-        """Return the causes of the failed jobs, that of the latest failure first."""
+        """Return the failure causes, most recent first."""
         by_cause: dict[str, list[FailedRecord]] = {}
         with self.lock:
             for failure in self.failures.values():
@@ -77,7 +77,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return max((failure.position for failure in self.failures.values()), default=0)
 
     def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
-        """Put the failed job back into its queue under `new_id`. Returns false if there is no such failed job."""
+        """Requeue the failed job under `new_id`. Returns false if there is no such failed job."""
         with self.lock:
             failure = self.failures.get(job_id)
             if failure is None:
@@ -185,7 +185,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
     def _retry(
         self, failure: FailedRecord, new_id: str, due: float | None = None, *, body: str | None = None
     ) -> str | None:
-        """Retry the job, or return the id of the job that holds its unique key. It is due at once, or at `due`."""
+        """Retry the job now or at `due`. If another job holds its unique key, return that job's id instead."""
         old, now = failure.job, self.now()
         envelope = replace(old.envelope, id=new_id, body=body or old.envelope.body, retried_from=old.envelope.id)
         holder = self.take_key(envelope, now)
@@ -197,7 +197,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         del self.failures[old.envelope.id]
         self.move_record(old.envelope.id, new_id)
         partition = envelope.partition
-        if partition is None or self.retake_place(partition, old.envelope.id, job):
+        if partition is None or self.replace_partition_head(partition, old.envelope.id, job):
             self.requeue(job, State.READY if due is None else State.DELAYED, due or 0.0)
         else:
             job.due = due

@@ -1,4 +1,4 @@
-"""Notes in memory, and the schedules in them."""
+"""Notes and schedule state in memory."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from .storage import MemoryBase
 
 
 class Notes(MemoryBase, KeepsSchedules):
-    """Keeps the notes of this process."""
+    """Stores notes in memory."""
 
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
-        """Write the notes, then delete all that have ended or are too many."""
+        """Write the notes, then delete those that have expired or exceed `keep`."""
         with self.lock:
             now = self.now()
             for note in notes:
@@ -37,12 +37,12 @@ class Notes(MemoryBase, KeepsSchedules):
     ) -> list[StoredNote]:
         """Return a page of the notes of this kind, newest first."""
         with self.lock:
-            wanted = [
+            matching = [
                 note
                 for note in self._newest(kind)
                 if (since is None or note.at >= since) and (before is None or _order(note) < before)
             ]
-            return wanted[: min(limit, PORTION)]
+            return matching[: min(limit, PORTION)]
 
     def find_note(self, kind: str, key: str) -> StoredNote | None:
         """Return the note, or None."""
@@ -56,7 +56,7 @@ class Notes(MemoryBase, KeepsSchedules):
             return sum(of_kind.pop(key, None) is not None for key in set(keys))
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Take the steps whose notes have not changed."""
+        """Apply the schedule steps whose notes are unchanged."""
         for step in steps:
             if step.push is not None:
                 queue_name(step.push.envelope.queue)
@@ -67,10 +67,10 @@ class Notes(MemoryBase, KeepsSchedules):
         found = self.find_note(step.note.kind, step.note.key)
         if (None if found is None else found.text) != step.before:
             return False
-        answer = True if step.push is None else self.store_push(step.push)
-        is_held = isinstance(answer, Pushed) and answer.holder is not None
+        result = True if step.push is None else self.store_push(step.push)
+        is_held = isinstance(result, Pushed) and result.holder is not None
         self._write(step.note, step.if_held if is_held else step.note.text, self.now())
-        return answer
+        return result
 
     def _write(self, note: Note, text: str, now: float) -> None:
         at = instant(note.at, now)
@@ -79,7 +79,7 @@ class Notes(MemoryBase, KeepsSchedules):
         )
 
     def _newest(self, kind: str, limit: int | None = None) -> list[StoredNote]:
-        """Return the notes of this kind that have not ended, newest first."""
+        """Return the unexpired notes of this kind, newest first."""
         now = self.now()
         live = [replace(note, age=now - note.at) for note in self.notes_of.get(kind, {}).values() if note.until > now]
         return nlargest(len(live) if limit is None else limit, live, key=_order)

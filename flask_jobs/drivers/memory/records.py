@@ -14,14 +14,14 @@ from .workflows import Workflows
 
 
 class Records(Workflows, KeepsRecords):
-    """Keeps the job records of this process, each with the time at which it is due."""
+    """Stores job records in memory, each with its expiry time."""
 
     def __init__(self, now: Callable[[], float], *, remember_ids: float) -> None:
         super().__init__(now, remember_ids=remember_ids)
         self._records: dict[str, tuple[StoredRecord, float]] = {}
 
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Restamp and return the record if the reservation is live."""
+        """Give the record a new stamp and return it, if the reservation is live."""
         envelope = reservation.envelope
         with self.lock:
             if self.reserved_job(reservation) is None:
@@ -53,14 +53,14 @@ class Records(Workflows, KeepsRecords):
             return nsmallest(min(limit, PORTION), found, key=lambda record: record.first_id)
 
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Give the record to another job, unless that job has one."""
+        """Reassign the record to another job, unless that job has one."""
         with self.lock:
             if old_id in self._records and new_id not in self._records:
                 record, until = self._records.pop(old_id)
                 self._restamp(replace(record, job_id=new_id), until)
 
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete or postpone due records, and return how many were due."""
+        """Delete expired records, or extend those still in use. Return how many had expired."""
         with self.lock:
             now = self.now()
             due = [record for record, until in self._records.values() if until <= now][: min(limit, PORTION)]

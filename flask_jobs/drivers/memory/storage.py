@@ -29,7 +29,7 @@ from .store import MemoryStore
 
 @dataclass(frozen=True, slots=True)
 class _KeyHold:
-    """The job that holds a unique key, and the time limit."""
+    """The job that holds a unique key, and when the hold expires."""
 
     job_id: str
     until: float
@@ -52,7 +52,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
         self._store = MemoryStore(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
         self._keys: dict[str, _KeyHold] = {}
-        # The first job of each partition, by the partition's number.
+        # The head job of each partition, by partition number.
         self.first: dict[int, str] = {}
 
     @property
@@ -61,7 +61,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return self._store
 
     def reserved_job(self, reservation: Reservation) -> JobRecord | None:
-        """Return the reserved job, or None if the reservation is over."""
+        """Return the reserved job, or None if the reservation is stale."""
         job = self.table.jobs.get(reservation.envelope.id)
         is_held = job is not None and job.state is State.RESERVED and job.receipt == reservation.receipt
         return job if is_held else None
@@ -91,7 +91,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return Pushed(envelope.id)
 
     def remove(self, job: JobRecord, now: float) -> None:
-        """Delete the job, release its unique key and its bookings of rate limits, and remember its id."""
+        """Delete the job, release its unique key and its rate limit bookings, and remember its id."""
         self.table.remove(job)
         self.release_key(job.envelope)
         self._store.give_back(job.envelope.id)
@@ -100,18 +100,18 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.end_times[job.envelope.id] = now
 
     def requeue(self, job: JobRecord, state: State, at: float) -> None:
-        """Let the job wait in this state, without a reservation, and wake workers."""
+        """Queue the job in this state, without a reservation, and wake workers."""
         job.token, job.progress = None, None
         self.table.put(job, state, at)
         self.lock.notify_all()
 
     def join_partition(self, job: JobRecord, partition: Partition) -> None:
-        """Let the job wait behind the others of its partition, or run if there are none."""
+        """Append the job to its partition. It is queued immediately if the partition is empty."""
         self.requeue(job, State.WAITING, partition.number)
         self.advance_partition(partition)
 
     def advance_partition(self, partition: Partition) -> None:
-        """Put the next job of the partition into its queue if the first one has gone."""
+        """Queue the partition's next job if its head job is gone."""
         first = self.first.get(partition.number, "")
         failure = self.failures.get(first)
         failed_in = None if failure is None else failure.job.envelope.partition
@@ -124,15 +124,15 @@ class MemoryBase(KeepsLocks, RunsPartitions):
             self.first[partition.number] = following.envelope.id
             self.requeue(following, State.DELAYED, max(self.now(), following.due or 0.0))
 
-    def retake_place(self, partition: Partition, old_id: str, job: JobRecord) -> bool:
-        """Let the job be the first of its partition if the failed job with this id still was. Returns whether it is."""
+    def replace_partition_head(self, partition: Partition, old_id: str, job: JobRecord) -> bool:
+        """Make the job its partition's head if the failed job `old_id` still was. Returns whether it did."""
         is_first = self.first.get(partition.number) == old_id
         if is_first:
             self.first[partition.number] = job.envelope.id
         return is_first
 
-    def line_of(self, job: JobRecord) -> PlaceInLine | None:
-        """Return where a waiting job stands in its partition; None for any other job."""
+    def partition_position(self, job: JobRecord) -> PlaceInLine | None:
+        """Return a waiting job's position in its partition, or None for any other job."""
         partition = job.envelope.partition
         if job.state is not State.WAITING or partition is None:
             return None
@@ -150,7 +150,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return hold.job_id if hold is not None and hold.until > now else None
 
     def take_key(self, envelope: Envelope, now: float) -> str | None:
-        """Take the job's unique key, if it has one. Returns the id of the job that holds the key already, or None."""
+        """Acquire the job's unique key, if any. Returns the id of another job that holds it, or None."""
         key = None if envelope.ties is None else envelope.ties.key
         if key is None:
             return None
@@ -167,11 +167,11 @@ class MemoryBase(KeepsLocks, RunsPartitions):
             del self._keys[key.digest]
 
     def pauses(self, now: float) -> Mapping[str, float | None]:
-        """Return the queues that are paused now, with the ends of their pauses."""
+        """Return the currently paused queues, each with the time when its pause ends."""
         return {queue: until for queue, until in self.paused_until.items() if until is None or until > now}
 
     def unpaused(self, queues: Sequence[str]) -> list[str]:
-        """Return those of the queues that are not paused."""
+        """Filter out the paused queues."""
         pauses = self.pauses(self.now())
         return [queue for queue in queues if queue not in pauses]
 
@@ -188,8 +188,8 @@ class MemoryBase(KeepsLocks, RunsPartitions):
 class Position(NamedTuple):
     """The position of a job among the jobs of its queue in the same state.
 
-    `at` is 0 for a ready job, or less at the front of the queue; the due time of a delayed job; the end of the lease
-    of a reserved job; the number of the partition of a waiting job.
+    `at` is 0 for a ready job (negative at the front of the queue), the due time for a delayed job, the lease expiry for
+    a reserved job, and the partition number for a waiting job.
     """
 
     at: float
@@ -216,7 +216,7 @@ class JobRecord:
 
     @property
     def receipt(self) -> str:
-        """The receipt of the present reservation."""
+        """The receipt of the current reservation."""
         return f"{self.seq}:{self.token}"
 
     @property
@@ -269,7 +269,7 @@ class FailedRecord:
 
 
 class JobTable:
-    """Stored jobs by id, and for each queue and state their sorted positions."""
+    """Stored jobs by id, with a sorted index for each queue and state."""
 
     def __init__(self) -> None:
         self.jobs: dict[str, JobRecord] = {}
@@ -303,8 +303,8 @@ class JobTable:
     def first_at(self, queue: str, state: State, at: float) -> JobRecord | None:
         """Return the queue's first job in this state with exactly this `at`, or None."""
         positions = self._positions.get((queue, state), [])
-        place = bisect_left(positions, Position(at, 0, ""))
-        return self.jobs[positions[place].id] if place < len(positions) and positions[place].at == at else None
+        index = bisect_left(positions, Position(at, 0, ""))
+        return self.jobs[positions[index].id] if index < len(positions) and positions[index].at == at else None
 
     def count_before(self, job: JobRecord) -> int:
         """Count the jobs before this one with the same queue, state and `at`."""

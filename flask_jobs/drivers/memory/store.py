@@ -1,4 +1,4 @@
-"""Locks, rate limits and counts in memory."""
+"""Locks, rate limits and counters in memory."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ def _no_lease(reservation: Reservation) -> float | None:
 
 
 class MemoryStore(InspectableStore):
-    """Keeps locks, rate limits and counts in memory. They apply to this process only.
+    """Stores locks, rate limits and counters in memory. They apply to this process only.
 
-    `lease_of` returns when the lease of a reservation ends, or None if the reservation is over. A driver that passes
+    `lease_of` returns when a reservation's lease expires, or None if the reservation is stale. A driver that passes
     `lease_of` can also pass its `lock`.
     """
 
@@ -56,7 +56,7 @@ class MemoryStore(InspectableStore):
         self._until_sweep = _CALLS_PER_SWEEP
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Take one of the lock's places, or return the holder whose place ends first."""
+        """Acquire one of the lock's slots, or return the holder whose slot expires first."""
         key, until = stored_key(key), self._now() + length(seconds, what="seconds")
         with self._lock:
             self._sweep()
@@ -64,13 +64,13 @@ class MemoryStore(InspectableStore):
             if any(hold.holder.id == holder.id for hold in live):
                 return Held()
             if len(live) >= places:
-                first = min(live, key=self._end)
-                return Taken(first.holder.job_id, self._end(first))
+                first = min(live, key=self._expiry)
+                return Taken(first.holder.job_id, self._expiry(first))
             self._locks[key] = [*live, _Hold(holder, until)]
             return Held()
 
     def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
-        """Extend the holder's place to `seconds` from now. Returns false if the holder has lost its place."""
+        """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""
         with self._lock:
             for hold in self._live(stored_key(key)):
                 if hold.holder.id == holder.id:
@@ -79,11 +79,11 @@ class MemoryStore(InspectableStore):
             return False
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's place. Returns whether there was one."""
+        """Release the holder's slot. Returns whether it had one."""
         return self.free(Hold(stored_key(key), 0, holder.id, holder.job_id, 0.0))
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Charge all quotas with one start, or none of them if one has no room."""
+        """Count one start against every quota, or against none if any is exhausted."""
         with self._lock:
             self._sweep()
             now = self._now()
@@ -94,21 +94,21 @@ class MemoryStore(InspectableStore):
                     return Granted(own)
                 if now < (begin := turn_begins(quotas, numbers)):
                     self._bookings[owner][name] = own
-                    return Turn(begin, begin - now, _place_of(begin, quotas, numbers))
-            self._return_starts(own)
+                    return Turn(begin, begin - now, _blocking_quota_index(begin, quotas, numbers))
+            self._refund_starts(own)
             return self._book_new_turn(quotas, now, owner=owner, name=name, ahead=ahead)
 
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Return the owner's bookings, and further places that the owner did not use."""
+        """Refund the owner's bookings, and the unused starts in `places`."""
         with self._lock:
             booked = {} if owner is None else self._bookings.pop(owner, {})
-            self._return_starts(places)
+            self._refund_starts(places)
             for own in booked.values():
-                self._return_starts(own)
+                self._refund_starts(own)
             return bool(booked)
 
     def tally(self, key: str, add: int = 1, *, seconds: float) -> Tally:
-        """Add to a count and return the new count."""
+        """Increment a counter and return its new value."""
         key = stored_key(key)
         with self._lock:
             self._sweep()
@@ -122,24 +122,24 @@ class MemoryStore(InspectableStore):
             return Tally(count + add, ends, ends - now)
 
     def clear(self, key: str) -> bool:
-        """Delete the count. Returns whether there was one."""
+        """Delete the counter. Returns whether it existed."""
         with self._lock:
             _, ends = self._counts.pop(stored_key(key), (0, 0.0))
             return ends > self._now()
 
     def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
-        """Return a page of the held places, by key and place."""
+        """Return a page of the held lock slots, ordered by key and slot."""
         with self._lock:
             found = [
-                Hold(key, place, held.holder.id, held.holder.job_id, self._end(held))
+                Hold(key, slot, held.holder.id, held.holder.job_id, self._expiry(held))
                 for key in self._locks
-                for place, held in enumerate(self._live(key))
-                if (key, place) > after
+                for slot, held in enumerate(self._live(key))
+                if (key, slot) > after
             ]
             return sorted(found, key=lambda hold: (hold.key, hold.place))[:limit]
 
     def free(self, hold: Hold) -> bool:
-        """Release the place in the name of its holder. Returns false if that holder has none."""
+        """Release the slot on behalf of its holder. Returns false if that holder has none."""
         with self._lock:
             live = self._live(hold.key)
             kept = [held for held in live if held.holder.id != hold.holder]
@@ -149,7 +149,7 @@ class MemoryStore(InspectableStore):
             return len(kept) < len(live)
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the booked turns that are not over, those that end first."""
+        """Return the unexpired rate limit bookings, earliest expiry first."""
         with self._lock:
             now = self._now()
             booked = [
@@ -162,9 +162,9 @@ class MemoryStore(InspectableStore):
 
     def _live(self, key: str) -> list[_Hold]:
         now = self._now()
-        return [hold for hold in self._locks.get(key, ()) if self._end(hold) > now]
+        return [hold for hold in self._locks.get(key, ()) if self._expiry(hold) > now]
 
-    def _end(self, hold: _Hold) -> float:
+    def _expiry(self, hold: _Hold) -> float:
         if hold.holder.delivery is None:
             return hold.until
         return self._lease_of(hold.holder.delivery) or 0.0
@@ -180,7 +180,7 @@ class MemoryStore(InspectableStore):
                 taken = self._limits[place.quota.key].taken
                 taken[place.number] = taken.get(place.number, 0) + 1
         for line in lines:
-            self._limits[line.quota.key].keep(line)
+            self._limits[line.quota.key].save(line)
         if found.blocker is None:
             return Granted(places)
         if ahead:
@@ -190,14 +190,14 @@ class MemoryStore(InspectableStore):
     def _limit(self, quota: Quota) -> _RateLimit:
         return self._limits.setdefault(quota.key, _RateLimit())
 
-    def _return_starts(self, places: Sequence[Place]) -> None:
+    def _refund_starts(self, places: Sequence[Place]) -> None:
         for place in places:
             limit = self._limits.get(place.quota.key)
             if limit is not None and limit.taken.get(place.number):
-                limit.return_start(place.quota, place.number)
+                limit.refund_start(place.quota, place.number)
 
     def _sweep(self) -> None:
-        """Delete data that has expired. Runs so rarely that the cost of each call stays small."""
+        """Delete expired data. Runs rarely, so that the amortized cost per call stays small."""
         self._until_sweep -= 1
         if self._until_sweep > 0:
             return
@@ -208,7 +208,7 @@ class MemoryStore(InspectableStore):
         self._bookings = {
             owner: kept
             for owner, booked in self._bookings.items()
-            if (kept := {name: own for name, own in booked.items() if _is_ahead(own, now)})
+            if (kept := {name: own for name, own in booked.items() if _is_unexpired(own, now)})
         }
         slices = sum(len(limit.taken) for limit in self._limits.values())
         self._until_sweep = _CALLS_PER_SWEEP + len(self._locks) + len(self._counts) + len(self._bookings) + slices
@@ -216,7 +216,7 @@ class MemoryStore(InspectableStore):
 
 @dataclass(slots=True)
 class _Hold:
-    """A holder's place of a lock."""
+    """One held slot of a lock."""
 
     holder: Holder
     until: float
@@ -224,7 +224,7 @@ class _Hold:
 
 @dataclass(slots=True)
 class _RateLimit:
-    """The starts that a quota has been charged with."""
+    """The starts counted against one quota."""
 
     quota: Quota | None = None
     frontier: int | None = None
@@ -236,16 +236,16 @@ class _RateLimit:
         frontier = self.frontier if self.quota == quota else None
         return Line(quota, now, self._read, frontier=frontier, last=self.last)
 
-    def keep(self, line: Line) -> None:
+    def save(self, line: Line) -> None:
         self.quota, self.frontier, self.last = line.quota, line.frontier, line.last
 
-    def return_start(self, quota: Quota, number: int) -> None:
+    def refund_start(self, quota: Quota, number: int) -> None:
         self.taken[number] -= 1
         if self.frontier is not None:
             self.frontier = min(self.frontier, reopens(quota, number))
 
     def sweep(self, now: float) -> bool:
-        """Delete slices that have ended. Returns whether any is left."""
+        """Delete expired slices. Returns whether any remain."""
         if self.quota is None:
             return False
         quota = self.quota
@@ -256,9 +256,9 @@ class _RateLimit:
         return {number: self.taken[number] for number in range(first, last + 1) if number in self.taken}
 
 
-def _place_of(begin: float, quotas: Sequence[Quota], numbers: Sequence[int]) -> int:
-    return next(place for place, quota in enumerate(quotas) if quota.begin(numbers[place]) == begin)
+def _blocking_quota_index(begin: float, quotas: Sequence[Quota], numbers: Sequence[int]) -> int:
+    return next(index for index, quota in enumerate(quotas) if quota.begin(numbers[index]) == begin)
 
 
-def _is_ahead(places: Sequence[Place], now: float) -> bool:
+def _is_unexpired(places: Sequence[Place], now: float) -> bool:
     return all(place.quota.end(place.number) > now for place in places)

@@ -16,7 +16,7 @@ from .storage import JobRecord, MemoryBase
 
 @dataclass(slots=True)
 class _Chain:
-    """A chain that has not ended; `job_id` is the link that waits, runs or has failed."""
+    """An unfinished chain. `job_id` is its current link, which is waiting, running or failed."""
 
     plan: ChainPush
     link: int
@@ -45,7 +45,7 @@ class _Batch:
 
 
 class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
-    """Keeps chains and batches, and updates them when jobs end."""
+    """Stores chains and batches, and updates them when jobs finish."""
 
     def __init__(self, now: Callable[[], float], *, remember_ids: float) -> None:
         super().__init__(now, remember_ids=remember_ids)
@@ -63,13 +63,13 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             queue_name(push.envelope.queue)
         with self.lock:
             first = chain.links[0]
-            answer = self.store_push(first)
-            if answer.stored:
+            result = self.store_push(first)
+            if result.stored:
                 self._chains[chain.id] = _Chain(chain, 1, first.envelope.id, self.now(), chain.catch)
-            return answer
+            return result
 
     def chain(self, chain_id: str) -> StoredChain | None:
-        """Return the chain, or None if it has ended."""
+        """Return the chain, or None if it has finished."""
         with self.lock:
             chain = self._chains.get(chain_id)
             return None if chain is None else chain.to_stored()
@@ -83,9 +83,9 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
                 return [Pushed(push.envelope.id, stored=False) for push in batch.members]
             new = StoredBatch(batch.id, batch.name, 0, 0, 0, 0, 0, batch.allow_failures, self.now())
             self._batches[batch.id] = _Batch(new, dict(batch.callbacks))
-            answers = self._add_members(batch.id, batch.members)
+            results = self._add_members(batch.id, batch.members)
             self._push_callbacks(batch.id)
-            return answers
+            return results
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
         """Push more members, unless the batch has finished."""
@@ -110,7 +110,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             return [self._batches[id_].stored for id_ in ids[:limit]]
 
     def cancel_batch(self, batch_id: str) -> bool:
-        """Cancel a batch: its remaining members end without running."""
+        """Cancel a batch: its remaining members are skipped."""
         with self.lock:
             batch = self._batches.get(batch_id)
             if batch is None or batch.stored.cancelled_at is not None or batch.stored.finished_at is not None:
@@ -130,7 +130,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             return len(pruned)
 
     def job_ended(self, envelope: Envelope, end: End) -> list[Followed]:
-        """Update partition, chain and batch of a job that has ended. Returns the jobs that were pushed or dropped."""
+        """Update a finished job's partition, chain and batch. Returns the jobs that were pushed or dropped."""
         ties = envelope.ties
         if ties is None:
             return []
@@ -189,7 +189,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
         return self._push_callbacks(batch_id)
 
     def forget_failed(self, envelope: Envelope, *, is_flushed: bool) -> None:
-        """Update partition, chain and batch of a failed job that will not be retried."""
+        """Update the partition, chain and batch of a failed job that will not be retried."""
         ties = envelope.ties
         if ties is None:
             return
@@ -205,11 +205,11 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             self.job_ended(envelope, End.REMOVED)
 
     def _add_members(self, batch_id: str, members: Sequence[Push]) -> list[Pushed]:
-        answers = [self.store_push(push) for push in members]
-        stored = sum(answer.stored for answer in answers)
-        held = sum(answer.holder is not None for answer in answers)
+        results = [self.store_push(push) for push in members]
+        stored = sum(result.stored for result in results)
+        held = sum(result.holder is not None for result in results)
         # Remember the ids of skipped members, so that each is counted once.
-        self.ended |= {answer.id: self.now() + self.remember_ids for answer in answers if answer.holder is not None}
+        self.ended |= {result.id: self.now() + self.remember_ids for result in results if result.holder is not None}
         batch = self._batches[batch_id]
         batch.stored = replace(
             batch.stored,
@@ -217,7 +217,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             pending=batch.stored.pending + stored,
             skipped=batch.stored.skipped + held,
         )
-        return answers
+        return results
 
     def _push_callbacks(self, batch_id: str) -> list[Followed]:
         batch = self._batches[batch_id]

@@ -31,13 +31,13 @@ _RANGES = {
     State.DELAYED: "6",
     State.WAITING: "7",
 }
-"""The ranges of `list_jobs.lua` that have the jobs of a state."""
+"""The ranges of `list_jobs.lua` that contain the jobs in each state."""
 
-# Redis looks for each job in the list of its queue, which takes long in a long queue.
-_CANCELLED_AT_ONCE = 100
+# Redis searches the queue's list for each job, which is slow in a long queue.
+_CANCEL_CHUNK_SIZE = 100
 
 
-class RedisOperators(
+class RedisAdminQueries(
     FindsStoppedPartitions,
     ReportsJobStates,
     MeasuresQueues,
@@ -60,32 +60,32 @@ class RedisOperators(
         names = self._known_queues()
         used: set[str] = set()
         for start in range(0, max(len(names), 1), PORTION):
-            portion = names[start : start + PORTION]
-            used.update(decoded(name) for name in self._scripts.run("queues", len(portion), *portion))
+            chunk = names[start : start + PORTION]
+            used.update(decoded(name) for name in self._scripts.run("queues", len(chunk), *chunk))
         return sorted(used)
 
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the jobs of a queue, which takes Redis no longer for many, and find the oldest due one."""
+        """Count the jobs of a queue, which is cheap at any size, and find the oldest due one."""
         return self.levels_of([queue], upto=upto)[queue]
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
-        """Do the same for several queues, many in one step."""
+        """Like `levels` for several queues, with one script per chunk."""
         names, levels = [*map(queue_name, queues)], dict[str, Levels]()
         for start in range(0, len(names), PORTION):
-            portion = names[start : start + PORTION]
-            found = self._scripts.run("levels", len(portion), *portion)
+            chunk = names[start : start + PORTION]
+            found = self._scripts.run("levels", len(chunk), *chunk)
             levels |= {
-                name: Levels(Sizes(*sizes), float(oldest)) for name, (sizes, oldest) in zip(portion, found, strict=True)
+                name: Levels(Sizes(*sizes), float(oldest)) for name, (sizes, oldest) in zip(chunk, found, strict=True)
             }
         return levels
 
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job with this id ended, or None."""
+        """Return when the job with this id finished, or None."""
         found = self._scripts.run("ended_at", job_id)
         return float(found) if found else None
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as that of a cancelled or cleared job."""
+        """Whether the id is remembered as belonging to a cancelled or cleared job."""
         return bool(self._scripts.run("was_cancelled", job_id))
 
     def jobs(
@@ -108,14 +108,14 @@ class RedisOperators(
         limit: int = 50,
         backwards: bool = False,
     ) -> list[tuple[str, StoredJob]]:
-        """Return a page of the jobs of one queue or all queues, each job after its place."""
+        """Return a page of (cursor, job) pairs from one queue or all queues."""
         self.check_order(queue, backwards=backwards)
         ranges = _RANGES[state][:: -1 if backwards else 1]
         flag = "1" if backwards else ""
-        found = self._scripts.run("list_jobs", ranges, queue or "", limit, flag, *_place(after))
+        found = self._scripts.run("list_jobs", ranges, queue or "", limit, flag, *_parse_cursor(after))
         return [
-            (":".join([str(number), *map(decoded, place)]), stored_job(*job))
-            for number, *place, job in ((parts[0], *parts[1:4], parts[4:]) for parts in found)
+            (":".join([str(number), *map(decoded, cursor)]), stored_job(*job))
+            for number, *cursor, job in ((parts[0], *parts[1:4], parts[4:]) for parts in found)
         ]
 
     def find(self, job_id: str) -> StoredJob | None:
@@ -126,8 +126,8 @@ class RedisOperators(
         """Return the state of each stored or failed job."""
         ids, states = list(job_ids), dict[str, JobState]()
         for start in range(0, len(ids), PORTION):
-            portion = ids[start : start + PORTION]
-            rows = self._scripts.run("job_states", len(portion), *portion)
+            chunk = ids[start : start + PORTION]
+            rows = self._scripts.run("job_states", len(chunk), *chunk)
             states |= {decoded(job_id): cast("JobState", decoded(state)) for job_id, state in rows}
         return states
 
@@ -153,11 +153,11 @@ class RedisOperators(
         return self.cancel_many([job_id])[0]
 
     def cancel_many(self, job_ids: Sequence[str]) -> list[bool]:
-        """Delete waiting jobs, many in one step. Returns for each whether it was waiting."""
+        """Delete waiting jobs, with one script per chunk. Returns whether each one was waiting."""
         cancelled: list[bool] = []
-        for start in range(0, len(job_ids), _CANCELLED_AT_ONCE):
-            portion = job_ids[start : start + _CANCELLED_AT_ONCE]
-            cancelled += map(bool, self._scripts.run("cancel", len(portion), *portion))
+        for start in range(0, len(job_ids), _CANCEL_CHUNK_SIZE):
+            chunk = job_ids[start : start + _CANCEL_CHUNK_SIZE]
+            cancelled += map(bool, self._scripts.run("cancel", len(chunk), *chunk))
         return cancelled
 
     def promote(self, job_id: str) -> bool:
@@ -187,11 +187,11 @@ class RedisOperators(
         return [decoded(name) for name in self._scan("SSCAN", self._keys.key("queues"))]
 
     def _ids(self, queue: str, state: State | None) -> Iterator[Iterable[str]]:
-        """Yield the ids of the queue's jobs in portions. A job that changes its state meanwhile may come twice."""
+        """Yield the ids of the queue's jobs in chunks. A job that changes state meanwhile may appear twice."""
         now = self._scripts.now()
-        # In one of these states a job has an end, of its lease or of its delay, after which it is ready.
-        yield self._ids_with_end("reserved", queue, state, State.RESERVED, now)
-        yield self._ids_with_end("delayed", queue, state, State.DELAYED, now)
+        # Reserved and delayed jobs count as ready once their lease or delay has expired.
+        yield self._sorted_set_ids("reserved", queue, state, State.RESERVED, now)
+        yield self._sorted_set_ids("delayed", queue, state, State.DELAYED, now)
         if state in (State.WAITING, None):
             found = self._scan("ZSCAN", self._keys.queue_key("waiting", queue))
             yield [decoded(name)[WAITING_PREFIX:] for name in found[::2]]
@@ -199,22 +199,22 @@ class RedisOperators(
             for kind in WAITING_LISTS:
                 yield from self._listed_ids(self._keys.queue_key(kind, queue))
         if state is None:
-            # Again, because a job may have been popped after the first reading, and before its list was read.
-            yield self._ids_with_end("reserved", queue, state, State.RESERVED, now)
+            # Read again, because a job may have been popped after the first read but before its list was read.
+            yield self._sorted_set_ids("reserved", queue, state, State.RESERVED, now)
 
-    def _ids_with_end(self, kind: str, queue: str, wanted: State | None, before: State, now: float) -> list[str]:
-        """Return the ids of a sorted set whose jobs are in the wanted state: `before` their end, and then ready."""
-        if wanted not in (before, State.READY, None):
+    def _sorted_set_ids(self, kind: str, queue: str, state: State | None, before: State, now: float) -> list[str]:
+        """Return the ids in a sorted set whose state is `state`. It is `before` until their score, then ready."""
+        if state not in (before, State.READY, None):
             return []
         found = self._scan("ZSCAN", self._keys.queue_key(kind, queue))
         return [
             decoded(name).rpartition(SEPARATOR)[2]
             for name, end in zip(found[::2], found[1::2], strict=True)
-            if wanted is None or wanted is (before if float(end) > now else State.READY)
+            if state is None or state is (before if float(end) > now else State.READY)
         ]
 
     def _listed_ids(self, key: str) -> Iterator[list[str]]:
-        """Yield the ids of a list from its end, so that pops at its beginning do not shift the portions."""
+        """Yield the ids of a list from its tail, so that pops at its head do not shift the chunks."""
         end = -1
         while ids := self._server.run("LRANGE", key, end - PORTION + 1, end):
             yield [decoded(job_id) for job_id in ids]
@@ -229,14 +229,14 @@ class RedisOperators(
         found: list[Any] = []
         cursor: bytes | str = "0"
         while True:
-            cursor, portion = self._server.run(command, key, cursor, *options, "COUNT", PORTION)
-            found += portion
+            cursor, chunk = self._server.run(command, key, cursor, *options, "COUNT", PORTION)
+            found += chunk
             if cursor == b"0":
                 return found
 
 
-def _place(text: str) -> list[str]:
-    """Return range, queue, score and member of the place of a job."""
+def _parse_cursor(text: str) -> list[str]:
+    """Split a pagination cursor into range, queue, score and member."""
     if not text:
         return ["", "", "", ""]
     try:

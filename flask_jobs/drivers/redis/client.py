@@ -1,7 +1,7 @@
-"""Sends commands to Redis, and converts errors of redis-py into errors of this library.
+"""Sends commands to Redis, and translates redis-py's errors into this library's.
 
-Commands use the client's own connections, but redis-py never repeats them. So it is known whether the server may have
-carried out a command, and no pop happens twice.
+Commands use the client's connections, but bypass redis-py's retries. It is therefore known whether the server may have
+executed a command, and no pop runs twice.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from ...errors import ConfigurationError, ConnectionLost, Stored, StoreRefused
 from ..interruptible_wait import InterruptibleWait
 from .topology import ClusterTopology, PoolTopology, Topology, find_topology
 
-# Seconds to wait after each try while a Cluster moves the keys. Meanwhile some keys are on the old node and some on the
-# new one. No script may run before all keys are on one node, so redirections are not followed.
-_PAUSES_WHILE_MOVING = (0.0, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0)
+# The delay after each attempt during a Cluster slot migration, in seconds. The keys are then split between two nodes,
+# and no script may run until all are on one, so redirections are not followed.
+_MIGRATION_DELAYS = (0.0, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0)
 
-# redis-py before 5.3 requires the command's name here, later versions warn of it.
+# redis-py before 5.3 requires the command name here. Later versions warn if it is passed.
 _parameters = inspect.signature(redis.ConnectionPool.get_connection).parameters
-_NAMES_COMMANDS = _parameters["command_name"].default is inspect.Parameter.empty
+_NEEDS_COMMAND_NAME = _parameters["command_name"].default is inspect.Parameter.empty
 
 _EXPLANATIONS = {
     "OOM": "the server has reached its maxmemory; workers keep running and free memory",
@@ -82,7 +82,7 @@ _CODE = re.compile(rf"\b({'|'.join([*_EXPLANATIONS, *_UNAVAILABLE, _WRONG_TYPE])
 
 _MOVED = (MovedError, AskError, TryAgainError)
 
-# Errors that the server has returned: it did not carry out the command.
+# Errors returned by the server, which mean that it did not execute the command.
 _RETURNED_BY_SERVER = (ResponseError, AuthenticationError, BusyLoadingError)
 
 
@@ -99,7 +99,7 @@ class _ReadOnly(StoreRefused):
 
 
 class Server:
-    """Runs commands on the server that holds the keys of one connection. Safe to use from several threads."""
+    """Runs commands on the server that holds the keys of one connection. Thread-safe."""
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
@@ -119,7 +119,7 @@ class Server:
 
     @classmethod
     def of(cls, client: Redis | RedisCluster, *, key: str) -> Server:
-        """Return the server of a client. The caller closes the client, whose own time limits apply."""
+        """Return the server of an existing client. The caller closes the client, and its timeouts apply."""
         if isinstance(client, RedisCluster):
             return cls(ClusterTopology(lambda: client, key, is_owned=False))
         if isinstance(client, Redis):
@@ -127,13 +127,13 @@ class Server:
         raise ConfigurationError(f"client must be a redis.Redis or redis.RedisCluster, not {type(client).__name__}.")
 
     def run(self, *command: Part) -> Any:
-        """Send one command and return the answer, with all text as bytes.
+        """Send one command and return the reply, with all text as bytes.
 
-        Raises `ConnectionLost`, which says whether the server may have carried out the command, or `StoreRefused`.
+        Raises `StoreRefused`, or `ConnectionLost`, which reports whether the server may have executed the command.
         """
         with suppress(_ReadOnly):  # after a failover, a new connection leads to the new primary
-            return self._run(command, _at_once)
-        return self._run(command, _at_once)
+            return self._run(command, _no_wait)
+        return self._run(command, _no_wait)
 
     def run_blocking(self, *command: Part, seconds: float, stopping: Callable[[], bool]) -> Any:
         """Send a command that may block for `seconds`. Returns None soon after `stopping()` is true.
@@ -141,7 +141,7 @@ class Server:
         An element that the command removes at that moment is lost.
         """
 
-        def is_answered(connection: Any) -> bool:
+        def wait_for_reply(connection: Any) -> bool:
             ends = clock.monotonic() + seconds
             with InterruptibleWait() as interruptible:
                 # `can_read` sees data that redis-py has already read from the socket. Only `wait` also sees signals.
@@ -150,14 +150,14 @@ class Server:
                 ):
                     if stopping():
                         return False
-            return True  # or the time is over, and the answer must come within the usual time limit
+            return True  # or `seconds` elapsed, and the reply must arrive within the normal timeout
 
-        return self._run(command, is_answered)
+        return self._run(command, wait_for_reply)
 
-    def _run(self, command: tuple[Part, ...], is_answered: Callable[[Any], bool]) -> Any:
-        for pause in _PAUSES_WHILE_MOVING:
+    def _run(self, command: tuple[Part, ...], wait_for_reply: Callable[[Any], bool]) -> Any:
+        for pause in _MIGRATION_DELAYS:
             try:
-                return self._run_once(command, is_answered)
+                return self._run_once(command, wait_for_reply)
             except _MOVED:
                 self._topology.rediscover()
                 time.sleep(pause)
@@ -166,38 +166,38 @@ class Server:
         )
 
     def close(self) -> None:
-        """Close the connections, unless they are the caller's."""
+        """Close the connections, unless the caller owns them."""
         self._topology.close()
 
     def close_idle(self) -> None:
-        """Close the connections that no thread is using, unless they are the caller's."""
+        """Close the connections that no thread is using, unless the caller owns them."""
         self._topology.close(in_use=False)
 
-    def _run_once(self, command: tuple[Part, ...], is_answered: Callable[[Any], bool]) -> Any:
+    def _run_once(self, command: tuple[Part, ...], wait_for_reply: Callable[[Any], bool]) -> Any:
         pool, connection = self._checkout()
         try:
             connection.send_command(*command)
-            if not is_answered(connection):
-                connection.disconnect()  # also ends the command on the server
+            if not wait_for_reply(connection):
+                connection.disconnect()  # also aborts the command on the server
                 return None
             return connection.read_response(disable_decoding=True)
         except _RETURNED_BY_SERVER as error:
             if _code(error) in _REPLACED:
                 connection.disconnect()
-            self._refuse(error)
+            self._raise_translated(error)
         except (RedisError, OSError) as error:
-            # After a timeout the connection may still be open, and the next command must not read the late answer.
+            # After a timeout the connection may still be open, and the next command must not read the late reply.
             connection.disconnect()
             if isinstance(error.__context__, ReadOnlyError):  # behind Sentinel, redis-py replaces this error
-                self._refuse(error.__context__)
+                self._raise_translated(error.__context__)
             self._topology.rediscover()
             raise ConnectionLost(
-                f"The connection to Redis was lost before the reply arrived ({_line(error)}). It is unknown whether "
-                "the server executed the command.",
+                f"The connection to Redis was lost before the reply arrived ({_first_line(error)}). It is unknown "
+                "whether the server executed the command.",
                 stored=Stored.UNKNOWN,
             ) from error
         except BaseException:
-            # Interrupted before the answer, for example by a signal: the next command must not read the late answer.
+            # Interrupted before the reply, for example by a signal. The next command must not read the late reply.
             connection.disconnect()
             raise
         finally:
@@ -206,17 +206,17 @@ class Server:
     def _checkout(self) -> tuple[redis.ConnectionPool, Any]:
         try:
             pool = self._topology.pool()
-            return pool, pool.get_connection("EVALSHA") if _NAMES_COMMANDS else pool.get_connection()
+            return pool, pool.get_connection("EVALSHA") if _NEEDS_COMMAND_NAME else pool.get_connection()
         except _RETURNED_BY_SERVER as error:
-            self._refuse(error)
+            self._raise_translated(error)
         except (RedisError, RedisClusterException, OSError) as error:
             self._topology.rediscover()
             raise ConnectionLost(
-                f"Redis cannot be reached ({_line(error)}). Nothing was sent. Check that the server is running "
+                f"Redis cannot be reached ({_first_line(error)}). Nothing was sent. Check that the server is running "
                 "and the connection's URL is correct."
             ) from error
 
-    def _refuse(self, error: RedisError) -> NoReturn:
+    def _raise_translated(self, error: RedisError) -> NoReturn:
         if isinstance(error, NoScriptError):
             raise UnknownScript from None
         if isinstance(error, _MOVED) and isinstance(self._topology, ClusterTopology):
@@ -228,17 +228,19 @@ class Server:
             raise ConnectionLost(
                 f"Redis is not accepting commands at the moment ({code}). Nothing was done."
             ) from error
-        if code == _WRONG_TYPE:  # the script may have written something before
+        if code == _WRONG_TYPE:  # the script may already have written something
             raise ConnectionLost(
                 "Redis aborted a script: another program has changed the type of a key. Find the key under the "
                 "connection's prefix with TYPE, and delete it.",
                 stored=Stored.UNKNOWN,
             ) from error
-        refusal = _ReadOnly if code == "READONLY" else StoreRefused
-        raise refusal(f"Redis refused: {_EXPLANATIONS.get(code, _line(error))}. Nothing was written.") from error
+        error_class = _ReadOnly if code == "READONLY" else StoreRefused
+        raise error_class(
+            f"Redis refused: {_EXPLANATIONS.get(code, _first_line(error))}. Nothing was written."
+        ) from error
 
 
-def _at_once(connection: Any) -> bool:
+def _no_wait(connection: Any) -> bool:
     return True
 
 
@@ -246,9 +248,9 @@ def _code(error: RedisError) -> str:
     for kind, code in _CODES.items():
         if isinstance(error, kind):
             return code
-    found = _CODE.search(_line(error))
+    found = _CODE.search(_first_line(error))
     return found.group(1) if found else ""
 
 
-def _line(error: BaseException) -> str:
+def _first_line(error: BaseException) -> str:
     return (str(error) or type(error).__name__).splitlines()[0]

@@ -1,4 +1,4 @@
-"""The Redis driver. Each transition of a job is one script on one server, by that server's clock."""
+"""The Redis driver. Each job state transition is one script, run on one server with that server's clock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ...driver.stored import Sizes
 from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
 from . import DEFAULT_PREFIX, DEFAULT_URL
-from .admin import RedisOperators
+from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
@@ -38,32 +38,32 @@ from .values import (
     reservation,
     settle_arguments,
 )
-from .workflows import Answers, RedisWorkflows, push_all, pushed_as
+from .workflows import PushResults, RedisWorkflows, push_all, pushed_as
 
 logger = logging.getLogger(__name__)
 
 
 WORK = b"work"
-"""An element of a notify list that says there is work. Any other element says that the next due time has changed."""
+"""The notify list element that signals work. Any other element signals that the next due time has changed."""
 
 LOOK_EVERY = 1.0
-"""Seconds after which a waiting worker checks for work that it was not woken for."""
+"""How often an idle worker polls for work in case it missed a notification, in seconds."""
 
 
 LOOK_AT_PARTITIONS_EVERY = 5.0
-"""Seconds between two looks at all partitions for those that have stopped without need."""
+"""The interval between scans for stalled partitions, in seconds."""
 
-LOOK_ON_AFTER = 0.1
-"""Seconds after which a look goes on with the next portion of partitions."""
+PARTITION_SCAN_CHUNK_DELAY = 0.1
+"""The delay between two chunks of such a scan, in seconds."""
 
 
 class RedisDriver(
-    RedisWorkflows, RedisOperators, RedisFailedJobs, RedisNotes, RedisRecords, Renewable, TracksProgress, KeepsLocks
+    RedisWorkflows, RedisAdminQueries, RedisFailedJobs, RedisNotes, RedisRecords, Renewable, TracksProgress, KeepsLocks
 ):
     """Stores jobs in Redis or Valkey. `client` is a URL, or a client that the caller closes.
 
-    All keys begin with `prefix` and `connection`. Drivers with the same two values share their jobs. `clock` is the
-    server's ("store") or this host's ("local").
+    All keys begin with `prefix` and `connection`. Drivers with the same two values share their jobs. `clock` selects
+    the server's clock ("store") or this host's ("local").
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class RedisDriver(
         self._server = Server.at(client, key=key) if isinstance(client, str) else Server.of(client, key=key)
         self._scripts = Scripts(self._server, key, remember_ids=remember_ids, retry_after=retry_after, clock=clock)
         self._store = RedisStore(self._scripts)
-        self._look_for_stopped_at = time.monotonic() + LOOK_AT_PARTITIONS_EVERY
+        self._next_partition_scan_at = time.monotonic() + LOOK_AT_PARTITIONS_EVERY
         self._partitions_cursor = "0"
 
     @property
@@ -93,7 +93,7 @@ class RedisDriver(
         return self._store
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs in portions, each completely or not at all. An error says how many jobs were stored before."""
+        """Store the jobs in chunks, each atomically. An error reports how many jobs were already stored."""
         if len(pushes) == 1:
             queue_name(pushes[0].envelope.queue)
             return [pushed_as(pushes[0], self._scripts.run("push_one", *push_one_arguments(pushes[0])))]
@@ -106,7 +106,7 @@ class RedisDriver(
         return _parse_popped(self._scripts.run("pop", *pop_arguments(queues, token, room)), token)
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Settle jobs in portions, with one script for each portion."""
+        """Settle jobs, with one script per chunk."""
         settled = Settled()
         for start in range(0, len(settlements), PORTION):
             arguments, order = settle_arguments(settlements[start : start + PORTION])
@@ -120,44 +120,44 @@ class RedisDriver(
         first, rest = settlements[:-PORTION], settlements[-PORTION:]
         settled = self.settle(first)
         arguments, order = settle_arguments(rest)
-        answer, found = self._scripts.run("exchange", *arguments, *pop_arguments(queues, token, room))
-        return Exchange(_merged(settled, _parse_settled(answer, order)), _parse_popped(found, token))
+        reply, found = self._scripts.run("exchange", *arguments, *pop_arguments(queues, token, room))
+        return Exchange(_merged(settled, _parse_settled(reply, order)), _parse_popped(found, token))
 
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Return the jobs of the pop with this token to their queues.
+        """Return the jobs reserved with this token to their queues.
 
-        A scan finds the jobs, and one script for each portion moves them.
+        A scan finds the jobs, and one script per chunk moves them.
         """
-        kept, back = set(keep), 0
+        kept, recovered = set(keep), 0
         for queue in self._known_queues():
             held = [name for _, name, job_id in self._reserved_by(queue, token) if job_id not in kept]
             for start in range(0, len(held), PORTION):
-                # The last portion first, because each portion goes to the front of the queue.
-                portion = held[-PORTION - start : len(held) - start]
-                back += self._scripts.run("recover", queue, len(portion), *portion)
-        return back
+                # Last chunk first, because each chunk goes to the front of the queue.
+                chunk = held[-PORTION - start : len(held) - start]
+                recovered += self._scripts.run("recover", queue, len(chunk), *chunk)
+        return recovered
 
     def held(self, token: str) -> list[Reservation]:
-        """Return the jobs that the pop with this token still holds.
+        """Return the jobs still reserved with this token.
 
-        A scan finds the jobs, and one script for each portion reads them.
+        A scan finds the jobs, and one script per chunk reads them.
         """
         queues = self._known_queues()
         found = [(lease, queue, name) for queue in queues for lease, name, _ in self._reserved_by(queue, token)]
         held: list[Reservation] = []
         for start in range(0, len(found), PORTION):
-            portion = sorted(found)[start : start + PORTION]
-            names = [part for _, queue, name in portion for part in (queue, name)]
-            held += _parse_held(self._scripts.run("held", len(portion), *names))
+            chunk = sorted(found)[start : start + PORTION]
+            names = [part for _, queue, name in chunk for part in (queue, name)]
+            held += _parse_held(self._scripts.run("held", len(chunk), *names))
         return held
 
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend live leases, with one script for each portion. Returns the reservations that are lost."""
+        """Extend live leases, with one script per chunk. Returns the reservations that were lost."""
         lost: list[Reservation] = []
         for start in range(0, len(reservations), PORTION):
-            portion = reservations[start : start + PORTION]
-            names = [part for held in portion for part in (held.envelope.queue, member(held.receipt, held.envelope.id))]
-            lost += [portion[number] for number in self._scripts.run("renew", len(portion), *names)]
+            chunk = reservations[start : start + PORTION]
+            names = [part for held in chunk for part in (held.envelope.queue, member(held.receipt, held.envelope.id))]
+            lost += [chunk[number] for number in self._scripts.run("renew", len(chunk), *names)]
         return lost
 
     def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
@@ -175,7 +175,7 @@ class RedisDriver(
             until_due = float(seconds) if seconds else LOOK_EVERY
             if until_due <= 0:
                 return
-            # Redis takes a time limit of 0 for no limit.
+            # Redis treats a timeout of 0 as infinite.
             limit = max(0.001, min(LOOK_EVERY, left, until_due))
             element = self._server.run_blocking("BLPOP", *lists, f"{limit:.3f}", seconds=limit, stopping=stopping)
             if element and element[1] == WORK:
@@ -190,11 +190,11 @@ class RedisDriver(
         check_server(self._server)
 
     def problems(self) -> list[str]:
-        """Report a server that refuses writes, is too old, or may evict jobs."""
+        """Report a server that rejects writes, is too old, or may evict jobs."""
         info = _server_info(self._server)
         problems = [problem for problem in (_version_problem(info), _eviction_problem(info)) if problem]
         try:
-            # Refused whenever a dispatch would be. It changes nothing, because the key never exists.
+            # Rejected whenever a dispatch would be. It changes nothing, because the key never exists.
             self._server.run("SET", self._keys.key("none"), "", "XX")
         except StoreRefused as error:
             problems.insert(0, f"Jobs cannot be dispatched. {error}")
@@ -209,44 +209,46 @@ class RedisDriver(
         self._server.close_idle()
 
     def _advance_stopped_partitions(self) -> None:
-        """Look now and then for partitions that wait although their first job has gone, and let them go on."""
-        if time.monotonic() < self._look_for_stopped_at:
+        """Periodically scan for partitions that are stalled although their head job is gone, and advance them."""
+        if time.monotonic() < self._next_partition_scan_at:
             return
         self._partitions_cursor = decoded(self._scripts.run("advance_partitions", self._partitions_cursor))
         is_last = self._partitions_cursor == "0"
-        self._look_for_stopped_at = time.monotonic() + (LOOK_AT_PARTITIONS_EVERY if is_last else LOOK_ON_AFTER)
+        self._next_partition_scan_at = time.monotonic() + (
+            LOOK_AT_PARTITIONS_EVERY if is_last else PARTITION_SCAN_CHUNK_DELAY
+        )
 
-    def _send(self, portion: list[Argument], is_last: bool) -> Answers:
-        answers: Answers = self._scripts.run("push", *portion)
+    def _send(self, chunk: list[Argument], is_last: bool) -> PushResults:
+        answers: PushResults = self._scripts.run("push", *chunk)
         return answers
 
     def _reserved_by(self, queue: str, token: str) -> list[tuple[float, bytes, str]]:
-        """Return lease, member and job id of the token's reservations, in the order of the pop."""
+        """Return the lease expiry, member and job id of the token's reservations, in pop order."""
         pattern = member("[01]" + re.sub(r"([\\*?\[\]])", r"\\\1", token), "*")
         found = self._scan("ZSCAN", self._keys.queue_key("reserved", queue), "MATCH", pattern)
         held = sorted({(float(lease), name) for name, lease in zip(found[::2], found[1::2], strict=True)})
         return [(lease, name, decoded(name).rpartition(SEPARATOR)[2]) for lease, name in held]
 
 
-def _parse_settled(answer: Any, order: Sequence[Settlement]) -> Settled:
-    late, parts = answer
+def _parse_settled(reply: Any, order: Sequence[Settlement]) -> Settled:
+    stale, parts = reply
     followers = [followed(*parts[i : i + 3]) for i in range(0, len(parts), 3)]
-    return Settled(tuple([order[number] for number in late]), tuple(followers))
+    return Settled(tuple([order[number] for number in stale]), tuple(followers))
 
 
 def _merged(first: Settled, second: Settled) -> Settled:
     return Settled(first.stale + second.stale, first.followed + second.followed)
 
 
-def _parse_held(answer: Any) -> list[Reservation]:
-    present, *parts = answer
-    now = float(present)
+def _parse_held(reply: Any) -> list[Reservation]:
+    now_text, *parts = reply
+    now = float(now_text)
     return [held_reservation(name, value, now) for name, value in zip(parts[::2], parts[1::2], strict=True)]
 
 
-def _parse_popped(answer: Any, token: str) -> Popped:
-    present, due, jobs, lost, since = answer
-    now = float(present)
+def _parse_popped(reply: Any, token: str) -> Popped:
+    now_text, due, jobs, lost, since = reply
+    now = float(now_text)
     receipt = f"{'1' if len(jobs) == 2 else '0'}{token}"
     each = zip(jobs[::2], jobs[1::2], since, strict=True)
     return Popped(
@@ -264,9 +266,9 @@ def open_driver(
     driver_class: type[RedisDriver] = RedisDriver,
     answer_within: float | None = None,
 ) -> RedisDriver:
-    """Return the driver of a connection. Sends nothing yet. `client` takes precedence over `url`.
+    """Return the driver of a connection, without connecting. `client` takes precedence over `url`.
 
-    `answer_within` is the time limit for each answer of the server in seconds. It overrides the limits in `url`.
+    `answer_within` is the timeout for each reply in seconds. It overrides the timeouts in `url`.
     """
     client: Any = settings.options.get("client")
     if isinstance(client, str):
@@ -324,18 +326,18 @@ def _eviction_problem(info: Mapping[str, str]) -> str | None:
 
 
 def _server_info(server: Server) -> dict[str, str]:
-    """Return what INFO says; nothing if the user may not run INFO."""
+    """Return the parsed output of INFO, or an empty dict if the user may not run it."""
     try:
         text = decoded(server.run("INFO"))
     except StoreRefused:
-        server.run("TIME")  # raises the same error if the server refuses all commands
+        server.run("TIME")  # raises the same error if the server rejects all commands
         logger.info("Cannot check the version and maxmemory-policy of Redis: this user may not run INFO.")
         return {}
     return dict(re.findall(r"^(\w+):(.*?)\r?$", text, re.MULTILINE))
 
 
 def _evicted_data(policy: str) -> str:
-    """Return what a server with this policy deletes. Jobs never expire, but ids of ended jobs do."""
+    """Describe what a server with this policy evicts. Jobs never expire, but the ids of finished jobs do."""
     if policy.startswith("volatile-"):
         return "limits, locks and the ids of finished jobs (jobs are kept, but a repeated dispatch may run twice)"
     return "jobs"

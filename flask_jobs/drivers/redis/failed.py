@@ -17,8 +17,8 @@ from .client import Server
 from .scripts import KeyNames, Scripts
 from .values import decoded, failed_job
 
-# Each record has a traceback.
-_GROUPED_AT_ONCE = 200
+# Smaller than other chunks, because each record contains a traceback.
+_GROUP_CHUNK_SIZE = 200
 
 
 class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
@@ -51,17 +51,19 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         """Count failed jobs."""
         _check_queue(queue)
         if cause is not None and queue is name is None:
-            return int(self._server.run("ZCARD", self._keys.key(f"failed:cause:{cause}")))  # the number in `causes`
+            return int(
+                self._server.run("ZCARD", self._keys.key(f"failed:cause:{cause}"))
+            )  # the count that `causes` reports
         if cause is not None or (queue is not None and name is not None):
             return sum(1 for _ in self._matching(queue, name, cause, limit=None))
         return int(self._server.run("ZCARD", self._index(queue, name)))
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Give their causes to some failed jobs that have none, and return how many."""
+        """Assign a cause to one chunk of failed jobs that have none, and return how many."""
         grouped = self._server.run("GET", self._keys.key("failed:grouped")) or b"0"
-        most = min(limit, _GROUPED_AT_ONCE)
+        chunk_size = min(limit, _GROUP_CHUNK_SIZE)
         low = f"({decoded(grouped)}"
-        found = self._matching(None, None, low=low, limit=most, ascending=True, records=True)
+        found = self._matching(None, None, low=low, limit=chunk_size, ascending=True, records=True)
         jobs = [failed_job(*each) for each in found]
         if jobs:
             pairs = [part for job in jobs for part in (job.envelope.id, cause_of(job.name, job.error))]
@@ -69,7 +71,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         return len(jobs)
 
     def causes(self, *, limit: int = 50) -> list[FailureCause]:
-        """Return the causes of the failed jobs, that of the latest failure first."""
+        """Return the failure causes, most recent first."""
         return [_failure_cause(*found) for found in self._scripts.run("causes", limit)]
 
     def newest_failed(self) -> int:
@@ -79,7 +81,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         return int(newest or 0)
 
     def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
-        """Put the failed job back into its queue under `new_id`, in one script."""
+        """Requeue the failed job under `new_id`, in one script."""
         done, held = self._scripts.run("retry", "", "", body or "", 1, job_id, new_id)
         if held and (failed := self.find_failed(job_id)) is not None:
             raise key_held(failed.envelope, decoded(held[1]))
@@ -104,7 +106,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
             done, _ = self._scripts.run("retry", *times, "", len(pairs), *[part for pair in pairs for part in pair])
             if done:
                 return [pairs[number] for number in done]
-            # Other jobs hold the unique keys of this portion, or its jobs were retried meanwhile. Try the next portion.
+            # This chunk's unique keys are held by other jobs, or its jobs were retried meanwhile. Try the next one.
         return []
 
     def forget(self, job_id: str) -> bool:
@@ -145,11 +147,11 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         high: str = "+inf",
         until: float | None = None,
     ) -> Iterator[list[str]]:
-        """Yield portions of up to `limit` ids, sorted by position."""
-        most = min(limit, PORTION)
+        """Yield chunks of up to `limit` ids, sorted by position."""
+        chunk_size = min(limit, PORTION)
         found = self._matching(queue, name, cause, high=high, until=until, limit=None, ascending=True)
-        while portion := [job_id.decode() for job_id, *_ in islice(found, most)]:
-            yield portion
+        while chunk := [job_id.decode() for job_id, *_ in islice(found, chunk_size)]:
+            yield chunk
 
     def _matching(
         self,
@@ -164,16 +166,16 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         ascending: bool = False,
         records: bool = False,
     ) -> Iterator[Any]:
-        """Yield up to `limit` failed jobs, sorted by position, reading them in portions."""
+        """Yield up to `limit` failed jobs, sorted by position, reading them in chunks."""
         _check_queue(queue)
         found = 0
-        chosen = [queue or "", name or "", cause or "", "" if until is None else repr(until)]
+        filters = [queue or "", name or "", cause or "", "" if until is None else repr(until)]
         while limit is None or found < limit:
-            wanted = PORTION if limit is None else min(PORTION, limit - found)
-            flags = ["" if ascending else "1", wanted, "1" if records else ""]
-            last, portion = self._scripts.run("failed", *chosen, low, high, *flags)
-            yield from portion
-            found += len(portion)
+            chunk_size = PORTION if limit is None else min(PORTION, limit - found)
+            flags = ["" if ascending else "1", chunk_size, "1" if records else ""]
+            last, chunk = self._scripts.run("failed", *filters, low, high, *flags)
+            yield from chunk
+            found += len(chunk)
             if not last:
                 return
             low, high = (f"({int(last)}", high) if ascending else (low, f"({int(last)}")

@@ -1,4 +1,4 @@
-"""Notes in Redis, and the schedules in them. Each operation is one script."""
+"""Notes and schedule state in Redis. Each operation is one script."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
 from ...driver.validation import queue_name
 from .scripts import SEPARATOR, Argument, Scripts
-from .values import decoded, instant_text, push_one_arguments
+from .values import decoded, time_text, push_one_arguments
 from .workflows import pushed_as
 
-# So many notes of the largest size take as much time as a portion of jobs.
-_WRITTEN_AT_ONCE = 100
+# This many notes of the maximum size take about as long as a chunk of jobs.
+_WRITE_CHUNK_SIZE = 100
 
 
 class RedisNotes(KeepsSchedules):
-    """Writes, reads and deletes notes, and takes the steps of schedules."""
+    """Writes, reads and deletes notes, and advances schedules."""
 
     _scripts: Scripts
 
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
-        """Write the notes in portions, and return the server's time."""
+        """Write the notes in chunks, and return the server's time."""
         now = b"0"
-        for start in range(0, len(notes), _WRITTEN_AT_ONCE):
-            portion = notes[start : start + _WRITTEN_AT_ONCE]
-            arguments: list[Argument] = [keep, len(portion)]
-            for note in portion:
+        for start in range(0, len(notes), _WRITE_CHUNK_SIZE):
+            chunk = notes[start : start + _WRITE_CHUNK_SIZE]
+            arguments: list[Argument] = [keep, len(chunk)]
+            for note in chunk:
                 arguments += _note_arguments(note)
             now = self._scripts.run("write_notes", *arguments)
         return float(now) if notes else self._scripts.now()
@@ -56,26 +56,26 @@ class RedisNotes(KeepsSchedules):
         return int(self._scripts.run("delete_notes", kind, len(keys), *keys)) if keys else 0
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Take the steps whose notes have not changed, in portions."""
+        """Apply the schedule steps whose notes are unchanged, in chunks."""
         for step in steps:
             if step.push is not None:
                 queue_name(step.push.envelope.queue)
-        answers: list[Pushed | bool] = []
-        for start in range(0, len(steps), _WRITTEN_AT_ONCE):
-            portion = steps[start : start + _WRITTEN_AT_ONCE]
-            arguments = [argument for step in portion for argument in _step_arguments(step)]
-            found = self._scripts.run("advance", len(portion), *arguments)
-            answers += [_step_answer(step, answer) for step, answer in zip(portion, found, strict=True)]
-        return answers
+        results: list[Pushed | bool] = []
+        for start in range(0, len(steps), _WRITE_CHUNK_SIZE):
+            chunk = steps[start : start + _WRITE_CHUNK_SIZE]
+            arguments = [argument for step in chunk for argument in _step_arguments(step)]
+            found = self._scripts.run("advance", len(chunk), *arguments)
+            results += [_step_result(step, result) for step, result in zip(chunk, found, strict=True)]
+        return results
 
-    def _pages(self, wanted: Sequence[tuple[str, str, str, str, int]]) -> list[list[StoredNote]]:
-        """Read pages, each with the arguments of `notes.lua`."""
-        now, *pages = self._scripts.run("notes", len(wanted), *[argument for page in wanted for argument in page])
-        return [_stored_notes(page[0], found, now) for page, found in zip(wanted, pages, strict=True)]
+    def _pages(self, queries: Sequence[tuple[str, str, str, str, int]]) -> list[list[StoredNote]]:
+        """Read one page per query. Each query is a tuple of arguments for `notes.lua`."""
+        now, *pages = self._scripts.run("notes", len(queries), *[argument for page in queries for argument in page])
+        return [_stored_notes(page[0], found, now) for page, found in zip(queries, pages, strict=True)]
 
 
 def _note_arguments(note: Note) -> list[Argument]:
-    return [note.kind, note.key, instant_text(note.at), repr(float(note.seconds)), note.text]
+    return [note.kind, note.key, time_text(note.at), repr(float(note.seconds)), note.text]
 
 
 def _step_arguments(step: ScheduleStep) -> list[Argument]:
@@ -84,14 +84,14 @@ def _step_arguments(step: ScheduleStep) -> list[Argument]:
     return [*_note_arguments(step.note), has_note, before, step.if_held, *job]
 
 
-def _step_answer(step: ScheduleStep, answer: int | bytes) -> Pushed | bool:
-    if answer == -1:
+def _step_result(step: ScheduleStep, result: int | bytes) -> Pushed | bool:
+    if result == -1:
         return False
-    return True if step.push is None else pushed_as(step.push, answer)
+    return True if step.push is None else pushed_as(step.push, result)
 
 
 def _stored_notes(kind: str, found: Sequence[bytes], now: bytes) -> list[StoredNote]:
-    """Read keys and values in turn."""
+    """Parse a list of alternating keys and values."""
     return [_stored_note(kind, *pair, float(now)) for pair in zip(found[::2], found[1::2], strict=True)]
 
 

@@ -13,12 +13,12 @@ from .values import decoded
 
 
 class RedisRecords(KeepsRecords):
-    """Keeps job records. A full server still accepts their writes, so that running jobs can finish."""
+    """Stores job records. A full server still accepts these writes, so that running jobs can finish."""
 
     _scripts: Scripts
 
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Restamp and return the record if the reservation is live."""
+        """Give the record a new stamp and return it, if the reservation is live."""
         envelope = reservation.envelope
         new = StoredRecord.new(envelope, new_stamp())
         lease = envelope.queue, member(reservation.receipt, envelope.id)
@@ -42,11 +42,11 @@ class RedisRecords(KeepsRecords):
         return [_record(found) for found in self._scripts.run("records", owner, after or "", min(limit, PORTION))]
 
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Give the record to another job, unless that job has one."""
+        """Reassign the record to another job, unless that job has one."""
         self._scripts.run("move_record", old_id, new_id)
 
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete or postpone due records, and return how many were due."""
+        """Delete expired records, or extend those still in use. Return how many had expired."""
         return int(self._scripts.run("delete_old_records", min(limit, PORTION), repr(POSTPONE_RECORD)))
 
 

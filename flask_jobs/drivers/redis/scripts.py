@@ -1,10 +1,10 @@
 """Runs the Lua scripts, and names the keys of a connection.
 
-Each transition of a job is one script. A script is called by its hash, and sent whole if the server does not know it.
+Each job state transition is one script. A script is called by its hash, and sent in full if the server lacks it.
 
-`lua/NAME.lua` is a script, `lua/parts/NAME.lua` a part that several scripts share. A script lists its parts in lines
-that begin with ``-- uses:``. Parts in ``name(...)`` build the table `name` when the script first calls ``name()``, so
-that they cost nothing before. `python -m tests.support.print_lua NAME` prints a script with its parts.
+`lua/NAME.lua` is a script, and `lua/parts/NAME.lua` is shared code. A script lists its parts in lines that begin with
+``-- uses:``. Parts inside ``name(...)`` are evaluated lazily: they build the table `name` on the first call of
+``name()``. `python -m tests.support.print_lua NAME` prints a script with its parts.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ end
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """The whole text of a script, and the hash by which the server knows it."""
+    """The full text of a script, and its SHA-1 hash."""
 
     text: str
     digest: str
@@ -85,22 +85,22 @@ class Scripts:
         self._key_prefix = key_prefix
         self._remember_ids = repr(remember_ids)
         self._retry_after = repr(retry_after)
-        self._present: Callable[[], str] = _local_time if clock == "local" else _no_time
+        self._now_argument: Callable[[], str] = _local_time if clock == "local" else _no_time
 
     def run(self, name: str, *arguments: Argument) -> Any:
-        """Run a script and return its answer, with all text as bytes."""
+        """Run a script and return its reply, with all text as bytes."""
         script = load(name)
-        call = (1, self._key_prefix, self._present(), self._remember_ids, self._retry_after, *arguments)
+        call = (1, self._key_prefix, self._now_argument(), self._remember_ids, self._retry_after, *arguments)
         try:
             return self._server.run("EVALSHA", script.digest, *call)
         except UnknownScript:
             return self._server.run("EVAL", script.text, *call)
 
     def now(self) -> float:
-        """Return the present by the connection's clock."""
-        present = self._present()
-        if present:
-            return float(present)
+        """Return the current time according to the connection's clock."""
+        local_now = self._now_argument()
+        if local_now:
+            return float(local_now)
         seconds, microseconds = self._server.run("TIME")
         return int(seconds) + int(microseconds) / 1_000_000
 
@@ -114,13 +114,13 @@ def _no_time() -> str:
 
 
 SEPARATOR = "\x1f"
-"""Separates the fields of stored values. No name contains this character, and JSON only escaped."""
+"""Separates the fields of stored values. No name contains this character, and JSON escapes it."""
 
 WAITING_LISTS = ("head", "ready")
 """The kinds of lists that hold waiting ids."""
 
 WAITING_PREFIX = 17
-"""Characters before the id in a member of the sorted set `waiting`: its place, and whether it stops its partition."""
+"""The length of the prefix before the id in a `waiting` member: a sequence number and a stop-on-failure flag."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,33 +134,33 @@ class KeyNames:
     ``head:QUEUE``        list         ids pushed to the front or recovered
     ``ready:QUEUE``       list         ids that a worker may take now
     ``delayed:QUEUE``     sorted set   ids by due time; due ones stay here until they are popped
-    ``reserved:QUEUE``    sorted set   receipt and id by the end of the lease
-    ``waiting:QUEUE``     sorted set   ids that wait behind others of their partition, by the partition's number
-    ``partitions``        hash         number of a partition: its first job, which the others wait for, and its queue
+    ``reserved:QUEUE``    sorted set   receipt and id by lease expiry
+    ``waiting:QUEUE``     sorted set   ids waiting behind their partition's head job, by partition number
+    ``partitions``        hash         partition number: its head job and its queue
     ``notify:QUEUE``      list         idle workers block on this list
     ``queues``            set          names of queues that have held a job
     ``paused``            hash         queue: end of the pause
-    ``turns``             hash         queue: which jobs are next, the ready or the due ones
+    ``turns``             hash         queue: whether a ready or a due job is popped next
     ``progress``          hash         id: progress of a running job
     ``failed``            hash         id: the failed record; ``failed:*`` are its indexes
-    ``keys``              hash         digest of a unique key: id of the job that holds the key, and its time limit
-    ``chain:ID``          hash         a chain that has not ended: its current link, and the planned jobs
+    ``keys``              hash         digest of a unique key: id of the job that holds the key, and its expiry
+    ``chain:ID``          hash         an unfinished chain: its current link, and the planned jobs
     ``batch:ID``          hash         a batch: its counts, and the callbacks that have not been pushed
-    ``batches``           sorted set   ids of batches, all with score 0, so that pages go by id
+    ``batches``           sorted set   ids of batches, all with score 0, to paginate by id
     ``batches:over``      sorted set   ids of batches that may be pruned, by the time they finished
     ``ended:*``           hashes       remembered ids and settlements
-    ``lock:KEY``          hash         holders of a lock; ``locks`` says when to check them
-    ``limit:KEY``         hash         where to look for room in a rate limit
-    ``slices:KEY``        sorted set   starts in each slice of time of a rate limit
-    ``bookings``          hash         id: the later starts that a job has booked; ``bookings:until`` has their ends
-    ``tally:KEY``         hash         a count and its end
-    ``records``           hash         id: the job's record; ``records:until`` says when each is due for deletion
+    ``lock:KEY``          hash         holders of a lock; ``locks`` has the time of the next sweep
+    ``limit:KEY``         hash         where to start searching for capacity in a rate limit
+    ``slices:KEY``        sorted set   job starts in each time slice of a rate limit
+    ``bookings``          hash         id: the future starts that a job has booked; ``bookings:until`` has expiries
+    ``tally:KEY``         hash         a counter and its expiry
+    ``records``           hash         id: the job's record; ``records:until`` has expiries
     ``records:moved``     hash         first id of a retried job with a record: its current id
     ``records:of:ID``     sorted set   first ids of the records of a chain or batch, all with score 0
-    ``notes:KIND``        hash         notes by key; ``notes_at:KIND`` orders them, ``notes_until`` has the ends of all
+    ``notes:KIND``        hash         notes by key; ``notes_at:KIND`` orders them, ``notes_until`` has all expiries
     ====================  ===========  =============================================================================
 
-    Remembered ids, limits, bookings, counts, and locks with a time limit expire. No other key does.
+    Remembered ids, limits, bookings, counters, and locks with a time limit expire. No other key does.
     """
 
     prefix: str
@@ -185,5 +185,5 @@ class KeyNames:
 
 
 def member(receipt: str, job_id: str) -> str:
-    """Return the member of the sorted set `reserved` that stands for a reservation."""
+    """Return the member that represents a reservation in the sorted set `reserved`."""
     return f"{receipt}{SEPARATOR}{job_id}"

@@ -1,4 +1,4 @@
-"""Locks, rate limits and counts in Redis. Each operation is one script."""
+"""Locks, rate limits and counters in Redis. Each operation is one script."""
 
 from __future__ import annotations
 
@@ -23,97 +23,97 @@ from ...driver.validation import seconds as length
 from .scripts import Argument, Scripts, member
 from .values import decoded
 
-# How many locks are read at once.
-_READ_LOCKS = 100
+# How many locks one script reads.
+_LOCK_CHUNK_SIZE = 100
 
 
 class RedisStore(InspectableStore):
-    """Keeps locks, rate limits and counts under the key prefix of the connection."""
+    """Stores locks, rate limits and counters under the connection's key prefix."""
 
     def __init__(self, scripts: Scripts) -> None:
         self._scripts = scripts
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Take one of the lock's places, or return the holder whose place ends first."""
+        """Acquire one of the lock's slots, or return the holder whose slot expires first."""
         limits: list[Argument] = [places, repr(length(seconds, what="seconds"))]
-        answer = self._scripts.run("acquire", stored_key(key), *_holder_arguments(holder), *limits)
-        return Taken(decoded(answer[0]), float(answer[1])) if answer else Held()
+        reply = self._scripts.run("acquire", stored_key(key), *_holder_arguments(holder), *limits)
+        return Taken(decoded(reply[0]), float(reply[1])) if reply else Held()
 
     def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
-        """Extend the holder's place to `seconds` from now. Returns false if the holder has lost its place."""
+        """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""
         return bool(self._scripts.run("extend", stored_key(key), holder.id, repr(length(seconds, what="seconds"))))
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's place. Returns whether there was one."""
+        """Release the holder's slot. Returns whether it had one."""
         return bool(self._scripts.run("release", stored_key(key), holder.id))
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Charge all quotas with one start, or none of them if one has no room."""
+        """Count one start against every quota, or against none if any is exhausted."""
         arguments: list[Argument] = [owner, stored_key(name), "1" if ahead else "", len(quotas)]
         for quota in quotas:
             arguments += [stored_key(quota.key), quota.amount, repr(quota.length), quota.span]
-        is_granted, *answer = self._scripts.run("book", *arguments)
+        is_granted, *reply = self._scripts.run("book", *arguments)
         if is_granted:
-            return Granted(tuple([Place(quota, int(number)) for quota, number in zip(quotas, answer, strict=True)]))
-        at, wait, blocker = answer
+            return Granted(tuple([Place(quota, int(number)) for quota, number in zip(quotas, reply, strict=True)]))
+        at, wait, blocker = reply
         return Turn(float(at), float(wait), int(blocker))
 
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Return the owner's bookings, and further places that the owner did not use."""
+        """Refund the owner's bookings, and the unused starts in `places`."""
         arguments: list[Argument] = [owner or "", len(places)]
         for place in places:
             arguments += [stored_key(place.quota.key), place.number, reopens(place.quota, place.number)]
         return bool(self._scripts.run("give_back", *arguments))
 
     def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
-        """Return a page of the held places, by key and place. Reads the names of all locks."""
+        """Return a page of the held lock slots, ordered by key and slot. Reads the names of all locks."""
         found: list[Hold] = []
         names = sorted(decoded(name) for name in self._scripts.run("lock_keys"))
-        wanted = [name for name in names if name >= after[0]]
-        for start in range(0, len(wanted), _READ_LOCKS):
-            portion = wanted[start : start + _READ_LOCKS]
-            for key, held in zip(portion, self._scripts.run("holds", len(portion), *portion), strict=True):
+        remaining = [name for name in names if name >= after[0]]
+        for start in range(0, len(remaining), _LOCK_CHUNK_SIZE):
+            chunk = remaining[start : start + _LOCK_CHUNK_SIZE]
+            for key, held in zip(chunk, self._scripts.run("holds", len(chunk), *chunk), strict=True):
                 found += [hold for hold in _holds(key, held) if (hold.key, hold.place) > after]
             if len(found) >= limit:
                 break
         return found[:limit]
 
     def free(self, hold: Hold) -> bool:
-        """Release the place in the name of its holder. Returns false if that holder has none."""
+        """Release the slot on behalf of its holder. Returns false if that holder has none."""
         return bool(self._scripts.run("release", hold.key, hold.holder))
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the booked turns that are not over, those that end first."""
+        """Return the unexpired rate limit bookings, earliest expiry first."""
         found = self._scripts.run("turns", limit)
         rows = zip(found[::3], found[1::3], found[2::3], strict=True)
         turns = [BookedTurn(decoded(key), decoded(job_id), float(until)) for key, job_id, until in rows]
         return sorted(turns, key=lambda turn: turn.until)[:limit]
 
     def tally(self, key: str, add: int = 1, *, seconds: float) -> Tally:
-        """Add to a count and return the new count."""
+        """Increment a counter and return its new value."""
         count, ends, left = self._scripts.run("tally", stored_key(key), add, repr(length(seconds, what="seconds")))
         return Tally(count, float(ends), float(left))
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
-        """Read several counts, each 0 if it has ended."""
+        """Read several counters. An expired counter is 0."""
         names, counts = [*keys], dict[str, int]()
         for start in range(0, len(names), PORTION):
-            portion = names[start : start + PORTION]
-            found = self._scripts.run("counts", len(portion), *map(stored_key, portion))
-            counts |= zip(portion, found, strict=True)
+            chunk = names[start : start + PORTION]
+            found = self._scripts.run("counts", len(chunk), *map(stored_key, chunk))
+            counts |= zip(chunk, found, strict=True)
         return counts
 
     def clear(self, key: str) -> bool:
-        """Delete the count. Returns whether there was one."""
+        """Delete the counter. Returns whether it existed."""
         return bool(self._scripts.run("end_tally", stored_key(key)))
 
 
 def _holds(key: str, held: Sequence[bytes]) -> list[Hold]:
-    """Return the places of a lock: holder, job and end of each. They are numbered in the order of the holders."""
+    """Parse a lock's (holder, job, expiry) triples. Slots are numbered in the order of their holder ids."""
     rows = sorted(zip(held[::3], held[1::3], held[2::3], strict=True))
     return [
-        Hold(key, place, decoded(holder), decoded(job_id), float(until))
-        for place, (holder, job_id, until) in enumerate(rows)
+        Hold(key, slot, decoded(holder), decoded(job_id), float(until))
+        for slot, (holder, job_id, until) in enumerate(rows)
     ]
 
 

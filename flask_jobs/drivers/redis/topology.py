@@ -21,25 +21,25 @@ from redis.sentinel import MasterNotFoundError, Sentinel
 from ...config.urls import ENCODE_PASSWORD, has_unescaped_password
 
 CONNECT_LIMIT = 2.0
-"""Seconds to connect, unless the URL says otherwise (``?socket_connect_timeout=``)."""
+"""The default connect timeout in seconds. The URL can override it (``?socket_connect_timeout=``)."""
 
 COMMAND_LIMIT = 5.0
-"""Seconds to wait for an answer, unless the URL says otherwise (``?socket_timeout=``)."""
+"""The default reply timeout in seconds. The URL can override it (``?socket_timeout=``)."""
 
-_FOR_SENTINELS = "sentinel_"
+_SENTINEL_PREFIX = "sentinel_"
 
 
 class Topology(Protocol):
-    """Gives connections to the server that holds the keys."""
+    """Provides connections to the server that holds the keys."""
 
     def pool(self) -> redis.ConnectionPool:
         """Return the connection pool of the server."""
 
     def rediscover(self) -> None:
-        """Look for the server again before the next command."""
+        """Look up the server again before the next command."""
 
     def close(self, *, in_use: bool = True) -> None:
-        """Close the idle connections and those `in_use`, unless they are the caller's."""
+        """Close idle connections, and busy ones if `in_use`. Does nothing if the caller owns them."""
 
 
 class QuickPool(redis.ConnectionPool):
@@ -58,7 +58,7 @@ class QuickPool(redis.ConnectionPool):
         return super().get_connection(*arguments, **options)
 
     def release(self, connection: Any) -> None:
-        """Take the connection back."""
+        """Return the connection to the pool."""
         if self._idle:
             super().release(connection)
         else:
@@ -78,7 +78,7 @@ class QuickPool(redis.ConnectionPool):
 
 
 class PoolTopology:
-    """A single server, or the primary that a Sentinel names."""
+    """A single server, or the primary that a Sentinel reports."""
 
     def __init__(self, pool: redis.ConnectionPool, *, is_owned: bool) -> None:
         self._pool = pool
@@ -89,7 +89,7 @@ class PoolTopology:
         return self._pool
 
     def rediscover(self) -> None:
-        """Close the idle connections, so that the next connection leads to the server that has the address now.
+        """Close the idle connections, so that the next one reaches whichever server now has the address.
 
         A `BlockingConnectionPool` before redis-py 7 keeps its idle connections, because it could only close them
         together with those of other threads. Each connection to the old server then fails once.
@@ -98,7 +98,7 @@ class PoolTopology:
             self._pool.disconnect(inuse_connections=False)
 
     def close(self, *, in_use: bool = True) -> None:
-        """Close the connections, unless they are the caller's. They open again with the next command."""
+        """Close the connections, unless the caller owns them. They reopen with the next command."""
         if self._is_owned:
             self._pool.disconnect(inuse_connections=in_use)
 
@@ -106,8 +106,8 @@ class PoolTopology:
 class ClusterTopology:
     """The Cluster node that holds the slot of the keys. Looked up again when the slot has moved."""
 
-    def __init__(self, make: Callable[[], RedisCluster], key: str, *, is_owned: bool) -> None:
-        self._make = make
+    def __init__(self, create_client: Callable[[], RedisCluster], key: str, *, is_owned: bool) -> None:
+        self._create_client = create_client
         self._key = key
         self._is_owned = is_owned
         self._client: RedisCluster | None = None
@@ -117,7 +117,7 @@ class ClusterTopology:
         """Return the connection pool of the node."""
         client = self._client
         if client is None:
-            client = self._client = self._make()
+            client = self._client = self._create_client()
         elif self._is_outdated:
             client.nodes_manager.initialize()
         self._is_outdated = False
@@ -125,11 +125,11 @@ class ClusterTopology:
         return client.get_redis_connection(node).connection_pool
 
     def rediscover(self) -> None:
-        """Ask the Cluster for the node again before the next command."""
+        """Look up the node again before the next command."""
         self._is_outdated = True
 
     def close(self, *, in_use: bool = True) -> None:
-        """Close the connections, unless they are the caller's."""
+        """Close the connections, unless the caller owns them."""
         client = self._client
         if not self._is_owned or client is None:
             return
@@ -151,7 +151,7 @@ def find_topology(url: str, key: str) -> Topology:
     if url.startswith(("redis+cluster://", "rediss+cluster://")):
         return _cluster_topology(url.replace("+cluster", "", 1), key)
     is_sentinel = url.startswith(("redis+sentinel://", "rediss+sentinel://"))
-    pool = _sentinel_pool(url) if is_sentinel else QuickPool.from_url(url, **_limits())
+    pool = _sentinel_pool(url) if is_sentinel else QuickPool.from_url(url, **_default_options())
     return PoolTopology(_checked(pool), is_owned=True)
 
 
@@ -170,13 +170,15 @@ def _cluster_topology(url: str, key: str) -> ClusterTopology:
             ClusterNode(address.hostname, address.port or 6379)  # type: ignore[no-untyped-call]  # by redis-py
             for address in others
         ]
-        return RedisCluster.from_url(f"{scheme}{credentials}{at}{last.netloc}{rest}", startup_nodes=nodes, **_limits())
+        return RedisCluster.from_url(
+            f"{scheme}{credentials}{at}{last.netloc}{rest}", startup_nodes=nodes, **_default_options()
+        )
 
     return ClusterTopology(connect, key, is_owned=True)
 
 
 def with_limit(url: str, seconds: float) -> str:
-    """Return the URL with this time limit for connecting and for each answer, in place of its own."""
+    """Return the URL with its connect and reply timeouts replaced by `seconds`."""
     if has_unescaped_password(url):  # re-encoding the query would hide that from `find_topology`
         return url
     address, _, query = url.partition("?")
@@ -185,7 +187,7 @@ def with_limit(url: str, seconds: float) -> str:
 
 
 def _is_ready(connection: Any) -> bool:
-    # `can_read` would reopen a closed connection, and wait for a server that is away. A connection from before a fork
+    # `can_read` would reopen a closed connection, and block on an unavailable server. A connection from before a fork
     # belongs to the parent process.
     if connection._sock is None or connection.pid != os.getpid():
         return False
@@ -196,7 +198,7 @@ def _is_ready(connection: Any) -> bool:
         return False
 
 
-def _limits() -> dict[str, Any]:
+def _default_options() -> dict[str, Any]:
     return {
         "socket_connect_timeout": CONNECT_LIMIT,
         "socket_timeout": COMMAND_LIMIT,
@@ -206,15 +208,15 @@ def _limits() -> dict[str, Any]:
 
 
 class _Sentinel(Sentinel):
-    """Finds the primary as redis-py does, but says why no Sentinel names one.
+    """Finds the primary as redis-py does, but reports why no Sentinel knows one.
 
-    The error of redis-py omits the reasons, or shows the passwords of the Sentinels.
+    redis-py's own error omits the reasons, or shows the Sentinels' passwords.
     """
 
     def discover_master(self, service_name: str) -> tuple[str, int]:
         """Return host and port of the primary."""
         errors: list[RedisError] = []
-        for place, sentinel in enumerate(self.sentinels):
+        for index, sentinel in enumerate(self.sentinels):
             try:
                 known: Any = sentinel.sentinel_masters()
             except (redis.ConnectionError, redis.TimeoutError) as error:
@@ -222,8 +224,8 @@ class _Sentinel(Sentinel):
                 continue
             state = known.get(service_name)
             if state and self.check_master_state(state, service_name):  # type: ignore[no-untyped-call]  # by redis-py
-                # Ask this Sentinel first the next time.
-                self.sentinels[0], self.sentinels[place] = sentinel, self.sentinels[0]
+                # Query this Sentinel first next time.
+                self.sentinels[0], self.sentinels[index] = sentinel, self.sentinels[0]
                 return state["ip"], state["port"]
         kind = next((type(error) for error in errors if isinstance(error, AuthenticationError)), MasterNotFoundError)
         reasons = "; ".join(map(str, errors)) or "the Sentinels do not know this name, or consider the primary down"
@@ -238,11 +240,11 @@ def _sentinel_pool(url: str) -> redis.ConnectionPool:
     if not hosts or not service:
         raise ValueError("the URL has no Sentinel host or no service name")
     addresses = [urlsplit(f"//{entry}") for entry in hosts.split(",")]
-    given, for_sentinels = _options(parts.query)
-    common = {**_limits(), "ssl": parts.scheme.startswith("rediss"), **given}
+    for_primary, for_sentinels = _options(parts.query)
+    common = {**_default_options(), "ssl": parts.scheme.startswith("rediss"), **for_primary}
     own = {"username": unquote(username) or None, "password": unquote(password) or None, "db": int(database or 0)}
-    # The Sentinels share the options of connections and TLS, but neither credentials nor database.
-    shared = {name: value for name, value in common.items() if name in _limits() or name.startswith("ssl")}
+    # The Sentinels share the connection and TLS options, but not the credentials or the database.
+    shared = {name: value for name, value in common.items() if name in _default_options() or name.startswith("ssl")}
     sentinel: Any = _Sentinel(  # type: ignore[no-untyped-call]  # redis-py leaves it untyped
         [(address.hostname, address.port or 26379) for address in addresses], sentinel_kwargs=shared | for_sentinels
     )
@@ -254,7 +256,7 @@ def _options(query: str) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the options of a URL for the primary, and those for the Sentinels."""
     options: tuple[list[tuple[str, str]], list[tuple[str, str]]] = [], []
     for name, value in parse_qsl(query):
-        options[name.startswith(_FOR_SENTINELS)].append((name.removeprefix(_FOR_SENTINELS), value))
+        options[name.startswith(_SENTINEL_PREFIX)].append((name.removeprefix(_SENTINEL_PREFIX), value))
     return _typed(options[0]), _typed(options[1])
 
 
@@ -267,6 +269,6 @@ def _typed(options: Sequence[tuple[str, str]]) -> dict[str, Any]:
 
 
 def _checked(pool: redis.ConnectionPool) -> redis.ConnectionPool:
-    """Return the pool. Raises `TypeError` for an unknown option now instead of with the first command."""
+    """Return the pool. Raises `TypeError` for an unknown option now, rather than on the first command."""
     pool.connection_class(**pool.connection_kwargs)
     return pool

@@ -1,8 +1,8 @@
-"""Converts between stored text and values, and builds the arguments of scripts.
+"""Converts between stored text and values, and builds script arguments.
 
-A stored job consists of its fields in a fixed order and then its body, joined by a separator. A script reads the few
-fields that it needs. One field has the job's unique key, chain and batch, joined by another separator; this field is
-empty for a job without them. A planned push consists of the arguments of the script that stores it, joined alike.
+A stored job is its fields in a fixed order followed by its body, joined by a separator. A script reads only the fields
+that it needs. The `ties` field holds the unique key, chain and batch, joined by another separator, and is empty for a
+job without them. A planned push is the arguments of the script that will store it, joined the same way.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _FIRST_ATTEMPT = Counters(attempts=1)
 """Counters of a job in its first attempt, which for most jobs is the only one."""
 
 _JobParts = tuple[Envelope, Counters, float, float | None, tuple[Entry, ...]]
-"""Envelope, counters, time of the push, deadline and history of a stored job."""
+"""The envelope, counters, push time, deadline and history of a stored job."""
 
 
 def decoded(value: bytes) -> str:
@@ -62,25 +62,25 @@ def decoded(value: bytes) -> str:
 
 
 def encoded(text: str) -> bytes:
-    """Encode a text, even if it has lone surrogates."""
+    """Encode text, even if it contains lone surrogates."""
     return text.encode("utf-8", "surrogatepass")
 
 
-def instant_text(when: When | None) -> str:
-    """Write a time for the scripts: ``+5`` is five seconds from now, an empty text is none."""
+def time_text(when: When | None) -> str:
+    """Format a time for the scripts: ``+5`` is five seconds from now, and an empty string is None."""
     if when is None:
         return ""
     return f"+{when.seconds!r}" if isinstance(when, After) else repr(when.instant)
 
 
 def _ties_text(ties: Ties | None) -> str:
-    """Write unique key, chain and batch of a job as stored. Empty for a job without them."""
+    """Serialize a job's unique key, chain and batch. Empty for a job without them."""
     if ties is None:
         return ""
     key = ties.key
     parts = [
         "" if key is None else key.digest,
-        _said_text(ties),
+        _label_text(ties),
         "1" if key is not None and key.until_processing else "",
         "" if key is None or key.seconds is None else repr(key.seconds),
         ties.chain or "",
@@ -91,27 +91,27 @@ def _ties_text(ties: Ties | None) -> str:
     return _TIE_SEPARATOR.join(parts)
 
 
-def _said_text(ties: Ties) -> str:
-    """Write the readable key. The partition stands before it, behind a control character that no key begins with.
+def _label_text(ties: Ties) -> str:
+    """Serialize the readable key, prefixed by the partition and a control character that no key begins with.
 
-    So an earlier release, which expects a readable key here, keeps the partition of a job without knowing it.
+    An earlier release, which expects only a readable key here, thus preserves the partition unchanged.
     """
     key, partition = ties.key, ties.partition
     if partition is None:
         return "" if key is None else json.dumps(key.said)
-    place = f"{partition.number}:{1 if partition.stops else ''}:{partition.said.replace(SEPARATOR, ' ')}"
-    return json.dumps(SEPARATOR.join(["", place, "" if key is None else key.said]))
+    prefix = f"{partition.number}:{1 if partition.stops else ''}:{partition.said.replace(SEPARATOR, ' ')}"
+    return json.dumps(SEPARATOR.join(["", prefix, "" if key is None else key.said]))
 
 
 def _history_text(entries: Sequence[Entry]) -> str:
-    """Write a history as stored: one JSON array a line, so that a script can add an entry."""
+    """Serialize a history as one JSON array per line, so that a script can append an entry."""
     return _LINE_SEPARATOR.join((history.dump([entry]) or "")[1:-1] for entry in entries)
 
 
 def reservation(job_id: bytes, value: bytes, receipt: str, now: float, due: bytes = b"") -> Reservation:
     """Build the reservation of a job that was popped. `due` is empty for a job that was not delayed."""
-    envelope, counters, pushed_at, retry_until, past = _job_parts(job_id, value, delivered=1)
-    return Reservation(envelope, counters, receipt, now, pushed_at, retry_until, past, float(due) if due else None)
+    envelope, counters, pushed_at, retry_until, entries = _job_parts(job_id, value, delivered=1)
+    return Reservation(envelope, counters, receipt, now, pushed_at, retry_until, entries, float(due) if due else None)
 
 
 def held_reservation(name: bytes, value: bytes, now: float) -> Reservation:
@@ -121,13 +121,13 @@ def held_reservation(name: bytes, value: bytes, now: float) -> Reservation:
 
 
 def reclaimed(job_id: bytes, value: bytes, charged: bytes) -> Reclaimed:
-    """Build what a pop reports about an expired lease."""
+    """Build the report of an expired lease that a pop has reclaimed."""
     envelope, counters, *_ = _job_parts(job_id, value, delivered=1)
     return Reclaimed(envelope, counters.attempts, charged == b"1")
 
 
 def followed(job_id: bytes, value: bytes, holder: bytes) -> Followed:
-    """Build what a settlement reports about a job that was pushed by it, or dropped because its unique key is held."""
+    """Build the report of a follow-up job that a settlement pushed, or dropped because its unique key is held."""
     return Followed(_job_parts(job_id, value)[0], decoded(holder) or None)
 
 
@@ -135,7 +135,7 @@ def stored_chain(chain_id: str, found: Mapping[bytes, bytes]) -> StoredChain | N
     """Build a chain from its stored fields. Returns None if the chain is missing or damaged."""
     try:
         total, link = int(found[b"total"]), int(found[b"link"])
-        planned = [found[b"%d" % place] for place in range(link + 1, total + 1)]
+        planned = [found[b"%d" % number] for number in range(link + 1, total + 1)]
         return StoredChain(
             id=chain_id,
             total=total,
@@ -150,7 +150,7 @@ def stored_chain(chain_id: str, found: Mapping[bytes, bytes]) -> StoredChain | N
 
 
 def stored_batch(batch_id: str, state: Sequence[bytes | None]) -> StoredBatch | None:
-    """Build a batch from the script's answer. Returns None if the batch is missing or damaged."""
+    """Build a batch from the script's reply. Returns None if the batch is missing or damaged."""
     try:
         name, *texts = [decoded(part or b"") for part in state]
         total, pending, done, failed, skipped, allow, created, cancelled, finished, callbacks, pushing = texts
@@ -181,14 +181,14 @@ def stored_job(
     progress: bytes,
     first: bytes = b"",
     has_failed: int = 0,
-    place: int | bytes = b"",
+    position: int | bytes = b"",
 ) -> StoredJob:
-    """Build a stored job from the script's answer. `at` is the due time or the end of the lease.
+    """Build a stored job from the script's reply. `at` is the due time or the lease expiry.
 
-    `first` is the first job of the partition in which this one waits, and `place` its own place there.
+    For a job that waits in a partition, `first` is the head job and `position` is the job's position.
     """
     has_lease = state in (b"reserved", b"expired")
-    envelope, counters, pushed_at, retry_until, past = _job_parts(job_id, value, delivered=int(has_lease))
+    envelope, counters, pushed_at, retry_until, entries = _job_parts(job_id, value, delivered=int(has_lease))
     until = float(at) if at else None
     return StoredJob(
         envelope=envelope,
@@ -198,16 +198,16 @@ def stored_job(
         due=None if has_lease else until,
         leased_until=until if has_lease else None,
         retry_until=retry_until,
-        history=past,
+        history=entries,
         progress=_progress(progress),
-        line=PlaceInLine(decoded(first), place, bool(has_failed)) if isinstance(place, int) else None,
+        line=PlaceInLine(decoded(first), position, bool(has_failed)) if isinstance(position, int) else None,
     )
 
 
 def failed_job(job_id: bytes, record: bytes) -> FailedJob:
     """Build a failed job from its record."""
     hook, failed_at, position, error, value = record.split(encoded(SEPARATOR), 4)
-    envelope, counters, pushed_at, _, past = _job_parts(job_id, value)
+    envelope, counters, pushed_at, _, entries = _job_parts(job_id, value)
     kind, message, traceback, causes, *_ = json.loads(error)
     return FailedJob(
         envelope=envelope,
@@ -216,26 +216,26 @@ def failed_job(job_id: bytes, record: bytes) -> FailedJob:
         pushed_at=pushed_at,
         failed_at=float(failed_at),
         position=int(position),
-        history=past,
+        history=entries,
         hook=Hook(hook.decode()),
     )
 
 
 def _error_text(error: ErrorRecord) -> str:
-    """Write an error as stored. Replaces characters that cannot be stored."""
+    """Serialize an error, replacing characters that cannot be stored."""
     kept = storable(error)
     return json.dumps([kept.type, kept.message, kept.traceback, kept.causes])
 
 
 def progress_text(progress: Progress) -> str:
-    """Write progress as stored."""
+    """Serialize progress."""
     return json.dumps([progress.done, progress.total, progress.message])
 
 
 def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
-    """Split a stored job. `delivered` is 1 for a reserved job, whose present attempt the store does not count yet."""
+    """Split a stored job. `delivered` is 1 for a reserved job, whose current attempt is not yet counted."""
     fields = decoded(value).split(SEPARATOR, 11)
-    attempts, errors, releases, interruptions, name, queue, pushed_at, deadline, origin, ties, past, body = fields
+    attempts, errors, releases, interruptions, name, queue, pushed_at, deadline, origin, ties, entries, body = fields
     if delivered and attempts == errors == releases == interruptions == "0":
         counters = _FIRST_ATTEMPT
     else:
@@ -245,7 +245,7 @@ def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
         counters,
         float(pushed_at),
         float(deadline) if deadline else None,
-        _history(past) if past else (),
+        _history(entries) if entries else (),
     )
 
 
@@ -263,10 +263,10 @@ def _planned(push: bytes) -> Envelope:
 
 
 def _ties(text: str, queue: str) -> Ties | None:
-    # The scripts have checked the form of the text. A job with unreadable contents runs without key, chain and batch.
+    # The scripts have validated the format. A job whose ties are unreadable runs without key, chain and batch.
     try:
-        digest, said_text, until_processing, bound, chain, link, batch, callback = text.split(_TIE_SEPARATOR)
-        said, partition = _said_and_partition(said_text, queue)
+        digest, label_text, until_processing, bound, chain, link, batch, callback = text.split(_TIE_SEPARATOR)
+        said, partition = _parse_label(label_text, queue)
         return Ties(
             key=Key(digest, said, bool(until_processing), _number(bound)) if digest else None,
             chain=chain or None,
@@ -279,12 +279,12 @@ def _ties(text: str, queue: str) -> Ties | None:
         return None
 
 
-def _said_and_partition(text: str, queue: str) -> tuple[str, Partition | None]:
+def _parse_label(text: str, queue: str) -> tuple[str, Partition | None]:
     said = str(json.loads(text)) if text else ""
     if not said.startswith(SEPARATOR):
         return said, None
-    _, place, said = said.split(SEPARATOR, 2)
-    number, stops, name = place.split(":", 2)
+    _, prefix, said = said.split(SEPARATOR, 2)
+    number, stops, name = prefix.split(":", 2)
     return said, Partition(queue, int(number), name, bool(stops))
 
 
@@ -296,16 +296,16 @@ def _number(text: str) -> float | None:
     return float(text) if text else None
 
 
-PORTION_BYTES = 8_000_000
-"""Bytes of bodies after which a portion ends, so that other clients do not wait long for the script."""
+MAX_CHUNK_BYTES = 8_000_000
+"""The maximum total size of the bodies in a chunk, so that its script does not block other clients for long."""
 
 
 def split_pushes(pushes: Sequence[Push]) -> Iterator[Sequence[Push]]:
-    """Yield portions of at most `PORTION` jobs, and fewer if their bodies are large."""
+    """Yield chunks of at most `PORTION` jobs, and fewer if their bodies are large."""
     start, size = 0, 0
     for end, push in enumerate(pushes):
         length = len(push.envelope.body)
-        if end > start and (end - start == PORTION or size + length > PORTION_BYTES):
+        if end > start and (end - start == PORTION or size + length > MAX_CHUNK_BYTES):
             yield pushes[start:end]
             start, size = end, 0
         size += length
@@ -314,7 +314,7 @@ def split_pushes(pushes: Sequence[Push]) -> Iterator[Sequence[Push]]:
 
 
 def push_arguments(pushes: Sequence[Push]) -> list[Argument]:
-    """Build the arguments that store a portion. Fields that successive jobs share are sent once."""
+    """Build the arguments that store a chunk. Fields that consecutive jobs share are sent once."""
     arguments: list[Argument] = [len(pushes)]
     for (*shared, name), group in groupby(pushes, key=_shared_fields):
         own = [part for push in group for part in (push.envelope.id, encoded(_own_fields(push.envelope)))]
@@ -329,14 +329,14 @@ def push_one_arguments(push: Push) -> list[Argument]:
 
 
 def planned_text(push: Push | None) -> Argument:
-    """Write a planned push. Empty for None."""
+    """Serialize a planned push. Empty for None."""
     if push is None:
         return b""
     return encoded(SEPARATOR.join([push.envelope.id, *_shared_fields(push), _own_fields(push.envelope)]))
 
 
 def _shared_fields(push: Push) -> tuple[str, str, str, str, str]:
-    """Return the fields that jobs may share: queue, whether to the front, due time, deadline, name."""
+    """Return the fields that jobs may share: queue, front flag, due time, deadline and name."""
     envelope, due = push.envelope, push.due
     if SEPARATOR in envelope.name:
         raise InvalidArgument(f"{envelope.name!r} is not a valid job name: it contains a control character.")
@@ -344,8 +344,8 @@ def _shared_fields(push: Push) -> tuple[str, str, str, str, str]:
     return (
         envelope.queue,
         "1" if push.front else "",
-        instant_text(due) if is_delayed else "",
-        instant_text(push.retry_until),
+        time_text(due) if is_delayed else "",
+        time_text(push.retry_until),
         envelope.name,
     )
 
@@ -363,7 +363,7 @@ def pop_arguments(queues: Sequence[str], token: str, room: Room) -> list[Argumen
 
 
 def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument], list[Settlement]]:
-    """Build the arguments that settle jobs, and return the settlements in the order of the script's numbers."""
+    """Build the settle script's arguments. Also returns the settlements in the order in which it indexes them."""
     acks: defaultdict[tuple[str, str, str], list[Settlement]] = defaultdict(list)
     others: list[Release | Fail] = []
     for settlement in settlements:
@@ -383,7 +383,7 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
 
 
 def _end_text(ack: Ack) -> str:
-    """Return how a job with a unique key, chain or batch has ended. Empty for other jobs."""
+    """Return the outcome of a job with a unique key, chain or batch. Empty for other jobs."""
     if ack.reservation.envelope.ties is None:
         return ""
     return End.of(ack).value
@@ -393,12 +393,12 @@ def _settlement_arguments(settlement: Release | Fail) -> list[Argument]:
     reservation = settlement.reservation
     target = [reservation.envelope.queue, reservation.receipt, reservation.envelope.id]
     entries = () if settlement.entry is None else (settlement.entry,)
-    past = _history_text(extended(reservation.history, *entries))
+    history_text = _history_text(extended(reservation.history, *entries))
     match settlement:
         case Release():
-            return ["release", *target, instant_text(settlement.due), *_numbers(settlement.counters), past]
+            return ["release", *target, time_text(settlement.due), *_numbers(settlement.counters), history_text]
         case Fail():
-            return ["fail", *target, _error_text(settlement.error), *_numbers(settlement.counters), past]
+            return ["fail", *target, _error_text(settlement.error), *_numbers(settlement.counters), history_text]
 
 
 def _numbers(counters: Counters) -> list[Argument]:

@@ -17,7 +17,7 @@ from .values import decoded, planned_text, push_arguments, split_pushes, stored_
 
 
 class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
-    """Holds unique keys, runs chains and partitions, and counts batches."""
+    """Implements unique keys, chains, batches and partitions."""
 
     _server: Server
     _scripts: Scripts
@@ -38,16 +38,16 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         for push in (*chain.links, *([chain.catch] if chain.catch else [])):
             queue_name(push.envelope.queue)
         links = [planned_text(link) for link in chain.links]
-        answer = self._scripts.run("push_chain", chain.id, planned_text(chain.catch), len(links), *links)
-        return pushed_as(chain.links[0], answer)
+        result = self._scripts.run("push_chain", chain.id, planned_text(chain.catch), len(links), *links)
+        return pushed_as(chain.links[0], result)
 
     def chain(self, chain_id: str) -> StoredChain | None:
-        """Return the chain, or None if it has ended."""
+        """Return the chain, or None if it has finished."""
         found = self._scripts.run("chain", chain_id)
         return stored_chain(chain_id, dict(zip(found[::2], found[1::2], strict=True)))
 
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
-        """Store the batch and push its members, in portions. Repeating an interrupted push completes the batch."""
+        """Store the batch and push its members, in chunks. Repeating an interrupted push completes the batch."""
         for push in batch.callbacks.values():
             queue_name(push.envelope.queue)
         callbacks = [planned_text(batch.callbacks.get(role)) for role in (Role.THEN, Role.CATCH, Role.FINALLY)]
@@ -55,13 +55,12 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return push_all(batch.members, partial(self._send_members, "push_batch", head, batch.id)) or []
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
-        """Push more members, unless the batch has finished. The batch cannot finish before the last portion is stored.
+        """Push more members, unless the batch has finished. The batch cannot finish before the last chunk is stored.
 
-        If the last portion never comes, the batch waits until the job that adds the members has ended, but no longer
-        than a lease.
+        If the last chunk never arrives, the batch waits for the adding job to finish, but at most for one lease.
         """
         # Without a job, the first member identifies a repeated push. The prefix `with:` keeps the push open when that
-        # member ends.
+        # member finishes.
         opener = by or f"with:{members[0].envelope.id if members else ''}"
         return push_all(members, partial(self._send_members, "add_to_batch", [batch_id], opener))
 
@@ -79,7 +78,7 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return page
 
     def cancel_batch(self, batch_id: str) -> bool:
-        """Cancel a batch: its remaining members end without running, and it waits for no further members."""
+        """Cancel a batch: its remaining members are skipped, and it waits for no further members."""
         return bool(self._scripts.run("cancel_batch", batch_id))
 
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
@@ -88,11 +87,11 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return int(self._scripts.run("prune_batches", repr(age), min(limit, PORTION)))
 
     def _send_members(
-        self, script: str, head: Sequence[Argument], opener: str, portion: list[Argument], is_last: bool
-    ) -> Answers | None:
-        """Push a portion of members. `opener` names the push, which keeps the batch open until its last portion."""
-        answers: Answers | None = self._scripts.run(script, *head, opener, "1" if is_last else "", *portion)
-        return answers
+        self, script: str, head: Sequence[Argument], opener: str, chunk: list[Argument], is_last: bool
+    ) -> PushResults | None:
+        """Push a chunk of members. `opener` identifies the push, which keeps the batch open until its last chunk."""
+        results: PushResults | None = self._scripts.run(script, *head, opener, "1" if is_last else "", *chunk)
+        return results
 
     def _ids_of_batches(self, end: str, limit: int) -> list[str]:
         found = self._server.run("ZREVRANGEBYLEX", self._keys.key("batches"), end, "-", "LIMIT", 0, limit)
@@ -101,7 +100,7 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
     def _read_batches(self, ids: Sequence[str]) -> list[StoredBatch]:
         found = self._stored_batches(ids)
         open_batches = [batch.id for batch in found if not batch.is_whole]
-        # Reading a batch also completes it if the worker that was adding members is lost.
+        # Reading a batch also closes it if the worker that was adding members has died.
         if not any(self._scripts.run("close_batch", batch_id) for batch_id in open_batches):
             return found
         return self._stored_batches(ids)
@@ -111,37 +110,37 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return [batch for batch_id, state in states if (batch := stored_batch(batch_id, state)) is not None]
 
 
-Answers = Sequence[int | bytes]
-"""For each job 1 if it was stored, 0 if its id was known, or the id of the job that holds its unique key."""
+PushResults = Sequence[int | bytes]
+"""For each job: 1 if it was stored, 0 if its id was known, or the id of the job that holds its unique key."""
 
-Send = Callable[[list[Argument], bool], Answers | None]
-"""Runs the script that stores a portion. The second argument says whether the portion is the last one."""
+Send = Callable[[list[Argument], bool], PushResults | None]
+"""Runs the script that stores a chunk. The second argument is whether the chunk is the last one."""
 
 
 def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
-    """Send the jobs in portions (an empty portion if there are no jobs). Returns None if the batch has finished.
+    """Send the jobs in chunks (one empty chunk if there are none). Returns None if the batch has finished.
 
-    A portion is stored completely or not at all. An error says how many jobs were stored before.
+    Each chunk is stored atomically. An error reports how many jobs were already stored.
     """
     for queue in {push.envelope.queue for push in pushes}:
         queue_name(queue)
-    portions = list(split_pushes(pushes)) or [()]
+    chunks = list(split_pushes(pushes)) or [()]
     pushed: list[Pushed] = []
-    for number, portion in enumerate(portions, 1):
-        arguments = push_arguments(portion)  # one portion at a time, because the arguments contain the bodies
+    for number, chunk in enumerate(chunks, 1):
+        arguments = push_arguments(chunk)  # built per chunk, because the arguments contain the bodies
         try:
-            answers = send(arguments, number == len(portions))
+            results = send(arguments, number == len(chunks))
         except (ConnectionLost, StoreRefused) as error:
             if pushed:
                 error.add_note(f"{len(pushed)} of {len(pushes)} jobs were stored before the error.")
             raise
-        if answers is None:
+        if results is None:
             return None
-        pushed += [pushed_as(push, answer) for push, answer in zip(portion, answers, strict=True)]
+        pushed += [pushed_as(push, result) for push, result in zip(chunk, results, strict=True)]
     return pushed
 
 
-def pushed_as(push: Push, answer: int | bytes) -> Pushed:
-    """Convert the script's answer for one job."""
-    holder = None if isinstance(answer, int) else decoded(answer)
-    return Pushed(push.envelope.id, answer == 1, holder)
+def pushed_as(push: Push, result: int | bytes) -> Pushed:
+    """Convert the script's result for one job."""
+    holder = None if isinstance(result, int) else decoded(result)
+    return Pushed(push.envelope.id, result == 1, holder)

@@ -1,8 +1,8 @@
--- Takes one place of a lock.
+-- Acquires one slot of a lock.
 --
--- Arguments: key, holder id, job id, queue and reserved member of the holder's job (both empty without one), number
--- of places, seconds.
--- Returns nothing if the holder has a place, else the job whose place ends first, and when.
+-- Arguments: key, holder id, job id, queue and reserved member of the holder's job (both empty without one), number of
+-- slots, seconds.
+-- Returns an empty list on success, else the job whose slot expires first, and when.
 -- uses: common full_server locks
 local key, holder, job, queue, member = next_arguments(5)
 local places, seconds = next_number(), next_number()

@@ -1,14 +1,14 @@
--- Takes steps of schedules: each writes a note if it has the expected text, and pushes a job.
+-- Advances schedules. Each step rewrites a note and pushes a job, if the note has the expected text.
 --
--- Arguments: count, then of each step:
---   kind, key, instant, seconds until its end and text of the note
---   whether there must be a note, and the text that it must have now
---   text if another job holds the unique key
---   whether there is a job, then its id, queue, whether to the front, due time (empty for now), deadline, job name, rest
---     of the stored job
--- Returns of each step -1 if the note has another text, else the answer of `store_job`, or 1 without a job.
+-- Arguments: count, then for each step:
+--   the note's kind, key, timestamp, lifetime in seconds and text
+--   whether the note must exist, and its expected text
+--   the text to write if another job holds the unique key
+--   whether there is a job, then its id, queue, front flag, due time (empty for now), deadline, job name, rest of the
+--     stored job
+-- Returns for each step: -1 if the note differs, else the result of `store_job`, or 1 without a job.
 -- uses: common ended_keys notify unique_keys(unique_keys) partitions(partitions) store_job enqueue notes
-local answers = {}
+local results = {}
 
 local function is_expected(kind, key, has_note, before)
   local note = call('HGET', NOTES .. kind, key)
@@ -22,11 +22,11 @@ for i = 1, next_number() do
   local kind, key, at, seconds, text, has_note, before, if_held, has_job = next_arguments(9)
   local job = has_job ~= '' and {next_arguments(7)}
   if is_expected(kind, key, has_note, before) then
-    answers[i] = job and push_job(unpack(job)) or 1
-    write_note(kind, key, instant(at), tonumber(seconds), type(answers[i]) == 'string' and if_held or text)
+    results[i] = job and push_job(unpack(job)) or 1
+    write_note(kind, key, parse_time(at), tonumber(seconds), type(results[i]) == 'string' and if_held or text)
   else
-    answers[i] = -1
+    results[i] = -1
   end
 end
 write_queues()
-return answers
+return results

@@ -1,7 +1,7 @@
--- Lets partitions go on whose first job has gone, because a worker of an earlier release has ended it.
+-- Advances partitions that are stalled because a worker of an earlier release finished their head job.
 --
--- Arguments: cursor of the portion.
--- Returns the cursor of the next portion, 0 after the last one.
+-- Arguments: scan cursor.
+-- Returns the next cursor, or 0 when the scan is complete.
 -- uses: common notify partitions(partitions)
 local found = call('HSCAN', key_prefix .. 'partitions', next_argument(), 'COUNT', 200)
 for i = 1, #found[2], 2 do

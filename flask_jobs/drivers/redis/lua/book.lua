@@ -1,11 +1,11 @@
--- Charges rate limits with one start: now if all quotas have room, else at the earliest time when all of them have.
+-- Counts one start against rate limits: now if all quotas have capacity, else at the earliest time when they all do.
 --
 -- Arguments: owner (job id), limiter name, whether to book a later start, count, then key, amount, length and span
 -- of each quota.
 -- Returns 1 and the charged slice of each quota, or 0, the time of the later start, seconds until then, and the
 -- index of the quota that delays the job.
 -- uses: common full_server rate_limit_bookings rate_limit_search
-local SWEPT_AT_ONCE, SLACK = 20, 3600000
+local SWEEP_CHUNK_SIZE, SLACK = 20, 3600000
 local owner, name, ahead = next_argument(), next_argument(), next_argument() ~= ''
 local quotas = {}
 for i = 1, next_number() do
@@ -20,20 +20,20 @@ local function expire(key, at)
 end
 
 local function sweep()
-  local over = call('ZRANGEBYSCORE', BOOKED_UNTIL, '-inf', NOW, 'LIMIT', 0, SWEPT_AT_ONCE)
+  local over = call('ZRANGEBYSCORE', BOOKED_UNTIL, '-inf', NOW, 'LIMIT', 0, SWEEP_CHUNK_SIZE)
   if #over > 0 then
     call('HDEL', BOOKINGS, unpack(over))
     call('ZREM', BOOKED_UNTIL, unpack(over))
   end
 end
 
-local function turn_answer(at, blocker)
+local function turn_reply(at, blocker)
   return {0, to_text(at), to_text(at - now), blocker - 1}
 end
 
 local function remove_old(slices, quota)
-  local before = whole(slice_at(quota, now) - quota.span)
-  local old = call('ZRANGEBYSCORE', slices, '-inf', before, 'LIMIT', 0, SEEN_AT_ONCE)
+  local before = integer_text(slice_at(quota, now) - quota.span)
+  local old = call('ZRANGEBYSCORE', slices, '-inf', before, 'LIMIT', 0, SCAN_CHUNK_SIZE)
   if #old > 0 then
     call('ZREM', slices, unpack(old))
   end
@@ -41,19 +41,19 @@ end
 
 local function charge(quota, number)
   local slices, taken = key_prefix .. 'slices:' .. quota.key, 0
-  local member = call('ZRANGEBYSCORE', slices, whole(number), whole(number))[1]
+  local member = call('ZRANGEBYSCORE', slices, integer_text(number), integer_text(number))[1]
   if member then
     taken = tonumber(string.match(member, ':(%d+)$'))
     call('ZREM', slices, member)
   else
     remove_old(slices, quota)
   end
-  call('ZADD', slices, whole(number), string.format('%s:%d', whole(number), taken + 1))
+  call('ZADD', slices, integer_text(number), string.format('%s:%d', integer_text(number), taken + 1))
 end
 
 local function save_line(line)
   local quota, key = line.quota, key_prefix .. 'limit:' .. line.quota.key
-  call('HSET', key, 'amount', whole(quota.amount), 'frontier', whole(line.frontier), 'last', whole(line.last))
+  call('HSET', key, 'amount', integer_text(quota.amount), 'frontier', integer_text(line.frontier), 'last', integer_text(line.last))
   local ends = (line.last + quota.span) * quota.length
   expire(key, ends)
   expire(key_prefix .. 'slices:' .. quota.key, ends)
@@ -63,9 +63,9 @@ local function store_booking(lines, numbers)
   local text, latest = call('HGET', BOOKINGS, owner) or '', 0
   for i, line in ipairs(lines) do
     local quota, number = line.quota, numbers[i]
-    local till = (number + 1) * quota.length
-    latest = math.max(latest, till)
-    local entry = {name, quota.key, whole(number), whole(number - quota.span + 1), to_text(till)}
+    local expires_at = (number + 1) * quota.length
+    latest = math.max(latest, expires_at)
+    local entry = {name, quota.key, integer_text(number), integer_text(number - quota.span + 1), to_text(expires_at)}
     text = text .. (text == '' and '' or LINE_SEP) .. table.concat(entry, SEP)
   end
   call('HSET', BOOKINGS, owner, text)
@@ -101,12 +101,12 @@ local function turn_of(numbers)
   return is_now, at, blocker
 end
 
-local function granted_answer(numbers)
-  local answer = {1}
+local function granted_reply(numbers)
+  local result = {1}
   for i, number in ipairs(numbers) do
-    answer[i + 1] = whole(number)
+    result[i + 1] = integer_text(number)
   end
-  return answer
+  return result
 end
 
 local function book_new_turn()
@@ -126,12 +126,12 @@ local function book_new_turn()
     save_line(line)
   end
   if not blocker then
-    return granted_answer(numbers)
+    return granted_reply(numbers)
   end
   if ahead then
     store_booking(lines, numbers)
   end
-  return turn_answer(at, blocker)
+  return turn_reply(at, blocker)
 end
 
 allow_when_full()
@@ -143,12 +143,12 @@ local numbers = #own > 0 and booked_slices(own)
 if numbers then
   local is_now, at, blocker = turn_of(numbers)
   if is_now then
-    return granted_answer(numbers)
+    return granted_reply(numbers)
   end
   if now < at then
     call('HSET', BOOKINGS, owner, before)
     call('ZADD', BOOKED_UNTIL, since, owner)
-    return turn_answer(at, blocker)
+    return turn_reply(at, blocker)
   end
 end
 for _, one in ipairs(own) do

@@ -1,11 +1,11 @@
--- Deletes waiting jobs, and those whose leases have expired. Any other reserved job stays.
+-- Deletes waiting jobs, and those whose leases have expired. Other reserved jobs are not deleted.
 --
 -- Arguments: count, job ids.
 -- Returns for each job 1 if it was deleted, else 0.
 -- uses: common job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
 -- uses: rate_limit_bookings partition_places
-local NEAR = 1000
+local LOOKAHEAD = 1000
 
 -- Returns the stored job and its queue, or nil if it is gone or damaged.
 local function find_job(id)
@@ -16,22 +16,22 @@ local function find_job(id)
   end
 end
 
-local ids, wanted, listed = {}, {}, {}
-for place = 1, next_number() do
-  ids[place] = next_argument()
-  wanted[ids[place]] = find_job(ids[place])
+local ids, requested, listed = {}, {}, {}
+for index = 1, next_number() do
+  ids[index] = next_argument()
+  requested[ids[index]] = find_job(ids[index])
 end
 
--- Removes the job from a list. To find it takes long in a long list, so that the wanted jobs which follow closely are
--- removed at once.
+-- Removes the job from a list. Searching a long list is slow, so other requested jobs that follow closely are removed
+-- in the same pass.
 local function remove_listed(id, key)
   local first = call('LPOS', key, id)
   if not first then
     return false
   end
   local count = 0
-  for i, other in ipairs(call('LRANGE', key, first, first + (#ids > 1 and NEAR or 0))) do
-    if wanted[other] then
+  for i, other in ipairs(call('LRANGE', key, first, first + (#ids > 1 and LOOKAHEAD or 0))) do
+    if requested[other] then
       call('LSET', key, first + i - 1, '')
       listed[other], count = true, count + 1
     end
@@ -70,13 +70,13 @@ local function cancel(id)
   give_back(id)
   remember_ended({id}, mark_of('cancel', ''))
   workflows().job_removed(id, queue, value)
-  -- Another job of the partition may wait in its queue from now on, and be the next to cancel.
+  -- This may enqueue the partition's next job, which may also be the next one to cancel.
   workflows().finish()
   return 1
 end
 
-local answers = {}
-for place, id in ipairs(ids) do
-  answers[place] = cancel(id)
+local results = {}
+for index, id in ipairs(ids) do
+  results[index] = cancel(id)
 end
-return answers
+return results

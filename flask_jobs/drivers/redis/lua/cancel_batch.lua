@@ -1,7 +1,7 @@
--- Cancels a batch: its remaining members end without running. It waits for no further portions of members.
+-- Cancels a batch: its remaining members are skipped, and it waits for no further chunks of members.
 --
 -- Arguments: batch id.
--- Returns 1 if the batch was cancelled, 0 if it is missing, cancelled already or finished.
+-- Returns 1 if the batch was cancelled, 0 if it is missing, already cancelled or finished.
 -- uses: common job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
 local batch = workflows().batch(next_argument())

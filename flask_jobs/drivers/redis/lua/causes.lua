@@ -1,16 +1,16 @@
--- Lists the causes of failed jobs, that of the latest failure first.
+-- Lists the failure causes, most recent first.
 --
 -- Arguments: limit.
 -- Returns for each cause its key, the number of jobs, the time of the first failure, and the id and record of the last.
 -- uses: common failed_indexes failed_causes
 local found, limit = {}, next_number()
 
--- Returns the id at one end of a cause, after deleting those whose jobs are gone.
-local function live_end(index, place)
-  local id = call('ZRANGE', index, place, place)[1]
+-- Returns the id at one end of a cause's index, after deleting stale ids there.
+local function live_end(index, rank)
+  local id = call('ZRANGE', index, rank, rank)[1]
   while id and call('HEXISTS', FAILED, id) == 0 do
     forget_cause(id)
-    id = call('ZRANGE', index, place, place)[1]
+    id = call('ZRANGE', index, rank, rank)[1]
   end
   return id
 end

@@ -1,6 +1,6 @@
 -- Reads a chain.
 --
 -- Arguments: chain id.
--- Returns all fields and values in turn, in either protocol of the client.
+-- Returns alternating fields and values, under both RESP2 and RESP3.
 -- uses: common
 return call('HGETALL', key_prefix .. 'chain:' .. next_argument())

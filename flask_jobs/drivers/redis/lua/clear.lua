@@ -1,11 +1,12 @@
--- Deletes waiting jobs of a queue, and those whose leases have expired. Stops after MAX_BYTES of job data, so that one call never takes long.
+-- Deletes waiting jobs of a queue, and those whose leases have expired. Stops after MAX_BYTES of job data, to keep each
+-- call short.
 --
 -- Arguments: queue, limit.
 -- Returns the number of deleted jobs.
 -- uses: common job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
 -- uses: rate_limit_bookings
-local MAX_BYTES, AT_ONCE = 8000000, 100
+local MAX_BYTES, CHUNK_SIZE = 8000000, 100
 local queue, limit = next_argument(), next_number()
 local cleared, bytes = 0, 0
 
@@ -21,8 +22,8 @@ local function expired_ids(amount)
   return ids
 end
 
--- Removes the next waiting ids from their list. Those that wait for partitions come first, so that none of them takes the
--- place of a deleted job.
+-- Removes the next waiting ids from their list. Jobs waiting in partitions go first, so that deleting a partition's
+-- head does not promote one of them.
 local function next_ids(amount)
   local in_partitions = call('ZPOPMIN', key_prefix .. 'waiting:' .. queue, amount)
   if #in_partitions > 0 then
@@ -62,7 +63,7 @@ end
 
 local is_empty = false
 while not is_empty and cleared < limit and bytes < MAX_BYTES do
-  local ids = next_ids(math.min(AT_ONCE, limit - cleared))
+  local ids = next_ids(math.min(CHUNK_SIZE, limit - cleared))
   is_empty = #ids == 0
   if not is_empty then
     remove_jobs(ids)
@@ -72,6 +73,6 @@ end
 if is_empty then
   call('DEL', key_prefix .. 'notify:' .. queue)
 end
--- Comes last, because a callback may be pushed to this queue.
+-- This must be last, because a callback may be pushed to this queue.
 workflows().finish()
 return cleared

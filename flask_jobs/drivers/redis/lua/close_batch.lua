@@ -1,4 +1,4 @@
--- Completes a batch whose remaining members will not come, because the worker that pushed them is lost.
+-- Closes a batch whose remaining members will never arrive, because the worker that was pushing them has died.
 --
 -- Arguments: batch id.
 -- Returns 1 if the batch was waiting for such members, else 0.

@@ -1,7 +1,7 @@
--- Deletes due records, and postpones those that a job, chain or batch still needs.
+-- Deletes expired records, and extends those that a job, chain or batch still needs.
 --
--- Arguments: limit, seconds to postpone by.
--- Returns the number of due records.
+-- Arguments: limit, seconds to extend by.
+-- Returns the number of expired records.
 -- uses: common full_server job_records
 local limit, seconds = next_arguments(2)
 

@@ -1,7 +1,7 @@
--- Deletes an error count.
+-- Deletes an error counter.
 --
 -- Arguments: key.
--- Returns 1 if the count had not ended, else 0.
+-- Returns 1 if the counter was live, else 0.
 -- uses: common
 local key = key_prefix .. 'tally:' .. next_argument()
 local ends = tonumber(call('HGET', key, 'until') or '0')

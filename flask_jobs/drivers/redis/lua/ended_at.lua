@@ -1,9 +1,9 @@
--- Tells when a job ended.
+-- Looks up when a job finished.
 --
 -- Arguments: job id.
--- Returns the time; empty if the id is unknown or not remembered any more.
+-- Returns the time; empty if the id is unknown or no longer remembered.
 -- uses: common ended_keys
 local id = next_argument()
 local value = call('HGET', ended_key(id), ended_field(id))
-local till = value and struct.unpack('>I6', value, 5) / 1000 or 0
-return till > now and to_text(till - remember_ids) or ''
+local expires_at = value and struct.unpack('>I6', value, 5) / 1000 or 0
+return expires_at > now and to_text(expires_at - remember_ids) or ''

@@ -1,7 +1,7 @@
--- Extends a holder's place of a lock.
+-- Extends a holder's lock slot.
 --
 -- Arguments: key, holder id, seconds.
--- Returns 1, or 0 if the holder has lost its place.
+-- Returns 1, or 0 if the holder has lost its slot.
 -- uses: common full_server locks
 local key, holder, seconds = next_argument(), next_argument(), next_number()
 local hold = holders(key)[holder]

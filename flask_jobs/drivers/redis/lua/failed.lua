@@ -1,11 +1,11 @@
--- Finds failed jobs between two positions, one portion at a time.
+-- Finds failed jobs between two positions, one chunk at a time.
 --
 -- Arguments: queue, job name, cause, latest time of failure (each empty for any), lowest and highest position, whether
 -- newest first, limit, whether to return the records. With a time of failure, jobs that stop a partition are left out.
--- Returns the position where the next portion begins (empty if there is none), then the id of each job that
--- matches, with its record if wanted.
+-- Returns the position where the next chunk begins (empty if there is none), then the id of each matching job, with its
+-- record if requested.
 -- uses: common job_fields failed_indexes failed_causes failed_records
-local SEEN_AT_ONCE, MAX_BYTES = 1000, 8000000
+local SCAN_CHUNK_SIZE, MAX_BYTES = 1000, 8000000
 local queue, name, cause, until_age = next_argument(), next_argument(), next_argument(), next_number()
 local low, high = next_arguments(2)
 local descending, limit, with_records = next_argument() ~= '', next_number(), next_argument() ~= ''
@@ -19,7 +19,7 @@ local function fits(id)
   return queue == '' or index == by_queue or call('ZSCORE', by_queue, id)
 end
 
-local function is_too_young(id)
+local function is_too_recent(id)
   return until_age and tonumber(call('ZSCORE', AGES, id) or '') > until_age
 end
 
@@ -39,14 +39,14 @@ local from, to = low, high
 if descending then
   from, to = high, low
 end
-local seen = call(order, index, from, to, 'WITHSCORES', 'LIMIT', 0, math.min(SEEN_AT_ONCE, 2 * limit))
+local seen = call(order, index, from, to, 'WITHSCORES', 'LIMIT', 0, math.min(SCAN_CHUNK_SIZE, 2 * limit))
 local found, last = {}, ''
 for i = 1, #seen, 2 do
   if #found >= limit or bytes >= MAX_BYTES then
     break
   end
-  if is_too_young(seen[i]) then
-    -- Jobs that failed later come later, so the search ends here.
+  if is_too_recent(seen[i]) then
+    -- Positions are in order of failure, so all remaining jobs are too recent as well.
     last = ''
     break
   end

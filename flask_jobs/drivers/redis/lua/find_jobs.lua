@@ -1,9 +1,9 @@
 -- Reads stored jobs with their state.
 --
 -- Arguments: count, job ids.
--- Returns id, stored job, state (`expired` for a lease that is over), due time or end of the lease, and progress of
--- each; for a job that waits for its partition also the first job there, whether that one has failed, and, if no other
--- job was asked for, the own place; nothing for a job that is missing or damaged.
+-- Returns for each job: id, stored job, state (`expired` for an expired lease), due time or lease expiry, and progress.
+-- A job that waits in a partition also has the head job, whether the head has failed, and (if only one job was
+-- requested) its own position. A missing or damaged job has an empty list.
 -- uses: common job_fields partition_places
 local count, held = next_number(), {}
 
@@ -20,7 +20,7 @@ local function leases(queue)
   return found
 end
 
-local function place_of(queue, id, partition)
+local function position_of(queue, id, partition)
   local waiting, member = key_prefix .. 'waiting:' .. queue, waiting_member(queue, id)
   local next_member = call('ZRANGEBYSCORE', waiting, partition, partition, 'LIMIT', 0, 1)[1]
   return member and next_member and call('ZRANK', waiting, member) - call('ZRANK', waiting, next_member) + 2 or ''
@@ -41,7 +41,7 @@ local function stored_job(id)
   local first = partition and first_in_partition(partition) or id
   if first ~= id then
     local has_failed = call('HEXISTS', key_prefix .. 'failed', first)
-    return {id, value, 'waiting', '', progress, first, has_failed, count == 1 and place_of(queue, id, partition) or ''}
+    return {id, value, 'waiting', '', progress, first, has_failed, count == 1 and position_of(queue, id, partition) or ''}
   end
   local lease = leases(queue)[id]
   if not lease then
@@ -50,8 +50,8 @@ local function stored_job(id)
   return {id, value, tonumber(lease) > now and 'reserved' or 'expired', lease, progress}
 end
 
-local answers = {}
+local results = {}
 for i = 1, count do
-  answers[i] = stored_job(next_argument())
+  results[i] = stored_job(next_argument())
 end
-return answers
+return results

@@ -1,7 +1,7 @@
 -- Reads a note.
 --
 -- Arguments: kind, key.
--- Returns the present, then key and value of the note if there is one that has not ended.
+-- Returns the current time, then the note's key and value if it exists and has not expired.
 -- uses: common notes
 local kind, key = next_arguments(2)
 local note = call('HGET', NOTES .. kind, key)

@@ -1,4 +1,4 @@
--- Deletes failed jobs. Stops after MAX_BYTES of job data, so that one call never takes long.
+-- Deletes failed jobs. Stops after MAX_BYTES of job data, to keep each call short.
 --
 -- Arguments: whether to discard the `then` callback of each member's batch (empty for no), count, job ids.
 -- Returns the number of deleted jobs.

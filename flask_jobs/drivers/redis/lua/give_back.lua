@@ -1,6 +1,6 @@
--- Returns starts to rate limits: all that the owner has booked, and further slices that were charged and not used.
+-- Refunds starts to rate limits: all of the owner's bookings, and other starts that were counted but not used.
 --
--- Arguments: owner (job id, or empty), count, then key, slice, and first slice that this may free, of each.
+-- Arguments: owner (job id, or empty), count, then for each start: key, slice, and the first slice that it may free.
 -- Returns the number of bookings deleted.
 -- uses: common full_server rate_limit_bookings
 local owner = next_argument()

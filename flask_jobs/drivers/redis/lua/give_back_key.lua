@@ -1,7 +1,7 @@
 -- Releases the unique key of a running job.
 --
 -- Arguments: queue, reserved member, job id.
--- Returns 1, or 0 if the reservation is over.
+-- Returns 1, or 0 if the reservation is stale.
 -- uses: common job_fields unique_keys(unique_keys)
 local queue, member, id = next_arguments(3)
 if not call('ZSCORE', key_prefix .. 'reserved:' .. queue, member) then

@@ -1,10 +1,10 @@
--- Reads who holds locks.
+-- Reads the holders of locks.
 --
 -- Arguments: count, then the key of each lock.
--- Returns for each lock a list: holder id, job and end of each place.
+-- Returns a list for each lock: the holder id, job and expiry of each slot.
 -- uses: common full_server locks
 allow_when_full()
-local answers = {}
+local results = {}
 for i = 1, next_number() do
   local held = {}
   for id, hold in pairs((holders(next_argument()))) do
@@ -12,6 +12,6 @@ for i = 1, next_number() do
     held[#held + 1] = hold.job
     held[#held + 1] = to_text(hold.ends)
   end
-  answers[i] = held
+  results[i] = held
 end
-return answers
+return results

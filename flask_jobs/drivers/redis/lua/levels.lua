@@ -6,9 +6,9 @@
 -- uses: common job_fields sizes
 local function due_since(queue)
   local since = now
-  -- The oldest job is the last one of the head, to which jobs are added in front, or the first one of the rest.
-  for list, place in pairs({head = -1, ready = 0}) do
-    local id = call('LINDEX', key_prefix .. list .. ':' .. queue, place)
+  -- The oldest job is the last one in `head`, which grows at the front, or the first one in `ready`.
+  for list, index in pairs({head = -1, ready = 0}) do
+    local id = call('LINDEX', key_prefix .. list .. ':' .. queue, index)
     local value = id and call('HGET', JOBS, id)
     since = math.min(since, tonumber(value and fields_of(value)[PUSHED] or '') or now)
   end
@@ -20,8 +20,8 @@ local function due_since(queue)
 end
 
 local levels = {}
-for place = 1, next_number() do
+for index = 1, next_number() do
   local queue = next_argument()
-  levels[place] = {sizes_of(queue), to_text(now - due_since(queue))}
+  levels[index] = {sizes_of(queue), to_text(now - due_since(queue))}
 end
 return levels

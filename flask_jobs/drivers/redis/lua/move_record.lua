@@ -1,4 +1,4 @@
--- Gives a record to another job, unless that job has one.
+-- Reassigns a record to another job, unless that job has one.
 --
 -- Arguments: old id, new id.
 -- Returns nothing.

@@ -1,8 +1,8 @@
 -- Reads pages of notes, newest first.
 --
--- Arguments: count, then for each page: kind, earliest instant, instant and key of the last note on the page before it
+-- Arguments: count, then for each page: kind, earliest timestamp, timestamp and key of the previous page's last note
 -- (`+inf` and empty for the first page), limit.
--- Returns the present, then for each page key and value of each note.
+-- Returns the current time, then a list of alternating keys and values for each page.
 -- uses: common notes
 local function page_of(kind, since, last_at, last_key)
   local limit, seen, found = next_number(), 0, {}
@@ -24,7 +24,7 @@ local function page_of(kind, since, last_at, last_key)
 end
 
 local pages = {NOW}
-for place = 1, next_number() do
-  pages[place + 1] = page_of(next_arguments(4))
+for index = 1, next_number() do
+  pages[index + 1] = page_of(next_arguments(4))
 end
 return pages

@@ -1,4 +1,4 @@
--- Tells when queues have work. Writes nothing.
+-- Checks when queues will have work. Read-only.
 --
 -- Arguments: count, queues.
 -- Returns the seconds until a queue may have work, 0 if one has work now; empty if no time is known.

@@ -2,13 +2,13 @@
 --
 -- Arguments:
 --   token
---   largest number of jobs, largest sum of run times in seconds, run times by job name as JSON
+--   max number of jobs, max total run time in seconds, run times by job name as JSON
 --   count, queues
 -- Returns:
---   the present
---   when to look again if nothing was reserved (empty if unknown)
+--   the current time
+--   when to poll again if nothing was reserved (empty if unknown)
 --   id and stored job of each reserved job
---   id, stored job and whether the attempt counts, of each job whose lease had expired
+--   for each job whose lease had expired: id, stored job, and whether the attempt counts
 --   when each reserved job was due (empty if it was not delayed)
 -- uses: common job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)

@@ -1,12 +1,11 @@
--- Stores jobs in their queues, all or none.
+-- Stores jobs in their queues, atomically.
 --
 -- Arguments:
---   number of jobs, then for each group of jobs: queue, whether to the front, due time (empty for now),
---     deadline, job name, count, then id and rest of each stored job
+--   number of jobs, then for each group of jobs: queue, front flag, due time (empty for now), deadline, job name,
+--     count, then id and rest of each stored job
 -- Returns:
---   one answer for each job: 1 if it was stored, 0 if its id is known, or the id of the job that holds its
---     unique key
+--   one result per job: 1 if it was stored, 0 if its id is known, or the id of the job that holds its unique key
 -- uses: common ended_keys notify unique_keys(unique_keys) partitions(partitions) store_job enqueue store_many
-local _, answers = push_jobs()
+local _, results = push_jobs()
 write_queues()
-return answers
+return results

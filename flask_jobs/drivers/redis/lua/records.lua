@@ -1,6 +1,6 @@
 -- Reads a page of the records of a chain or batch.
 --
--- Arguments: owner, last first id of the previous page, limit.
+-- Arguments: owner, first id of the previous page's last record, limit.
 -- Returns the records, ordered by first id.
 -- uses: common job_records
 local owner, after, limit = next_arguments(3)

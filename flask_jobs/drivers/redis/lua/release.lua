@@ -1,7 +1,7 @@
--- Releases a holder's place of a lock.
+-- Releases a holder's lock slot.
 --
 -- Arguments: key, holder id.
--- Returns 1 if the holder had a place, else 0.
+-- Returns 1 if the holder had a slot, else 0.
 -- uses: common locks
 local key, holder = next_arguments(2)
 local gone = call('HDEL', key_prefix .. 'lock:' .. key, holder)

@@ -1,7 +1,7 @@
 -- Extends the leases of reserved jobs.
 --
 -- Arguments: count, then queue and reserved member of each.
--- Returns the indexes of the reservations whose lease has ended.
+-- Returns the indexes of the reservations whose lease was lost.
 -- uses: common
 local lost = {}
 for i = 1, next_number() do
@@ -10,7 +10,7 @@ for i = 1, next_number() do
   if lease and tonumber(lease) > now then
     -- Removes the member first: that frees memory, so that a full server allows the script.
     call('ZREM', reserved, member)
-    -- The leases end a microsecond apart, to keep the order of the pop.
+    -- The leases expire a microsecond apart, to preserve the pop order.
     call('ZADD', reserved, to_text(now + retry_after + (i - 1) / 1000000), member)
   else
     lost[#lost + 1] = i - 1

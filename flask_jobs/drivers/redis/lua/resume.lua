@@ -4,9 +4,9 @@
 -- Returns 1 if the queue was paused, else 0.
 -- uses: common notify queue_state
 local queue = next_argument()
-local till = paused_until(queue)
+local expires_at = paused_until(queue)
 call('HDEL', key_prefix .. 'paused', queue)
 if has_work(queue) then
   wake(queue, WAKES)
 end
-return till and 1 or 0
+return expires_at and 1 or 0

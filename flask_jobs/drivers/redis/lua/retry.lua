@@ -1,8 +1,7 @@
--- Puts failed jobs back into their queues under new ids. Stops after MAX_BYTES of job data, so that one call never
--- takes long.
+-- Requeues failed jobs under new ids. Stops after MAX_BYTES of job data, to keep each call short.
 --
--- Arguments: in how many seconds the first job is due, and how many seconds lie between two jobs (both empty: all are due
--- now); a new body, or '' to keep the old one; count, then old and new id of each.
+-- Arguments: the first job's delay and the interval between jobs in seconds (both empty: all are due now); a new body,
+-- or '' to keep the old one; count, then the old and new id of each job.
 -- Returns the indexes of the retried jobs; then the index of each job whose unique key is held, with the job that
 -- holds it.
 -- uses: common job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records unique_keys(unique_keys)
@@ -11,8 +10,8 @@ local MAX_BYTES = 8000000
 local delay, every, new_body = next_number(), next_number(), next_argument()
 local done, held, bytes, woken = {}, {}, 0, {}
 
--- Gives the unique key and the place in the chain to the new job.
-local function take_place(id, digest, bound, chain, link, callback)
+-- Transfers the unique key and the chain link to the new job.
+local function transfer_ties(id, digest, bound, chain, link, callback)
   if digest ~= '' then
     unique_keys().take(digest, bound, id)
   end
@@ -50,7 +49,7 @@ local function retry(old, new, fields)
   call('HSET', JOBS, new, value)
   local partition, stops = string.match(fields[TIES], PARTITION_PATTERN)
   local due = delay and now + delay + every * #done
-  if partition and not partitions().take_place(partition, old, new) then
+  if partition and not partitions().replace_head(partition, old, new) then
     partitions().join(new, queue, partition, stops, due)
   elseif due then
     call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(due), new)
@@ -60,7 +59,7 @@ local function retry(old, new, fields)
   call('SADD', key_prefix .. 'queues', queue)
   bytes, woken[queue] = bytes + #value, (woken[queue] or 0) + 1
   if digest then
-    take_place(new, digest, bound, chain, link, callback)
+    transfer_ties(new, digest, bound, chain, link, callback)
   end
 end
 

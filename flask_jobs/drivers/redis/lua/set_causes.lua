@@ -1,4 +1,4 @@
--- Notes the causes of failed jobs.
+-- Records the causes of failed jobs.
 --
 -- Arguments: the highest position among the jobs, count, then id and cause of each.
 -- uses: common full_server failed_indexes failed_causes
@@ -7,10 +7,10 @@ local last = next_number()
 allow_when_full()
 for _ = 1, next_number() do
   local id, cause = next_arguments(2)
-  local place = call('ZSCORE', failed_index('', ''), id)
-  if place then
-    call('ZADD', cause_index(cause), place, id)
-    call('ZADD', CAUSES, place, cause)
+  local score = call('ZSCORE', failed_index('', ''), id)
+  if score then
+    call('ZADD', cause_index(cause), score, id)
+    call('ZADD', CAUSES, score, cause)
     call('HSET', CAUSE_OF, id, cause)
   end
 end

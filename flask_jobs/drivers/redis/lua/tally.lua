@@ -1,7 +1,7 @@
--- Adds to an error count, which ends some time after it began. Adding 0 only reads it.
+-- Increments an error counter, which expires a fixed time after its creation. Adding 0 only reads it.
 --
--- Arguments: key, number to add, seconds until a new count ends.
--- Returns the count, when it ends, and the seconds until then.
+-- Arguments: key, increment, lifetime of a new counter in seconds.
+-- Returns the count, its expiry, and the seconds until then.
 -- uses: common full_server
 local key, add, seconds = key_prefix .. 'tally:' .. next_argument(), next_number(), next_number()
 local count, ends = unpack(call('HMGET', key, 'count', 'until'))

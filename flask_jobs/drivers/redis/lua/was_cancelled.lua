@@ -1,4 +1,4 @@
--- Tells whether an id is remembered as that of a cancelled or cleared job.
+-- Checks whether an id is remembered as belonging to a cancelled or cleared job.
 --
 -- Arguments: job id.
 -- Returns 1 or 0.

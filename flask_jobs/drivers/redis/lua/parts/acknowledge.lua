@@ -1,15 +1,14 @@
--- Settling. A reservation is a member of the queue's sorted set `reserved`, made of receipt and job id. Removing
--- this member comes first: it refuses late settlements, and it frees memory, so that a full server also allows the
--- writes that follow.
+-- Settling. A reservation is a member of the queue's sorted set `reserved`, and consists of receipt and job id. It is
+-- removed first: that detects stale settlements, and frees memory, so that a full server allows the writes that follow.
 local stale, number = {}, 0
 
--- Ends reservations whose job ids are the next arguments. Returns the ids of those that were live, and index and id
--- of the late ones.
+-- Ends the reservations whose job ids are the next arguments. Returns the ids of the live ones, and the index and id of
+-- each stale one.
 local function end_reservations(queue, receipt, count)
   local reserved, live, late = key_prefix .. 'reserved:' .. queue, {}, {}
   for i = number, number + count - 1 do
     local id = next_argument()
-    -- One by one, because for several members ZREM returns only a number.
+    -- One at a time, because ZREM returns only a count for several members.
     if call('ZREM', reserved, receipt .. SEP .. id) == 1 then
       live[#live + 1] = id
     else
@@ -39,7 +38,7 @@ local function acknowledge(queue, receipt, ending, count)
   end
 end
 
--- Reads the arguments of a settlement, settles the jobs and returns the answer (see settle.lua).
+-- Reads the settlement arguments, settles the jobs and returns the reply (see settle.lua).
 local function settle()
   for _ = 1, next_number() do
     acknowledge(next_argument(), next_argument(), next_argument(), next_number())

@@ -1,39 +1,38 @@
--- Members of a batch. They come in portions. The batch stays open from the first portion to the last: a field in
--- the batch says until when (empty: without limit, for the push of the batch itself).
+-- Batch members, which arrive in chunks. The batch stays open from the first chunk to the last. A field in the batch
+-- holds the deadline (empty for the initial push, which has none).
 
--- Skips the next arguments, which are those of `add_members`. Returns 0 for each member.
-function workflows.refuse_members()
+-- Discards the arguments of `add_members`. Returns 0 for each member.
+function workflows.discard_members()
   next_arguments(2)
-  local answers = {}
+  local results = {}
   for i = 1, next_number() do
-    answers[i] = 0
+    results[i] = 0
   end
-  return answers
+  return results
 end
 
-local function hold_open(batch, opener, till, is_last)
+local function hold_open(batch, opener, expires_at, is_last)
   local mark = OPENED_BY .. opener
   if is_last then
     batch.open = batch.open - call('HDEL', batch.key, mark)
   else
-    batch.open = batch.open + call('HSET', batch.key, mark, till)
+    batch.open = batch.open + call('HSET', batch.key, mark, expires_at)
   end
 end
 
--- Pushes a portion of members, which are the next arguments: id of the push, whether the portion is the last one,
--- jobs (see `read_jobs`). A member whose unique key is held is skipped. Its id counts as used, so that it is
--- counted once.
-function workflows.add_members(batch, till)
+-- Pushes a chunk of members from the next arguments: push id, whether this is the last chunk, jobs (see `read_jobs`). A
+-- member whose unique key is held is skipped. Its id is remembered, so that it is counted only once.
+function workflows.add_members(batch, expires_at)
   local opener, is_last = next_argument(), next_argument() ~= ''
-  local ids, answers = push_jobs()
-  for i, answer in ipairs(answers) do
-    if answer == 1 then
+  local ids, results = push_jobs()
+  for i, result in ipairs(results) do
+    if result == 1 then
       batch.pending, batch.total = batch.pending + 1, batch.total + 1
-    elseif answer ~= 0 then
+    elseif result ~= 0 then
       batch.skipped, batch.total = batch.skipped + 1, batch.total + 1
       remember_ended({ids[i]}, mark_of('skip', ''))
     end
   end
-  hold_open(batch, opener, till, is_last)
-  return answers
+  hold_open(batch, opener, expires_at, is_last)
+  return results
 end

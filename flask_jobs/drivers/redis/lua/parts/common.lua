@@ -1,7 +1,6 @@
--- Begins every script. KEYS[1] is the prefix of all keys of a connection. It has a hash tag, so that a Cluster
--- finds the slot. The first three arguments are the same for all scripts: the present (empty for the server's own
--- clock), the seconds for which ids of ended jobs are remembered, and the seconds of a lease. The script's own
--- arguments follow.
+-- The prelude of every script. KEYS[1] is the connection's key prefix, whose hash tag selects the Cluster slot. All
+-- scripts share the first three arguments: the current time (empty to use the server's clock), how long the ids of
+-- finished jobs are remembered, and the lease duration, both in seconds. The script's own arguments follow.
 local SEP, LINE_SEP = '\31', '\30'
 local call, sub = redis.call, string.sub
 local key_prefix = KEYS[1]
@@ -23,7 +22,7 @@ local function next_arguments(count)
   return unpack(ARGV, first, position)
 end
 
--- Writes 17 digits, which keep a double exactly. Lua's own 14 digits would lose fractions of a millisecond.
+-- 17 digits represent a double exactly. Lua's default of 14 would lose fractions of a millisecond.
 local function to_text(number)
   return string.format('%.17g', number)
 end
@@ -36,8 +35,8 @@ end
 local now = tonumber(NOW)
 local remember_ids, retry_after = next_number(), next_number()
 
--- Reads a time: '+5' is five seconds from now, '5' is a timestamp, and an empty text is none.
-local function instant(text)
+-- Parses a time: '+5' is five seconds from now, '5' is a timestamp, and an empty string is nil.
+local function parse_time(text)
   if sub(text, 1, 1) == '+' then
     return now + tonumber(sub(text, 2))
   end

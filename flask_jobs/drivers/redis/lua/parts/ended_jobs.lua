@@ -1,9 +1,9 @@
--- Remembering ended jobs.
+-- Remembering finished jobs.
 local function mark_of(kind, receipt)
   return struct.pack('>I4', tonumber(sub(redis.sha1hex(kind .. receipt), 1, 8), 16))
 end
 
--- A worker may repeat a settlement as long as its lease may last.
+-- A worker may repeat a settlement for as long as its lease lasts.
 local function expire_ended(key)
   call('EXPIRE', key, math.ceil(math.max(remember_ids, retry_after, 1)))
 end

@@ -1,4 +1,4 @@
--- Adding new jobs to their queues: a script collects them and writes them at its end.
+-- Adding new jobs to their queues. A script buffers them, and writes them before it returns.
 
 -- Matches a planned push. Captures the arguments of `push_job`.
 local PLANNED = '^([^\31]*)\31([%w_.-]+)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(.*)$'
@@ -16,7 +16,7 @@ local function add_to_queue(id, queue, front, due, rest)
     new_jobs[queue] = to
   end
   if due ~= '' then
-    local at = instant(due)
+    local at = parse_time(due)
     to.delayed[#to.delayed + 1] = to_text(at)
     to.delayed[#to.delayed + 1] = id
     to.due = math.min(to.due, at)
@@ -28,13 +28,13 @@ local function add_to_queue(id, queue, front, due, rest)
   end
 end
 
--- Stores one job and adds it to its queue. Returns the answer of `store_job`.
+-- Stores one job and adds it to its queue. Returns the result of `store_job`.
 local function push_job(id, queue, front, due, deadline, name, rest)
-  local answer, value = store_job(id, queue, deadline, name, rest)
-  if answer == 1 then
+  local result, value = store_job(id, queue, deadline, name, rest)
+  if result == 1 then
     add_to_queue(id, queue, front, due, rest)
   end
-  return answer, value
+  return result, value
 end
 
 -- Writes the collected ids to their queues and wakes workers.

@@ -1,5 +1,5 @@
 -- The causes of failed jobs: for each cause a sorted set of ids by position, and one hash with the cause of each id.
--- Workers of an earlier release delete failed jobs without their entries here, so an id may be stale.
+-- Workers of an earlier release delete failed jobs but not their entries here, so an id may be stale.
 local CAUSES, CAUSE_OF = key_prefix .. 'failed:causes', key_prefix .. 'failed:cause_of'
 
 local function cause_index(cause)

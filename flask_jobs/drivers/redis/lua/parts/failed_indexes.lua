@@ -12,11 +12,11 @@ local function failed_index(queue, name)
 end
 
 local function store_failed(id, fields, error)
-  local place = call('INCR', FAILED .. ':last')
-  local record = table.concat({'pending', NOW, place, error, value_of(fields)}, SEP)
+  local score = call('INCR', FAILED .. ':last')
+  local record = table.concat({'pending', NOW, score, error, value_of(fields)}, SEP)
   call('HSET', FAILED, id, record)
   call('ZADD', AGES, NOW, id)
-  call('ZADD', failed_index('', ''), place, id)
-  call('ZADD', failed_index(fields[QUEUE], ''), place, id)
-  call('ZADD', failed_index('', fields[NAME]), place, id)
+  call('ZADD', failed_index('', ''), score, id)
+  call('ZADD', failed_index(fields[QUEUE], ''), score, id)
+  call('ZADD', failed_index('', fields[NAME]), score, id)
 end

@@ -11,28 +11,28 @@ local INTACT_JOB = '^(%d+)\31%d+\31%d+\31(%d+)\31([^\31]*)\31([^\31]*)\31%-?%d+%
 -- limit of the key in seconds, chain, link, batch, whether the job is a callback. Captures what scripts need. A job
 -- without unique key, chain and batch has empty ties.
 local TIES_PATTERN = '^([^\29]*)\29[^\29]*\29[^\29]*\29([%d.e+%-]*)\29([^\29]*)\29(%d+)\29([^\29]*)\29([^\29]*)$'
--- Captures from the ties the number of the partition, and whether a failure of the job stops it. They stand before the
+-- Captures the partition number from the ties, and whether the job's failure stops the partition. Both precede the
 -- readable key.
 local PARTITION_PATTERN = '^[^\29]*\29"\\u001f(%d+):(%d?):'
 -- Captures the origin and ties of a job that has ties, even if other fields are damaged.
 local TIED_JOB = '^[^\31]*\31[^\31]*\31[^\31]*\31[^\31]*\31[^\31]*\31[^\31]*\31[^\31]*\31[^\31]*\31([^\31]*)\31([^\31]+)\31'
 
--- A batch stays open while members are being pushed. Each such push has a field in the batch that begins so.
+-- A batch stays open while members are being pushed. Each such push has a field in the batch with this prefix.
 local OPENED_BY = 'open:'
 
--- Tells whether the value is an intact job of this queue. Also returns its attempts, interruptions and name.
+-- Returns whether the value is an intact job of this queue, then its attempts, interruptions and name.
 local function is_intact(value, queue)
   if not value then
     return false
   end
   local attempts, interruptions, name, found, deadline, ties = string.match(value, INTACT_JOB)
-  local is_whole = found == queue and (deadline == '' or tonumber(deadline))
+  local is_valid = found == queue and (deadline == '' or tonumber(deadline))
     and (ties == '' or string.find(ties, TIES_PATTERN) == 1)
-  return is_whole, attempts, interruptions, name
+  return is_valid, attempts, interruptions, name
 end
 
--- Raises an error if the key has another type. Called before a job leaves its place, so that an aborted script
--- loses no job.
+-- Raises an error if the key has the wrong type. Called before a job is removed from its current key, so that an
+-- aborted script loses no job.
 local function require_type(kind, queue)
   call(kind == 'head' and 'LLEN' or 'ZCARD', key_prefix .. kind .. ':' .. queue)
 end
@@ -51,7 +51,7 @@ local function delete_progress(ids)
   end
 end
 
--- Adds an entry to a job's history, one JSON array a line, and drops the oldest entries beyond MAX_HISTORY.
+-- Appends an entry to a job's history (one JSON array per line), and drops the oldest beyond MAX_HISTORY.
 local function add_history_entry(fields, event, attempt, reason)
   local entry = string.format('["%s", %s, %d, "%s", null]', event, NOW, attempt, reason)
   local history = fields[HISTORY]

@@ -1,19 +1,19 @@
--- Locks: a hash of holders for each key. A holder is either a reservation, which holds the lock as long as its
--- lease lasts, or has a time limit. `locks` says when to look for holders that ended without a release.
+-- Locks: a hash of holders for each key. A holder either has a time limit, or is a reservation, which holds the lock
+-- for as long as its lease lasts. `locks` schedules the sweeps for holders that expired without a release.
 local LOCKS = key_prefix .. 'locks'
-local SWEPT_AT_ONCE = 10
+local SWEEP_CHUNK_SIZE = 10
 
 local function hold_of(text)
-  local job, queue, member, till = string.match(text, '^([^\31]*)\31([^\31]*)\31(.*)\31([^\31]*)$')
-  local ends = tonumber(till)
+  local job, queue, member, expires_at = string.match(text, '^([^\31]*)\31([^\31]*)\31(.*)\31([^\31]*)$')
+  local ends = tonumber(expires_at)
   if member ~= '' then
     ends = tonumber(call('ZSCORE', key_prefix .. 'reserved:' .. queue, member) or '') or 0
   end
   return {job = job, ends = ends, has_end = member == ''}
 end
 
--- Returns the live holders, their number, the one that ends first, and how long the hash is needed (nil if
--- unknown). Deletes the holders that have ended.
+-- Returns the live holders, their number, the one that expires first, and when the hash can expire (nil if unknown).
+-- Deletes expired holders.
 local function holders(key)
   local found, count, first, last = {}, 0, nil, 0
   local all = call('HGETALL', key_prefix .. 'lock:' .. key)
@@ -45,7 +45,7 @@ local function expire_after(key, last)
 end
 
 local function sweep_locks()
-  for _, key in ipairs(call('ZRANGEBYSCORE', LOCKS, '-inf', NOW, 'LIMIT', 0, SWEPT_AT_ONCE)) do
+  for _, key in ipairs(call('ZRANGEBYSCORE', LOCKS, '-inf', NOW, 'LIMIT', 0, SWEEP_CHUNK_SIZE)) do
     local _, count = holders(key)
     if count > 0 then
       sweep_after(key, retry_after)

@@ -1,15 +1,14 @@
--- Waking workers: idle workers block on the lists `notify:QUEUE`. As long as a queue has work and no worker is
--- awake for this queue, its list has an element. A worker that finds the queue empty deletes the list, so that no
--- worker wakes without need.
+-- Waking workers. Idle workers block on the lists `notify:QUEUE`. The list is non-empty whenever its queue has work and
+-- no worker is awake for it. A worker that finds the queue empty deletes the list, to avoid spurious wake-ups.
 local WAKES = 32
--- Values of the elements: there is work; or there is a new earliest due time.
+-- List elements: there is work, or there is a new earliest due time.
 local WORK, DUE = 'work', 'due'
 
 -- Returns when the pause of the queue ends; nil if the queue is not paused.
 local function paused_until(queue)
-  local till = call('HGET', key_prefix .. 'paused', queue)
-  till = till == '' and math.huge or tonumber(till or '')
-  return till and till > now and till or nil
+  local expires_at = call('HGET', key_prefix .. 'paused', queue)
+  expires_at = expires_at == '' and math.huge or tonumber(expires_at or '')
+  return expires_at and expires_at > now and expires_at or nil
 end
 
 local function wake(queue, jobs, what)
@@ -24,7 +23,7 @@ local function wake(queue, jobs, what)
   end
 end
 
--- Wakes one worker if this due time is the queue's earliest, so that the worker waits no longer than until then.
+-- Wakes one worker if this is the queue's earliest due time, so that the worker can shorten its wait.
 local function wake_for_due(queue, due)
   local head = call('ZRANGE', key_prefix .. 'delayed:' .. queue, 0, 0, 'WITHSCORES')
   if head[2] and tonumber(head[2]) >= due then

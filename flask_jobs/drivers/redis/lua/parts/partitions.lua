@@ -1,7 +1,7 @@
--- Partitions: only the first job of each is in its queue. The hash `partitions` maps the number of a partition to that
--- job, to whether its failure stops the partition, and to the queue. The other jobs wait in the sorted set
--- `waiting:QUEUE`: by the number of their partition, and there in the order in which they came. A waiting job with
--- a due time has it in `not_before:ID`, which expires at that time.
+-- Partitions: only the head job of each is in its queue. The hash `partitions` maps a partition number to that job,
+-- whether its failure stops the partition, and the queue. The other jobs wait in the sorted set `waiting:QUEUE`,
+-- ordered by partition number and then by arrival. A waiting job's due time, if any, is in `not_before:ID`, which
+-- expires at that time.
 local FIRST_JOBS, partitions = key_prefix .. 'partitions', {}
 
 local function has_first(number)
@@ -9,7 +9,7 @@ local function has_first(number)
   return id and (call('HEXISTS', JOBS, id) == 1 or stops ~= '' and call('HEXISTS', key_prefix .. 'failed', id) == 1)
 end
 
--- Puts the next job into its queue if the first one has gone.
+-- Enqueues the partition's next job if its head job is gone.
 function partitions.advance(number, queue)
   if has_first(number) then
     return
@@ -28,19 +28,19 @@ function partitions.advance(number, queue)
   wake(queue, 1)
 end
 
--- Lets a stored job wait behind the others of its partition, or run if there are none.
+-- Appends a stored job to its partition. It is enqueued immediately if the partition is empty.
 function partitions.join(id, queue, number, stops, due)
   if due and due > now then
     call('SET', key_prefix .. 'not_before:' .. id, to_text(due), 'PX', string.format('%.0f', math.ceil((due - now) * 1000)))
   end
-  local place = string.format('%016.0f', call('INCR', FIRST_JOBS .. ':last'))
+  local sequence = string.format('%016.0f', call('INCR', FIRST_JOBS .. ':last'))
   call('SADD', key_prefix .. 'queues', queue)
-  call('ZADD', key_prefix .. 'waiting:' .. queue, number, place .. (stops == '' and '0' or '1') .. id)
+  call('ZADD', key_prefix .. 'waiting:' .. queue, number, sequence .. (stops == '' and '0' or '1') .. id)
   partitions.advance(number, queue)
 end
 
--- Lets the retried job `new` be the first if the failed job `old` still was. Returns whether it is.
-function partitions.take_place(number, old, new)
+-- Makes the retried job `new` the head if the failed job `old` still was. Returns whether it did.
+function partitions.replace_head(number, old, new)
   local id, rest = string.match(call('HGET', FIRST_JOBS, number) or '', '^([^\31]*)(.*)$')
   if id == old then
     call('HSET', FIRST_JOBS, number, new .. rest)

@@ -1,4 +1,4 @@
--- What a queue has for workers, and when.
+-- Whether a queue has work, and when it will.
 local function has_work(queue)
   if call('EXISTS', key_prefix .. 'head:' .. queue, key_prefix .. 'ready:' .. queue) > 0 then
     return true

@@ -1,8 +1,8 @@
--- Bookings of rate limits: a hash by job id, with one line for each quota (limiter name, key, slice, first slice
--- that returning the start may free, end of the slice).
+-- Rate limit bookings: a hash by job id, with one line per quota (limiter name, key, slice, first slice that a refund
+-- may free, end of the slice).
 local BOOKINGS, BOOKED_UNTIL = key_prefix .. 'bookings', key_prefix .. 'bookings:until'
 
--- Returns one start to a quota.
+-- Refunds one start to a quota.
 local function return_start(key, number, reopens)
   local slices = key_prefix .. 'slices:' .. key
   local member = call('ZRANGEBYSCORE', slices, number, number)[1]
@@ -19,14 +19,14 @@ local function return_start(key, number, reopens)
   end
 end
 
--- Deletes the bookings of a job, of one limiter or of all, and returns them.
+-- Deletes and returns a job's bookings for the limiter `name`, or for all limiters.
 local function remove_bookings(id, name)
   local text = call('HGET', BOOKINGS, id)
   local freed, kept = {}, {}
   for line in string.gmatch(text or '', '[^\30]+') do
-    local of, key, number, reopens, till = string.match(line, '^(.-)\31(.-)\31(.-)\31(.-)\31(.-)$')
+    local of, key, number, reopens, expires_at = string.match(line, '^(.-)\31(.-)\31(.-)\31(.-)\31(.-)$')
     if not name or of == name then
-      freed[#freed + 1] = {key = key, number = number, reopens = reopens, till = till}
+      freed[#freed + 1] = {key = key, number = number, reopens = reopens, expires_at = expires_at}
     else
       kept[#kept + 1] = line
     end

@@ -1,7 +1,7 @@
--- Finds when rate limits have room. Follows turns.py step by step.
-local SEEN_AT_ONCE, HOPS = 100, 50
+-- Finds when rate limits have capacity. Mirrors flask_jobs/driver/rate_limits.py step by step.
+local SCAN_CHUNK_SIZE, HOPS = 100, 50
 
-local function whole(number)
+local function integer_text(number)
   return string.format('%.0f', number)
 end
 
@@ -17,14 +17,14 @@ local function slice_at(quota, at)
 end
 
 local function new_line(quota)
-  local present = slice_at(quota, now)
+  local current = slice_at(quota, now)
   local amount, frontier, last = unpack(call('HMGET', key_prefix .. 'limit:' .. quota.key, 'amount', 'frontier', 'last'))
   -- The stored frontier is valid for one amount only, and the application may change the amount at any time.
   local is_known = amount and tonumber(amount) == quota.amount
   return {
     quota = quota,
-    frontier = math.max(present, is_known and tonumber(frontier) or present),
-    last = tonumber(last or '') or present - quota.span,
+    frontier = math.max(current, is_known and tonumber(frontier) or current),
+    last = tonumber(last or '') or current - quota.span,
     from = 0,
     to = -1,
     taken = {},
@@ -34,7 +34,7 @@ end
 local function read_slices(line, first, last)
   line.from, line.to, line.taken = first, last, {}
   local slices = key_prefix .. 'slices:' .. line.quota.key
-  for _, member in ipairs(call('ZRANGEBYSCORE', slices, whole(first), whole(last))) do
+  for _, member in ipairs(call('ZRANGEBYSCORE', slices, integer_text(first), integer_text(last))) do
     local number, taken = string.match(member, '^(-?%d+):(%d+)$')
     line.taken[tonumber(number)] = tonumber(taken)
   end
@@ -44,12 +44,12 @@ local function has_room(line, number)
   local span = line.quota.span
   local first, last = number - span + 1, number + span - 1
   if first < line.from or last > line.to then
-    read_slices(line, first, last + SEEN_AT_ONCE - 1)
+    read_slices(line, first, last + SCAN_CHUNK_SIZE - 1)
   end
   for from = first, number do
     local sum = 0
-    for place = from, from + span - 1 do
-      sum = sum + (line.taken[place] or 0)
+    for index = from, from + span - 1 do
+      sum = sum + (line.taken[index] or 0)
     end
     if sum >= line.quota.amount then
       return false
@@ -64,41 +64,41 @@ end
 
 local function next_room(line, at)
   local quota = line.quota
-  local wanted = slice_at(quota, at)
-  local first = math.max(wanted, line.frontier)
-  local is_whole = first == line.frontier
-  for number = first, first + SEEN_AT_ONCE - 1 do
+  local requested = slice_at(quota, at)
+  local first = math.max(requested, line.frontier)
+  local is_at_frontier = first == line.frontier
+  for number = first, first + SCAN_CHUNK_SIZE - 1 do
     if has_room(line, number) then
-      if is_whole then
+      if is_at_frontier then
         line.frontier = number
       end
-      return number == wanted and at or number * quota.length
+      return number == requested and at or number * quota.length
     end
   end
-  if is_whole then
-    line.frontier = first + SEEN_AT_ONCE
+  if is_at_frontier then
+    line.frontier = first + SCAN_CHUNK_SIZE
   end
-  return after_last(line, wanted) * quota.length
+  return after_last(line, requested) * quota.length
 end
 
 local function earliest(lines)
   local at, blocker = now, nil
-  local function move(place, room)
+  local function move(index, room)
     if room > at then
-      at, blocker = room, place
+      at, blocker = room, index
     end
   end
   for _ = 1, HOPS do
     local before = at
-    for place, line in ipairs(lines) do
-      move(place, next_room(line, at))
+    for index, line in ipairs(lines) do
+      move(index, next_room(line, at))
     end
     if at == before then
       return at, blocker
     end
   end
-  for place, line in ipairs(lines) do
-    move(place, after_last(line, slice_at(line.quota, at)) * line.quota.length)
+  for index, line in ipairs(lines) do
+    move(index, after_last(line, slice_at(line.quota, at)) * line.quota.length)
   end
   return at, blocker
 end

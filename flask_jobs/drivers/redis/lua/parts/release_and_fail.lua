@@ -1,18 +1,16 @@
--- Releases or fails `count` jobs; `number` is the index of the first. Adds the indexes of late settlements to
--- `stale`.
+-- Releases or fails `count` jobs; `number` is the index of the first. Adds the indexes of stale settlements to `stale`.
 --
 -- Arguments of a release: 'release', queue, receipt, job id, due time, four counters, history.
 -- Arguments of a failure: 'fail', queue, receipt, job id, error, four counters, history.
 function workflows.release_and_fail(count, number, stale)
-  -- Remembers a settlement of a job that stays stored. It has a field of its own, because the job id is still in
-  -- use.
+  -- Remembers a settlement of a job that stays stored. Uses a separate field, because the job id is still in use.
   local function remember_settlement(id, mark)
     local key = ended_key(id)
     call('HSET', key, ended_field(id) .. mark, '')
     expire_ended(key)
   end
 
-  -- Ends the reservation and returns the job's fields; nil if the settlement is late or was applied before, or if
+  -- Ends the reservation and returns the job's fields. Returns nil if the settlement is stale or already applied, or if
   -- the job is damaged.
   local function end_reservation(queue, receipt, id, mark)
     number = number + 1
@@ -40,7 +38,7 @@ function workflows.release_and_fail(count, number, stale)
   end
 
   local function release()
-    local queue, receipt, id, due = next_argument(), next_argument(), next_argument(), instant(next_argument())
+    local queue, receipt, id, due = next_argument(), next_argument(), next_argument(), parse_time(next_argument())
     local mark = mark_of('release', receipt)
     require_type('delayed', queue)
     local fields = end_reservation(queue, receipt, id, mark)

@@ -1,7 +1,7 @@
 -- Reserving jobs. Jobs at the head of a queue (pushed to the front, or recovered) come first. Then ready jobs and
 -- due delayed jobs alternate as long as there are both.
 local RECLAIMED_AT_ONCE = 100
--- Largest answer in bytes, except for a single job.
+-- The maximum reply size in bytes, unless it contains a single job.
 local MAX_BYTES = 4000000
 
 local function split_member(member)
@@ -53,7 +53,7 @@ local function reclaim(queues)
   return reclaimed
 end
 
--- Finds up to `want` waiting ids in the order in which to pop them, the list of each, and when each delayed one was due.
+-- Returns up to `want` waiting ids in pop order, the source of each, and the due times of the delayed ones.
 local function in_turn(queue, want)
   local ids = call('LRANGE', key_prefix .. 'head:' .. queue, 0, want - 1)
   local sources, since = {}, {}
@@ -103,7 +103,7 @@ local function remove_from_queue(queue, ids, sources, count, both)
   end
 end
 
--- The jobs that a pop has selected. `jobs` holds id and value of each in turn, `since` when it was due, if delayed.
+-- The jobs that a pop has selected. `jobs` alternates ids and values; `since` has the due times of delayed jobs.
 local function new_selection(limit, box, means)
   return {limit = limit, box = box, means = means, jobs = {}, since = {}, count = 0, used = 0, bytes = 0, full = false}
 end
@@ -116,7 +116,7 @@ local function expected(selection, attempts, interruptions, name)
   return selection.means[name] or math.huge
 end
 
--- Tells whether the job fits, as `Room.fits` does, and also limits the size of the answer.
+-- Returns whether the job fits, like `Room.fits`, and also limits the size of the reply.
 local function fits(selection, seconds, value)
   if selection.count == 0 then
     return true
@@ -125,8 +125,8 @@ local function fits(selection, seconds, value)
   return has_room and seconds <= selection.box and selection.bytes + #value <= MAX_BYTES
 end
 
--- Returns how many ids to read next: first one id, because its job may have to go alone; then as many as fit if
--- their jobs run as long.
+-- Returns how many ids to read next: one at first, because that job may have to be popped alone; then as many as would
+-- fit at the average run time so far.
 local function next_count(selection)
   local taken = selection.count
   if taken == 0 or selection.used == 0 then
@@ -142,37 +142,37 @@ local function take_jobs(selection, queue)
     return false
   end
   local values, count = call('HMGET', JOBS, unpack(ids)), 0
-  local remains = {}
+  local damaged = {}
   for i, id in ipairs(ids) do
     local value = values[i]
-    local is_whole, attempts, interruptions, name = is_intact(value, queue)
-    if is_whole then
+    local is_valid, attempts, interruptions, name = is_intact(value, queue)
+    if is_valid then
       local seconds = expected(selection, attempts, interruptions, name)
       if not fits(selection, seconds, value) then
         selection.full = true
         break
       end
-      local place = selection.count + 1
-      selection.jobs[2 * place - 1], selection.jobs[2 * place], selection.count = id, value, place
-      selection.since[place] = since[i] or ''
+      local index = selection.count + 1
+      selection.jobs[2 * index - 1], selection.jobs[2 * index], selection.count = id, value, index
+      selection.since[index] = since[i] or ''
       selection.used, selection.bytes = selection.used + seconds, selection.bytes + #value
     else
-      remains[#remains + 1] = i
+      damaged[#damaged + 1] = i
     end
     count = i
   end
   if count > 0 then
     remove_from_queue(queue, ids, sources, count, both)
   end
-  for _, i in ipairs(remains) do
+  for _, i in ipairs(damaged) do
     workflows().fail_damaged(ids[i], queue, values[i])
   end
   selection.full = selection.full or selection.count >= selection.limit or selection.used >= selection.box
   return true
 end
 
--- Reserves the selected jobs of this queue. The leases keep the order of the pop: each ends a microsecond after the
--- one before it, or at the same time if the ids are in order.
+-- Reserves the selected jobs of this queue. The leases preserve the pop order: each expires a microsecond after the
+-- previous one, or at the same time if the ids are already in order.
 local function reserve(selection, queue, first, last, receipt)
   local leases, before, ends = {}, nil, nil
   for i = first, last do
@@ -187,7 +187,7 @@ local function reserve(selection, queue, first, last, receipt)
   end
 end
 
--- Reads the arguments of a pop, reserves jobs and returns the answer (see pop.lua).
+-- Reads the pop arguments, reserves jobs and returns the reply (see pop.lua).
 local function pop()
   local token, limit, box, means = next_argument(), next_number(), next_number(), next_argument()
   local selection = new_selection(limit, box, limit > 1 and cjson.decode(means) or {})

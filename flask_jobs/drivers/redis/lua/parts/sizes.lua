@@ -1,5 +1,5 @@
--- Counts the jobs of a queue: those that are ready (with those whose delay is over or whose lease has expired), delayed,
--- reserved, and waiting for their partitions.
+-- Counts the jobs of a queue: ready (including those whose delay or lease has expired), delayed, reserved, and waiting
+-- in partitions.
 local function sizes_of(queue)
   local delayed, reserved = key_prefix .. 'delayed:' .. queue, key_prefix .. 'reserved:' .. queue
   local due, expired = call('ZCOUNT', delayed, '-inf', NOW), call('ZCOUNT', reserved, '-inf', NOW)

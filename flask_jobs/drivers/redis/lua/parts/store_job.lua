@@ -1,9 +1,8 @@
--- Storing new jobs, each id once.
+-- Storing new jobs, skipping ids that are already known.
 
--- `rest` is all of a stored job that follows its deadline. PLAIN: it begins with neither origin nor ties, as most
--- do.
+-- `rest` is the part of a stored job after its deadline. It begins with PLAIN if the job has no origin and no ties.
 local PLAIN, KEYED = '\31\31', '^[^\31]*\31([^\31\29]+)\29[^\31\29]*\29[^\31\29]*\29([^\31\29]*)\29'
--- Captures the number of the partition of a job that has one, and whether its failure stops the partition.
+-- Captures the job's partition number, if any, and whether its failure stops the partition.
 local JOINING = '^[^\31]*\31[^\31\29]*\29"\\u001f(%d+):(%d?):'
 local ZEROS = '0\0310\0310\0310\031'
 
@@ -16,7 +15,7 @@ end
 
 -- Returns the first fields of a stored job.
 local function first_fields(queue, deadline, name)
-  deadline = deadline ~= '' and to_text(instant(deadline)) or ''
+  deadline = deadline ~= '' and to_text(parse_time(deadline)) or ''
   return ZEROS .. name .. SEP .. queue .. SEP .. NOW .. SEP .. deadline .. SEP
 end
 
@@ -33,9 +32,9 @@ local function partition_in(rest)
   end
 end
 
--- Stores one job. Returns an answer: 1 if it was stored, 0 if its id is known, or the id of the job that holds its
--- unique key; and the stored value. The first write needs memory, so a full server refuses the script before
--- anything is written.
+-- Stores one job. Returns a result (1 if it was stored, 0 if its id is known, or the id of the job that holds its
+-- unique key) and the stored value. The first write needs memory, so a full server rejects the script before anything
+-- is written.
 local function store_job(id, queue, deadline, name, rest)
   if is_id_used(id) or call('ZSCORE', FAILURES, id) then
     return 0

@@ -1,7 +1,7 @@
--- Storing many jobs at once.
+-- Storing jobs in bulk.
 
--- Reads jobs from the next arguments: their number, then groups. A group has queue, whether to the front, due time,
--- deadline and job name, the number of its jobs, then id and rest of each job.
+-- Reads jobs from the next arguments: their number, then groups. A group is queue, front flag, due time, deadline, job
+-- name, number of jobs, then id and rest of each job.
 local function read_jobs()
   local ids, rests, groups = {}, {}, {}
   local total = next_number()
@@ -15,7 +15,7 @@ local function read_jobs()
   return ids, rests, groups
 end
 
--- Finds which ids are in use, or belong to jobs that have ended or failed.
+-- Finds which ids are in use, or belong to finished or failed jobs.
 local function known_ids(ids)
   local known, exists = {}, {}
   for _, id in ipairs(ids) do
@@ -33,7 +33,7 @@ local function known_ids(ids)
   return known
 end
 
--- Stores the jobs of the next arguments. Returns their ids, and the answer of `store_job` for each. Jobs without a
+-- Stores the jobs in the next arguments. Returns their ids, and the result of `store_job` for each. Jobs without a
 -- unique key are written together.
 local function push_jobs()
   local ids, rests, groups = read_jobs()
@@ -41,7 +41,7 @@ local function push_jobs()
     return ids, {}
   end
   local known = known_ids(ids)
-  local answers, entries, group, head = {}, {}, nil, nil
+  local results, entries, group, head = {}, {}, nil, nil
   for i, id in ipairs(ids) do
     local rest = rests[i]
     if groups[i] ~= group then
@@ -49,12 +49,12 @@ local function push_jobs()
       head = first_fields(group[1], group[4], group[5])
     end
     if known[id] then
-      answers[i] = 0
+      results[i] = 0
     elseif unique_key_in(rest) then
-      answers[i] = push_job(id, group[1], group[2], group[3], group[4], group[5], rest)
-      known[id] = answers[i] == 1
+      results[i] = push_job(id, group[1], group[2], group[3], group[4], group[5], rest)
+      known[id] = results[i] == 1
     else
-      answers[i], known[id] = 1, true
+      results[i], known[id] = 1, true
       entries[#entries + 1], entries[#entries + 2] = id, head .. rest
       add_to_queue(id, group[1], group[2], group[3], rest)
     end
@@ -62,5 +62,5 @@ local function push_jobs()
   if #entries > 0 then
     call('HSET', JOBS, unpack(entries))
   end
-  return ids, answers
+  return ids, results
 end

@@ -1,11 +1,10 @@
--- Unique keys. The hash `keys` maps the digest of a key to the id of the job that holds the key, and to the end of
--- the hold if the key has a time limit.
+-- Unique keys. The hash `keys` maps a key's digest to the id of the job that holds it, and to its expiry, if any.
 local HOLDERS, unique_keys = key_prefix .. 'keys', {}
 
 -- Returns the job that holds the key, or nil. A job that is no longer stored holds no key.
 function unique_keys.holder(digest)
-  local id, till = string.match(call('HGET', HOLDERS, digest) or '', '^([^\31]+)\31?(.*)$')
-  if id and (tonumber(till) or math.huge) > now and call('HEXISTS', JOBS, id) == 1 then
+  local id, expires_at = string.match(call('HGET', HOLDERS, digest) or '', '^([^\31]+)\31?(.*)$')
+  if id and (tonumber(expires_at) or math.huge) > now and call('HEXISTS', JOBS, id) == 1 then
     return id
   end
 end

@@ -1,8 +1,8 @@
--- Workflows: what happens when a job with a unique key, chain or batch ends, and the jobs that are pushed then.
+-- Workflows: what happens when a job with a unique key, chain or batch finishes, including follow-up jobs.
 --
 -- A chain is a hash: number of links, current link and its job, and the planned pushes of the later links (by
 -- number) and of `catch`. A batch is a hash: its counts, and the planned pushes of its callbacks (by role). `open`
--- counts the pushes of members that are in progress. A planned push is deleted in the step that carries it out.
+-- counts the pushes of members that are in progress. A planned push is deleted by the script that executes it.
 local COUNTS = {'total', 'pending', 'done', 'failed', 'skipped', 'callbacks', 'open'}
 local STATES = {'allow', 'cancelled', 'finished'}
 local COUNTED_AS = {done = 'done', failed = 'failed', skipped = 'skipped', removed = 'skipped', forgotten = 'skipped'}
@@ -30,25 +30,25 @@ local function store_damaged(id, queue, value)
   call('HDEL', JOBS, id)
 end
 
-local function is_instant(text)
+local function is_time(text)
   return text == '' or tonumber((string.gsub(text, '^%+', '', 1)))
 end
 
--- Carries out a planned push. Returns id and answer, or nil if the push is damaged or missing: then stores a failed
--- job.
+-- Executes a planned push, and returns its id and result. If it is damaged or missing, stores a failed job instead and
+-- returns nil.
 local function push_planned(planned, owner, queue)
   local push = {string.match(planned or '', PLANNED)}
-  if not (push[1] and is_instant(push[4]) and is_instant(push[5])) then
+  if not (push[1] and is_time(push[4]) and is_time(push[5])) then
     store_damaged(owner, queue, planned)
     return nil
   end
-  local answer, value = push_job(unpack(push))
+  local result, value = push_job(unpack(push))
   if value then
-    for _, part in ipairs({push[1], value, answer == 1 and '' or answer}) do
+    for _, part in ipairs({push[1], value, result == 1 and '' or result}) do
       followed[#followed + 1] = part
     end
   end
-  return push[1], answer
+  return push[1], result
 end
 
 local function advance_chain(chain, link, queue, ending)
@@ -67,8 +67,8 @@ local function advance_chain(chain, link, queue, ending)
     call('DEL', key)
   else
     local following = to_text(link + 1)
-    local id, answer = push_planned(call('HGET', key, following), chain, queue)
-    if id and type(answer) == 'number' then
+    local id, result = push_planned(call('HGET', key, following), chain, queue)
+    if id and type(result) == 'number' then
       call('HDEL', key, following)
       call('HSET', key, 'link', following, 'job', id)
     else
@@ -77,8 +77,8 @@ local function advance_chain(chain, link, queue, ending)
   end
 end
 
--- Tells whether a batch can be pruned. A failed member may still be retried until it is forgotten, which changes
--- the counts.
+-- Returns whether a batch can be pruned. A failed member can be retried until it is forgotten, which would change the
+-- counts.
 local function is_prunable(batch)
   return batch.finished ~= '' and batch.callbacks == 0 and batch.failed <= 0
 end
@@ -99,7 +99,7 @@ local function load_batch(id)
   return batch
 end
 
--- Returns the batch, or nil. `finish` writes changes to it.
+-- Returns the batch, or nil. `finish` saves any changes to it.
 function workflows.batch(id)
   if batches[id] == nil then
     batches[id] = load_batch(id) or false
@@ -141,22 +141,22 @@ local function push_callback(batch, role, queue)
   local planned = call('HGET', batch.key, role)
   if planned then
     call('HDEL', batch.key, role)
-    local _, answer = push_planned(planned, batch.id, queue)
-    if answer == 1 then
+    local _, result = push_planned(planned, batch.id, queue)
+    if result == 1 then
       batch.callbacks = batch.callbacks + 1
     end
   end
 end
 
--- Ends pushes of members whose time limit is at or before `before`, because their worker is lost; all pushes for
--- math.huge. Returns how many.
+-- Closes member pushes whose deadline is at or before `before`, because their worker has died. math.huge closes all of
+-- them. Returns how many.
 function workflows.close_pushes(batch, before)
   local closed = 0
   if batch.open > 0 then
     for _, field in ipairs(call('HKEYS', batch.key)) do
       if sub(field, 1, #OPENED_BY) == OPENED_BY then
-        local till = tonumber(call('HGET', batch.key, field))
-        if before == math.huge or (till and till <= before) then
+        local expires_at = tonumber(call('HGET', batch.key, field))
+        if before == math.huge or (expires_at and expires_at <= before) then
           closed = closed + call('HDEL', batch.key, field)
         end
       end
@@ -166,7 +166,7 @@ function workflows.close_pushes(batch, before)
   return closed
 end
 
--- Pushes the callbacks that are due in the present state of the batch, each once.
+-- Pushes the callbacks that the batch's current state calls for, each only once.
 function workflows.push_callbacks(batch, queue)
   workflows.close_pushes(batch, now)
   if batch.failed > 0 then
@@ -183,7 +183,7 @@ function workflows.push_callbacks(batch, queue)
   end
 end
 
--- `again`: the member failed before and is counted as failed.
+-- `again`: the member is already counted as failed.
 local function count_member(batch, ending, again)
   if again and ending == 'failed' then
     return
@@ -197,7 +197,7 @@ local function count_member(batch, ending, again)
 end
 
 local function update_batch(batch, id, queue, is_callback, ending, again)
-  -- A job that has ended adds no more members.
+  -- A finished job adds no more members.
   local closed = batch.open > 0 and call('HDEL', batch.key, OPENED_BY .. id) or 0
   batch.open = batch.open - closed
   if not is_callback then
@@ -211,8 +211,8 @@ local function update_batch(batch, id, queue, is_callback, ending, again)
   end
 end
 
--- Updates key, chain, batch and partition of a job that has ended: done, skipped, failed, removed, or forgotten after a
--- failure.
+-- Updates a finished job's key, chain, batch and partition. `ending` is done, skipped, failed, removed, or forgotten
+-- (after a failure).
 function workflows.job_ended(id, queue, origin, tied, ending)
   local digest, _, chain, link, batch, callback = string.match(tied, TIES_PATTERN)
   if not digest then
@@ -246,7 +246,7 @@ function workflows.job_removed(id, queue, value)
   report_end(id, queue, value, 'removed')
 end
 
--- Deletes acknowledged jobs and reports their end. An id that is listed twice is reported once.
+-- Deletes acknowledged jobs and reports their outcome. An id that is listed twice is reported once.
 function workflows.end_settled(queue, ids, ending)
   local values = call('HMGET', JOBS, unpack(ids))
   for i, id in ipairs(ids) do
@@ -256,13 +256,13 @@ function workflows.end_settled(queue, ids, ending)
   end
 end
 
--- Stores the remains of a damaged job as a failed job, and reports its end if its ties can be read.
+-- Stores a damaged job as a failed job, and reports the failure if its ties are readable.
 function workflows.fail_damaged(id, queue, value)
   store_damaged(id, queue, value)
   report_end(id, queue, value, 'failed')
 end
 
--- Writes new jobs to their queues, and changed batches. Returns id, value and key holder of each job that followed.
+-- Writes new jobs to their queues and saves batches. Returns the id, value and key holder of each follow-up job.
 function workflows.finish()
   write_queues()
   for _, batch in pairs(batches) do
