@@ -27,7 +27,7 @@ from ...errors import ConnectionLost, SchemaMissing, Stored, StoreError, StoreRe
 from ...registry.consumers import Message
 from .. import Consumer
 from .message import id_of, pack, unpack, unreadable
-from .outage import BrokerOutage
+from .outage import track_outages
 from .prefetch import MAX_CHUNK_SIZE, Prefetcher
 from .receiver import MIN_CHUNK_SIZE, Receiver
 from .transport import BrokerUnavailable, NotAccepted, NotSent, Parcel, Transport, Unsure
@@ -90,11 +90,11 @@ class Intake(StoreDriver):
         self._consumer_of = consumer
         self._remember_ids = remember_ids
         self._used_queues = set[str]() if used_queues is None else used_queues
-        self._sending = BrokerOutage(f"Storing jobs directly, bypassing {transport.name}", longest=_MAX_SEND_BACKOFF)
+        self._sending = track_outages(f"Storing jobs directly, bypassing {transport.name}", max_delay=_MAX_SEND_BACKOFF)
         self._prefetcher = Prefetcher()
         self._receiver = Receiver(transport, paused=self._query_paused, store=self._store_messages)
         self._must_probe = True
-        self._probing = BrokerOutage(f"Messages stay in {transport.name}", longest=1.0, subject="The store")
+        self._probing = track_outages(f"Messages stay in {transport.name}", max_delay=1.0, subject="The store")
 
     # Dispatch
 
@@ -102,7 +102,7 @@ class Intake(StoreDriver):
         """Send the jobs to the broker if it is available and all of them are eligible; otherwise store them."""
         for push in pushes:
             queue_name(push.envelope.queue)
-        if not pushes or self._sending.must_pause or not all(map(self._is_eligible, pushes)):
+        if not pushes or self._sending.is_backing_off or not all(map(self._is_eligible, pushes)):
             return super().push(pushes)
         messages = [pack(push) for push in pushes]
         self._used_queues.update(message.queue for message in messages)
@@ -111,10 +111,10 @@ class Intake(StoreDriver):
         except NotAccepted:
             return super().push(pushes)
         except NotSent as error:
-            self._sending.note_failure(error)
+            self._sending.back_off(error)
             return super().push(pushes)
         except Unsure as error:
-            self._sending.note_failure(error)
+            self._sending.back_off(error)
             return self._store_sent(pushes)
         self._sending.note_answer()
         self._prefetcher.record_sent()
@@ -223,7 +223,7 @@ class Intake(StoreDriver):
     def _query_paused(self) -> Collection[str]:
         """Return the paused queues. Raise if the store is unavailable or full."""
         if self._must_probe:
-            if self._probing.must_pause:
+            if self._probing.is_backing_off:
                 raise StoreRefused("The store has just refused a job.")
             self._probe_store()
         return super().paused()
@@ -235,7 +235,7 @@ class Intake(StoreDriver):
         try:
             super().push([Push(Envelope(new_id(), "probe", _PROBE_QUEUE, filler), due=After(_NEVER))])
         except StoreRefused as error:
-            self._probing.note_failure(error)
+            self._probing.back_off(error)
             raise
         super().clear(_PROBE_QUEUE)  # includes probes left by killed processes
         self._probing.note_answer()
@@ -376,7 +376,7 @@ class Intake(StoreDriver):
             )
             if taken == 0:
                 taken = self._receiver.recheck([queue], timeout=_PATIENCE_WHEN_EMPTY, include_paused=True)
-            if taken is None and self._probing.is_on:
+            if taken is None and self._probing.is_ongoing:
                 return self._clear_full_store(queue, limit)
             if taken is None:
                 raise ConnectionLost(f"Could not clear {queue!r}: cannot receive its jobs from {self._transport.name}.")

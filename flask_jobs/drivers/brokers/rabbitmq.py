@@ -103,7 +103,9 @@ class RabbitMq(Transport):
             for queue in self._open_queues(queues):
                 with self._isolating(queue):
                     # Only a subscription shows that a queue has recovered, so try one even if the queue is empty.
-                    depths[queue] = self._receiver.depth(self._names.of(queue)) or int(self.outages.of(queue).is_on)
+                    depths[queue] = self._receiver.depth(self._names.of(queue)) or int(
+                        self.outages.of(queue).is_ongoing
+                    )
             for queue, ready in depths.items():
                 if (prefetch_count := min(ready, limit - len(self._received))) > 0:
                     expected = len(self._received) + prefetch_count
@@ -187,7 +189,7 @@ class RabbitMq(Transport):
             yield
         except ChannelError as error:
             self._receiver.forget(self._names.of(queue))
-            self.outages.of(queue).note_failure(error)
+            self.outages.of(queue).back_off(error)
 
     def _open_queues(self, queues: Sequence[str]) -> list[str]:
         """Create missing queues, and return those that are available."""

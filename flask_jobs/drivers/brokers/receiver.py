@@ -15,7 +15,7 @@ from ... import clock
 from ..._internal import log
 from ..._internal.threads import start_with_signals_blocked
 from ...errors import JobsError, StoreRefused
-from .outage import RECEIVE_BACKOFF, BrokerOutage
+from .outage import RECEIVE_BACKOFF, track_outages
 from .transport import BrokerUnavailable, Parcel, Transport
 
 logger = logging.getLogger(__name__)
@@ -80,9 +80,9 @@ class Receiver:
         self._transport = transport
         self._paused = paused
         self._store = store
-        self._outage = BrokerOutage(f"Cannot fetch jobs from {transport.name}", longest=RECEIVE_BACKOFF)
-        self._storing = BrokerOutage(
-            f"Cannot store messages from {transport.name}", longest=RECEIVE_BACKOFF, subject="The store"
+        self._outage = track_outages(f"Cannot fetch jobs from {transport.name}", max_delay=RECEIVE_BACKOFF)
+        self._storing = track_outages(
+            f"Cannot store messages from {transport.name}", max_delay=RECEIVE_BACKOFF, subject="The store"
         )
         self._requeue_at = math.inf
         self._changed = threading.Condition()
@@ -107,7 +107,7 @@ class Receiver:
         return self._await(_Request(queues, MIN_CHUNK_SIZE, include_paused, _Mode.RECHECK), timeout)
 
     def _await(self, request: _Request, timeout: float) -> int | None:
-        if self._outage.must_pause or self._storing.is_on:
+        if self._outage.is_backing_off or self._storing.is_ongoing:
             return None
         # Successive calls share one timeout while the broker is unresponsive.
         overdue = self._overdue
@@ -115,13 +115,13 @@ class Receiver:
             return None
         request = self._add(request)
         # During an outage, the thread retries in the background and callers do not wait.
-        if not request.ended.wait(0.0 if self._outage.is_on else timeout):
+        if not request.ended.wait(0.0 if self._outage.is_ongoing else timeout):
             self._overdue = request
         return request.taken
 
     def take_in_background(self, queues: Sequence[str], limit: int) -> None:
         """Ingest up to `limit` messages in the background."""
-        if not self._outage.is_on:
+        if not self._outage.is_ongoing:
             self._add(_Request(queues, limit))
 
     @contextmanager
@@ -212,7 +212,7 @@ class Receiver:
         try:
             return self._ingest(request)
         except BrokerUnavailable as error:
-            self._outage.note_failure(error)
+            self._outage.back_off(error)
         except JobsError as error:  # the worker gets the same error itself, and waits for the store
             log.write(logger, logging.DEBUG, "Messages stay in %s: %s", self._transport.name, error)
         except Exception:  # a bug must not kill the thread, or no more jobs would arrive
@@ -228,7 +228,7 @@ class Receiver:
         if not queues:
             return None if request.mode is _Mode.LISTEN else 0
         messages = self._receive(request, queues)
-        failing = [self._transport.outages.of(queue).is_on for queue in queues]
+        failing = [self._transport.outages.of(queue).is_ongoing for queue in queues]
         if not all(failing):
             self._outage.note_answer()
         # An operator must not mistake an unavailable queue for an empty one.
@@ -259,7 +259,7 @@ class Receiver:
                 try:
                     stored = self._store(messages, len(messages) >= request.limit)
                 except JobsError as error:
-                    self._storing.note_failure(error)
+                    self._storing.back_off(error)
                     request.ended.set()
                     limit = _HOLD_WHILE_FULL if isinstance(error, StoreRefused) else _HOLD
                     if clock.monotonic() - began > limit or not self._pause(self._storing.seconds_left):

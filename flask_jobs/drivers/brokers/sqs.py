@@ -122,7 +122,7 @@ class Sqs(Transport):
                     if not more or self._client.is_fifo(queue):
                         break
             except ERRORS as error:
-                self.outages.of(queue).note_failure(error)
+                self.outages.of(queue).back_off(error)
                 if not found and not isinstance(error, ClientError):
                     raise BrokerUnavailable(str(error)) from error
         with self._changed:
@@ -229,7 +229,7 @@ class Sqs(Transport):
         try:
             found = self._request(queue, BATCH_SIZE, seconds=seconds)
         except Exception as error:  # back off after any error, to avoid a busy loop
-            self.outages.of(queue).note_failure(error)
+            self.outages.of(queue).back_off(error)
         with self._changed:
             del self._polls[queue]
             if not (is_closed := self._is_closed):
