@@ -50,9 +50,9 @@ def decode_losslessly(data: bytes) -> str:
 class Transport(ABC):
     """Connects to a broker. `send`, `depth` and `problems` are thread-safe.
 
-    One thread at a time receives and settles messages. Every method may raise `BrokerUnavailable`, but an error in receiving
-    from a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has messages.
-    Connections open on first use, and reopen after an error or `close`.
+    One thread at a time receives and settles messages. Every method may raise `BrokerUnavailable`, but an error in
+    receiving from a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has
+    messages. Connections open on first use, and reopen after an error or `close`.
     """
 
     name: ClassVar[str]

@@ -10,7 +10,7 @@ from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
 from ...driver.validation import queue_name
 from .scripts import SEPARATOR, Argument, Scripts
-from .values import decoded, time_text, push_one_arguments
+from .values import decoded, push_one_arguments, time_text
 from .workflows import pushed_as
 
 # This many notes of the maximum size take about as long as a chunk of jobs.
