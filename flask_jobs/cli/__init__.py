@@ -1,10 +1,10 @@
-"""The commands of `flask jobs`. They parse the command line, call the drivers, and print the results."""
+"""The `flask jobs` commands. They parse the command line, call the drivers and print the results."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-# Reads the directory and the environment of this process, before the application can change them.
+# Captures the working directory and environment before the application can change them.
 from ..supervisor.spawn import command as command
 from . import app_commands, group
 

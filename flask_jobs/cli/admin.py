@@ -1,4 +1,4 @@
-"""The commands `dispatch`, `restart` and `init-db`."""
+"""The `dispatch`, `restart` and `init-db` commands."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from .group import jobs_cli
 from .output import ERROR, OK, complain, counted_jobs, end_with, json_option, progress, say, show_json
 from .target import CommandTarget, connection_option
 
-# Seconds between two messages while old failed jobs are grouped.
+# Interval between progress messages while old failed jobs are grouped.
 _GROUP_SECONDS = 5.0
 
 
-@jobs_cli.command(context_settings={"allow_extra_args": True})  # refused below, with a hint
+@jobs_cli.command(context_settings={"allow_extra_args": True})  # rejected below, with a hint
 @click.argument("name")
 @click.option("--field", "pairs", multiple=True, metavar="KEY=VALUE", help="Set one field: @model:key, JSON, or text.")
 @click.option("--json-fields", metavar="JSON", help="Set fields from one JSON object.")
@@ -102,9 +102,9 @@ def restart(*, connection: str | None, as_json: bool) -> None:
 
 
 def _ask_to_restart(names: Sequence[str]) -> dict[str, bool]:
-    """Ask the workers of these connections, and return by connection whether its store has taken the request.
+    """Request a restart on each connection, and return by connection whether its store accepted the request.
 
-    An error is raised if there is only one connection. With several, the others are asked all the same.
+    With a single connection, errors are raised. With several, they are printed and the others are still tried.
     """
     asked: dict[str, bool] = {}
     for name in names:
@@ -118,7 +118,7 @@ def _ask_to_restart(names: Sequence[str]) -> dict[str, bool]:
             if len(names) == 1:
                 raise
             complain(f"The workers of connection {name} were not asked to restart: {error}")
-            # A connection that cannot work here, such as one without its client package, does not fail the command.
+            # A connection that is unusable here, for example without its client package, does not fail the command.
             if isinstance(error, ConnectionLost | StoreRefused):
                 asked[name] = False
     return asked

@@ -16,7 +16,7 @@ _replaced: WeakKeyDictionary[click.Command, click.Command] = WeakKeyDictionary()
 
 
 def remember_script_command(plugin: click.Command) -> None:
-    """Keep the `jobs` command of the running `FlaskGroup`, which is about to load its plugins."""
+    """Save the `jobs` command of the running `FlaskGroup`, which is about to load its plugins."""
     context = click.get_current_context(silent=True)
     script = context and context.command
     if isinstance(script, FlaskGroup) and (command := script.commands.get(NAME, plugin)) is not plugin:
@@ -38,7 +38,7 @@ def find_app_command(parent: click.Context, plugin: click.Command) -> click.Comm
     command = app.cli.get_command(parent, NAME)
     if command is None or command is plugin:
         return None
-    if not current_app or current_app != app:  # as Flask does for the commands of an app
+    if not current_app or current_app != app:  # as Flask does for an app's commands
         parent.with_resource(app.app_context())
     return command
 
@@ -53,7 +53,7 @@ def accepts(command: click.Command, context: click.Context, name: str) -> bool:
 
 
 def shows_help(command: click.Command, context: click.Context, args: Sequence[str]) -> bool:
-    """Whether these arguments ask the app's command for its help."""
+    """Whether these arguments make the app's command show its help."""
     return len(args) == 1 and args[0] in context.help_option_names if args else command.no_args_is_help
 
 
@@ -66,4 +66,4 @@ def _failed_script(error: BaseException) -> ScriptInfo:
 
 
 class HandOver(Exception):
-    """Ends a command of the library, so that the app's command, the only argument, runs instead."""
+    """Aborts a library command so that the app's command, passed as the only argument, runs instead."""

@@ -1,4 +1,4 @@
-"""The command `check`: what is wrong with the jobs, settings and stores of an app."""
+"""The `check` command, which validates an app's jobs, settings and stores."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def check(
     try:
         state = _load_state(context)
         connections = state.stored_connections() if connection is None else [CommandTarget.of(connection).name]
-    except JobsError as error:  # the app cannot be made with these names or settings
+    except JobsError as error:  # invalid names or settings prevent the app from loading
         findings = [Finding("settings", str(error))]
     else:
         findings = check_app(state, connections, timeout=timeout, with_stores=not no_store)

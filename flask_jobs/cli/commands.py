@@ -1,4 +1,4 @@
-"""The commands of `flask jobs`, each imported when it is needed: a worker starts faster without the other ones."""
+"""Imports the `flask jobs` commands lazily, so that workers start faster."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ _NAMES = {
     "workers": ("stop", "workers"),
     "workflows": ("batches", "prune"),
 }
-"""The modules of this package that register commands, with the names of these commands."""
+"""Maps each module of this package to the commands it registers."""
 
 
 class LazyCommands(MutableMapping[str, click.Command]):
-    """The commands by name. The first look at a command imports its module, which registers it."""
+    """The commands by name. The first access to a command imports its module, which registers it."""
 
     def __init__(self) -> None:
         # A command that is not imported yet is represented by the name of its module.

@@ -1,4 +1,4 @@
-"""The command `dashboard`: serves the pages for operators on this machine, without a change of the app."""
+"""The `dashboard` command, which serves the dashboard locally without any change to the app."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _NO_KEY = "Open the full URL that `flask jobs dashboard` printed, with its ?key=
 
 
 def private_app(state: AppState, key: str) -> Flask:
-    """Create an app that shows the jobs of another one to those who know the key. The key becomes a cookie."""
+    """Create an app that serves another app's dashboard to anyone with the key, which is then stored in a cookie."""
     app = Flask(__name__, static_folder=None)
     app.name = state.app.name
     app.secret_key = secrets.token_hex()
@@ -62,7 +62,7 @@ def private_app(state: AppState, key: str) -> Flask:
 
 
 class _SilentHandler(WSGIRequestHandler):
-    """Logs no requests: the first one contains the key."""
+    """Suppresses the request log, because the first URL contains the key."""
 
     def log_request(self, code: int | str = "-", size: int | str = "-") -> None:
         """Do nothing."""

@@ -265,7 +265,7 @@ def flush(
 
 
 def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
-    """Delete the selected failed jobs in chunks, and return their number. Jobs that have failed since are kept."""
+    """Delete the selected failed jobs in chunks and return the count. Jobs that failed after the selection are kept."""
 
     def go_on(done: int) -> bool:
         progress(f"{counted_jobs(done, 'failed')} deleted")
@@ -282,7 +282,7 @@ def flush_failed(target: CommandTarget, selection: Selection, interruption: Inte
 
 
 def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: float) -> None:
-    """Say on stderr that old failed jobs were kept because other jobs wait behind them."""
+    """Report on stderr that old failed jobs were kept because other jobs wait behind them."""
     with suppress(SchemaMissing):  # the tables predate partitions
         old = (one for one in driver.stopped_partitions() if one.failed_at <= before)
         if waiting := [one.waiting for one in old if queue in (None, one.queue)]:
@@ -306,11 +306,11 @@ class RetryRun:
         wanted = takewhile(lambda given: not self.interruption.requested, ids)
         try:
             retry_jobs(target, wanted, by=target.operator, why=self.why, result=result)
-        finally:  # an error ends the command after its output says what was done
+        finally:  # report partial progress before an error propagates
             yield from zip(result.done, result.new_ids, strict=True)
 
     def retry_edited(self, given: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
-        """Retry the job with other values in these fields."""
+        """Retry the job with these fields changed."""
         target, job_id = self.target, normalized_id(given)
         job = None if job_id is None else self.store.find_failed(job_id)
         if job is None:
@@ -325,11 +325,11 @@ class RetryRun:
             yield job.envelope.id, new_id
 
     def retry_all(self, queue: str | None, name: str | None, cause: str | None, spread: float) -> Iterator[IdPair]:
-        """Retry in portions all jobs that have failed before this call, oldest first."""
+        """Retry all matching jobs that failed before this call, in chunks, oldest first."""
         return self.retry_selection(select_failed(self.store, queue=queue, name=name, cause=cause, spread=spread))
 
     def retry_selection(self, selection: Selection) -> Iterator[IdPair]:
-        """Retry the selected jobs in portions."""
+        """Retry the selected jobs in chunks."""
         target = self.target
         while not selection.is_over and self.interruption.allows_next_step():
             selection, portion = retry_selected(
@@ -340,7 +340,7 @@ class RetryRun:
                 progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")
 
     def summary(self) -> Iterator[tuple[str, Any]]:
-        """Return the last keys and values of the JSON document, known only after the last retry."""
+        """Yield the trailing entries of the JSON document, which are only known after the last retry."""
         yield "unknown", self.result.unknown
         yield "held", self.result.kept
         yield "interrupted", self.interruption.requested

@@ -1,4 +1,4 @@
-"""The fields of a job on the command line: `--field` and `--json-fields`."""
+"""Parses job arguments from `--field` and `--json-fields`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ..operations.jobs.fields import FieldText
 
 
 def read_fields(pairs: Sequence[str], json_fields: str | None, load: Callable[[str], object]) -> dict[str, object]:
-    """Parse the fields of a job. `load` returns the row for a value with @; `make_job` converts the other values."""
+    """Parse a job's fields. `load` resolves ``@model:key`` references; `make_job` converts the other values."""
     fields = {} if json_fields is None else _json_object(json_fields)
     for pair in pairs:
         name, equals, value = pair.partition("=")

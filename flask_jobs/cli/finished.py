@@ -1,4 +1,4 @@
-"""Finished jobs in `list`, `show` and `explain`, as long as the connection keeps them."""
+"""The output of `list`, `show` and `explain` for finished jobs that are still retained."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .target import CommandTarget
 
 
 def list_finished(target: CommandTarget, *, queue: str | None, limit: int, after: str | None, as_json: bool) -> None:
-    """Print finished jobs, the latest first."""
+    """Print finished jobs, newest first."""
     last = None if after is None else find_finished(target.driver, after)
     if after is not None and last is None:
         raise click.BadParameter(f"The job {after} is no longer in the list of finished jobs.", param_hint="--after")
@@ -37,7 +37,7 @@ def list_finished(target: CommandTarget, *, queue: str | None, limit: int, after
 
 
 def show_finished(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
-    """Print all that is kept of a finished job."""
+    """Print the retained details of a finished job."""
     body = finished_body(target.driver, job.id)
     description = (
         None if body is None else target.state.serializer.describe(Envelope(job.id, job.name, job.queue, body))
@@ -53,7 +53,7 @@ def show_finished(target: CommandTarget, job: EndedJob, *, as_json: bool) -> Non
 
 
 def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
-    """Print when, where and how a finished job has ended."""
+    """Print when, where and how a job finished."""
     sentence, record = explain_finished(job, clock.now()), summarize_record(target, job.id)
     if as_json:
         show_json(
@@ -64,7 +64,7 @@ def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool)
 
 
 def show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
-    """Print the steps and result of a job of which nothing else is kept."""
+    """Print the steps and result of a job of which only the record remains."""
     record = summarize_record(target, job_id)
     if as_json:
         document = {"id": job_id, "name": record.name, "state": "ended", "explanation": record.explain_end()}

@@ -1,4 +1,4 @@
-"""The command group `flask jobs`, and the error handling that its commands share.
+"""The `flask jobs` command group and its shared error handling.
 
 Every `flask` command of every project imports this module, so it imports the library only when a command runs.
 """
@@ -26,21 +26,21 @@ _CLIENTS = {
     "MySQLdb": "pip install mysqlclient",
     "redis": 'pip install "redis>=5"',
 }
-"""Client packages of stores, and how to install them. The app's own engine may import one before the library does."""
+"""Install commands for store clients. The app's own engine may import a client before the library does."""
 
 _DEFERRED, _APP_COMMAND = "flask_jobs.deferred_arguments", "flask_jobs.app_command"
 
 
 class JobsGroup(AppGroup):
-    """Runs its commands in the app's context, and prints errors of the library as messages without a traceback.
+    """Runs commands in the app context, and prints library errors without a traceback.
 
-    If the app has its own `jobs` command, this group only gets the subcommands that the app's does not accept.
+    If the app has its own `jobs` command, this group only handles the subcommands that the app does not accept.
     """
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
-        """Return the context of this group, or of the app's own `jobs` command if the arguments are meant for that."""
+        """Return this group's context, or delegate to the app's own `jobs` command if it accepts the arguments."""
         _escape_unencodable_characters()
         if info_name == NAME and parent is not None and isinstance(parent.command, FlaskGroup):
             if args[:1] == ["work"] and not {*args} & {*parent.help_option_names}:
@@ -53,19 +53,19 @@ class JobsGroup(AppGroup):
         return super().make_context(info_name, args, parent, **extra)
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the help, after that of the app's own `jobs` command."""
+        """Write the help, preceded by the help of the app's own `jobs` command."""
         if (command := ctx.meta.get(_APP_COMMAND)) is not None:
             formatter.write(click.Context(command, ctx.parent, NAME, **command.context_settings).get_help())
             formatter.write("\n\nflask_jobs adds the following commands. If a name is in both, the app's runs.\n\n")
         super().format_help(ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command. An error of the library or Ctrl-C ends the command with a message on stderr."""
+        """Run the command. On a library error or Ctrl-C, print a message on stderr and exit."""
         from ..errors import JobsError
         from . import output
 
-        # Without this the interpreter frees every object at exit, which takes longer than most commands and is most of
-        # the time that a worker needs to stop.
+        # Otherwise the interpreter frees every object at exit, which takes longer than most commands and dominates a
+        # worker's shutdown time.
         atexit.register(gc.freeze)
         try:
             return super().invoke(ctx)
@@ -103,9 +103,9 @@ def defer_to_app_command(context: click.Context) -> None:
 
 
 def without_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Let the function of a command group run only if none of the group's commands is named.
+    """Decorate a group's callback so that it only runs when no subcommand is given.
 
-    A named command gets the options that stand before its name, and its help needs no app.
+    A subcommand inherits the options that precede its name, and can show its help without an app.
     """
     in_app = with_appcontext(function)
 
@@ -121,10 +121,9 @@ def without_command(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def _escape_unencodable_characters() -> None:
-    """Make stdout and stderr print escapes for characters that their encoding lacks, also in logs and prints of jobs.
+    """Make stdout and stderr escape unencodable characters, including in the logs and prints of jobs.
 
-    Cron and small containers often use ASCII. Without the escapes an error would end the command, or the attempt of a
-    job.
+    Cron and small containers often use ASCII, where an encoding error would abort the command or a job's attempt.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and stream.errors in ("strict", "surrogateescape"):

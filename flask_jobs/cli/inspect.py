@@ -33,21 +33,19 @@ from .target import CommandTarget, connection_option
 
 
 class _StateChoice(click.Choice):  # type: ignore[type-arg]  # click 8.1 has no type argument here
-    """One of the states. For failed jobs the error names their own command."""
+    """A choice of job states. For "failed", the error points to the `failed` command."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the state as it is written in the list."""
+        """Validate the state and return its name."""
         if value == "failed":
             self.fail("Failed jobs are not queued: list them with `flask jobs failed`.", param, ctx)
         return super().convert(value, param, ctx)
 
 
 _STATES = _StateChoice([*documents.STATES.values(), documents.FINISHED])
-"""The states of a stored job, and that of one that has ended."""
 
 
 def _state(word: str | None) -> State | None:
-    """Return the state with this name in `_STATES`."""
     return next((state for state, name in documents.STATES.items() if name == word), None)
 
 
@@ -142,7 +140,7 @@ def _expand_id(target: CommandTarget, given: str) -> str:
 
 
 def _retried_id(given: str, job: AnyJob) -> str | None:
-    """Return the id of the failed job that the command was asked for, if `job` has replaced it."""
+    """Return the requested id if it belongs to a failed job that `job` replaced, else None."""
     id_ = normalized_id(given)
     return None if id_ == job.envelope.id else id_
 
@@ -180,7 +178,7 @@ def _say_retried(old_id: str | None, job: AnyJob) -> None:
 
 
 def _action(action: Action) -> str:
-    """What an operator did to the job."""
+    """Format an audit log entry as a list item."""
     why, refused = f" ({action.why})" if action.why else "", "; refused" if action.refused else ""
     return f"- {relative(action.at, clock.now())}: {action.what} by {action.who}{why}{refused}"
 

@@ -1,4 +1,4 @@
-"""The command group `locks`: shows which locks and rate limits hold jobs back, and frees a lock."""
+"""The `locks` command group: lists the locks and rate limits that block jobs, and releases locks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command `log`: shows what operators have done."""
+"""The `log` command, which shows the audit log."""
 
 from __future__ import annotations
 

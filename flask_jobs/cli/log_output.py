@@ -1,4 +1,4 @@
-"""How `flask jobs work` shows its log and the events of its jobs, without changing the application's logging."""
+"""Log and event output of `flask jobs work`. Leaves the application's logging configuration unchanged."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ def log_to_stderr(*, verbose: bool, name: str) -> Iterator[None]:
 
 
 class WorkerLogFormatter(logging.Formatter):
-    """Formats a record as one line with the time in UTC and the name of the worker, or of its thread that runs jobs.
+    """Formats a record as one line, with the UTC time and the name of the worker or job thread.
 
-    For a terminal, a long line is wrapped between two words.
+    On a terminal, long lines are wrapped at word boundaries.
     """
 
     converter = staticmethod(time.gmtime)
@@ -54,22 +54,22 @@ class WorkerLogFormatter(logging.Formatter):
         self._name = name
         self._is_for_terminal = is_for_terminal
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # the name is logging's own
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # overrides a logging method
         """Return the line without a traceback."""
         thread = record.threadName or ""
-        # Any other thread works for the whole worker.
+        # Background threads log under the worker's name.
         name = thread if thread.startswith(f"{self._name}-") else self._name
         return f"{record.asctime}Z {record.levelname:<7} {name} {record.message}"
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the record as text without control characters for a terminal, which an error message may contain."""
+        """Format the record, escaping any terminal control characters that an error message may contain."""
         text = "\n".join(plain(line) for line in super().format(record).split("\n"))
         return folded(text) if self._is_for_terminal else text
 
 
 @contextmanager
 def thread_named(name: str) -> Iterator[None]:
-    """Within the block, give the current thread the worker's name, which its log records then contain."""
+    """Temporarily give the current thread the worker's name, so that it appears in log records."""
     thread = threading.current_thread()
     before, thread.name = thread.name, name
     try:

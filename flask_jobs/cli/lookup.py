@@ -1,4 +1,4 @@
-"""Search by id: whole and shortened ids of jobs, chains and batches, and pages of jobs."""
+"""Looks up jobs, chains and batches by their full or shortened ids."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ Found = AnyJob | StoredChain | StoredBatch | EndedJob | StoredRecord
 IdSource = Callable[[CommandTarget, str], Iterable[str]]
 
 _SEARCHED_FAILED_JOBS = 10_000
-"""Failed jobs that are searched for a shortened id. No store sorts failed jobs by id."""
+"""The maximum number of failed jobs scanned for a shortened id. No store sorts failed jobs by id."""
 
-# The store keeps nothing of a dropped job, so that dropping a job a thousand times costs nothing.
+# Dropped jobs leave no trace in the store, so that dropping duplicates stays cheap.
 _DROPPED_HINT = (
     " If the job was dropped as a duplicate, the log of flask_jobs.lifecycle (level INFO) names the other job: search "
     "it for [job:{}]."
@@ -37,9 +37,9 @@ _DROPPED_HINT = (
 
 
 def find(target: CommandTarget, given: str) -> Found:
-    """Return the job, chain or batch with this id; for a failed job that was retried, the job that replaced it.
+    """Return the job, chain or batch with this id. For a failed job that was retried, return the new job.
 
-    A finished job is found as long as the connection keeps it or its record. Otherwise the command fails.
+    A finished job is found while it or its record is retained. Otherwise the command fails.
     """
     id_ = normalized_id(given)
     if id_ is None:
@@ -58,13 +58,13 @@ def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
 
 
 def catch_of(target: CommandTarget, chain: StoredChain) -> AnyJob | None:
-    """Return the `catch` job that the failure of the chain has pushed, unless that job has ended."""
+    """Return the `catch` job that the chain's failure pushed, unless it has ended."""
     found = first_newer(target.require(Inspectable), chain.id, lambda job: _is_catch_of(job, chain.id))
     return None if found is None else find_job(target, found)
 
 
 def retry_note(target: CommandTarget, id_: str | None) -> str:
-    """Return the end of an error message about a job that has not failed: what became of it, if that is known."""
+    """Return a suffix for the "no failed job" error that says what happened to the job, if known."""
     if id_ is None:
         return ""
     driver = target.require(Inspectable)
@@ -76,9 +76,9 @@ def retry_note(target: CommandTarget, id_: str | None) -> str:
 
 
 def expand_ids(target: CommandTarget, given: Sequence[str], *sources: IdSource) -> list[str]:
-    """Replace each shortened id by the whole id, and ``-`` by the ids on standard input.
+    """Expand shortened ids, and replace ``-`` with the ids on standard input.
 
-    A text that begins no id of these sources is returned unchanged. A text that begins several ids is a usage error.
+    A prefix that matches no id in these sources is returned unchanged. An ambiguous prefix is a usage error.
     """
     texts = [word for text in given for word in (sys.stdin.read().lstrip("\ufeff").split() if text == "-" else [text])]
     return [_expand_id(target, text, sources) for text in texts]
@@ -97,7 +97,7 @@ def stored_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
     driver = target.driver
     if isinstance(driver, Inspectable):
         for queue in driver.queues():
-            # In text order a shortened id comes before all ids that begin with it.
+            # A prefix sorts before all ids that start with it.
             rows = stored_jobs(
                 driver,
                 [queue],
@@ -111,7 +111,7 @@ def stored_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
 
 
 def failed_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Return ids of failed jobs. More than `_SEARCHED_FAILED_JOBS` of them are a usage error."""
+    """Yield the ids of failed jobs. Raises a usage error on reaching `_SEARCHED_FAILED_JOBS`."""
     store = target.driver
     if not isinstance(store, StoresFailedJobs):
         return
@@ -125,14 +125,14 @@ def failed_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
 
 
 def finished_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Return ids of the finished jobs that are kept."""
+    """Return the ids of the retained finished jobs."""
     return (job.id for job in finished_jobs(target.driver))
 
 
 def batch_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Return ids of batches, from the last one that starts with `beginning`."""
+    """Yield batch ids in descending order, from the last one that starts with `beginning`."""
     if isinstance(target.driver, RunsBatches):
-        # "g" comes after all hexadecimal digits, so this is the position behind all ids with the beginning.
+        # "g" sorts after all hexadecimal digits, so this cursor follows every id with the prefix.
         yield from (batch.id for batch in target.driver.batches(before=f"{beginning}g", limit=PORTION))
 
 

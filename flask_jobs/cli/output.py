@@ -1,4 +1,4 @@
-"""Output of the commands: text, tables, JSON documents, questions and exit codes."""
+"""Command output: text, tables, JSON, confirmation prompts and exit codes."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 OK = 0
-"""The command did its work. For a worker: a signal stopped it, or it had nothing left to do."""
+"""Success. For a worker: a signal stopped it, or it had nothing left to do."""
 
 ERROR = 1
-"""The command could not do part of its work: an unknown id, a refusal, an error of the library. It did the rest."""
+"""Some of the work failed: an unknown id, a rejected action or a library error. The rest was completed."""
 
 USAGE = 2
 """The command line is invalid; the command did nothing."""
@@ -38,7 +38,7 @@ STORE_AWAY = StopReason.STORE_AWAY.exit_code
 """A worker gave up, because the store was unavailable for too long."""
 
 INTERRUPTED = 130
-"""A signal ended the command before its work was complete. Running the command again does the rest."""
+"""A signal interrupted the command. Running it again completes the work."""
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON document on stdout, nothing else.")
 
@@ -49,18 +49,18 @@ why_option = click.option("--why", default="", metavar="TEXT", help="The reason,
 Row = Mapping[str, Any]
 
 PIPE_WIDTH = 1_000
-"""Columns of a table that another program reads."""
+"""The width of a table that is piped to another program."""
 
 ID_WIDTH = 36
-"""Characters of a job id."""
+"""The length of a job id."""
 
 _SHORT_TEXT = 40
-"""Columns that the last cell of a row needs. With less room, a table shows the name of a job below its id."""
+"""The minimum width of a row's last cell. With less space, a table shows the job name below the id."""
 
 
 def say(text: str = "", *, err: bool = False) -> None:
-    """Print a text. On a terminal, long lines are wrapped between words."""
-    # The stream is passed by name: for an ASCII stream click would otherwise substitute a UTF-8 stream of its own.
+    """Print text. On a terminal, long lines are wrapped at word boundaries."""
+    # Pass the stream explicitly, or click would replace an ASCII stream with its own UTF-8 stream.
     stream = sys.stderr if err else sys.stdout
     click.echo(folded(text) if is_terminal(stream) else text, file=stream)
 
@@ -71,24 +71,24 @@ def complain(message: str) -> None:
 
 
 def progress(message: str) -> None:
-    """Print on stderr how far a long command has come."""
+    """Print a progress message on stderr."""
     say(f"{message} …", err=True)
 
 
 def end_with(code: int) -> None:
-    """End the command with this exit code."""
+    """Exit with this code, unless it is `OK`."""
     if code != OK:
         raise click.exceptions.Exit(code)
 
 
 def confirm(what: str, *, force: bool) -> bool:
-    """Ask whether to go on, unless `force` is set. Without a terminal the command ends with an error."""
+    """Prompt for confirmation, unless `force` is set. Without a terminal, exit with an error."""
     if force:
         return True
     if not sys.stdin.isatty():
         complain(f"This would {what}. Cannot prompt without a terminal: add --force to skip confirmation.")
         raise click.exceptions.Exit(ERROR)
-    # The question goes to stderr, so that stdout holds only the result of the command.
+    # Prompt on stderr, so that stdout contains only the command's result.
     try:
         return click.confirm(f"This will {what}. Continue?", err=True)
     except click.Abort:
@@ -96,25 +96,24 @@ def confirm(what: str, *, force: bool) -> bool:
 
 
 def confirm_deletion(jobs: str, *, force: bool) -> bool:
-    """Ask whether to delete these jobs. The question mentions chains, whose later jobs are not counted anywhere."""
+    """Confirm deleting these jobs. The prompt mentions chains, whose later jobs are not included in any count."""
     return confirm(f"delete {jobs}, and the later jobs of any chain this ends", force=force)
 
 
 def counted_jobs(count: int, kind: str = "") -> str:
-    """Return a number of jobs in words: ``1 failed job``, ``1,200 jobs``."""
+    """Format a job count: ``1 failed job``, ``1,200 jobs``."""
     return " ".join(filter(None, (f"{count:,}", kind, "job" if count == 1 else "jobs")))
 
 
 def show_json(document: Row) -> None:
-    """Print the document in ASCII, which every encoding of a terminal or pipe can show."""
+    """Print the document as ASCII, which is safe in any terminal or pipe encoding."""
     click.echo(json.dumps(document, indent=2))
 
 
 def show_json_with(document: Row, key: str, items: Iterable[Row], closing: Iterable[tuple[str, Any]] = ()) -> None:
-    """Print the document with a list under `key`. Each item is printed as soon as `items` yields it.
+    """Print the document, streaming `items` as a list under `key`.
 
-    `closing` yields further keys and values after the end of the list. If an error ends the list, the output is still
-    a complete JSON document.
+    `closing` yields the entries that follow the list. The output is valid JSON even if `items` raises.
     """
     click.echo(f"{json.dumps(document, indent=2)[:-2]},\n  {json.dumps(key)}: [", nl=False)
     separator = ""
@@ -130,10 +129,10 @@ def show_json_with(document: Row, key: str, items: Iterable[Row], closing: Itera
 
 
 def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table as wide as the terminal. Long cells are wrapped, never cut.
+    """Print a table that fits the terminal. Long cells are wrapped, never truncated.
 
-    On a narrow terminal the id and the name of a job share a column. In a pipe a table has `PIPE_WIDTH` columns, unless
-    the environment variable COLUMNS is set.
+    On a narrow terminal, a job's id and name share a column. In a pipe the width is `PIPE_WIDTH`, unless the COLUMNS
+    environment variable is set.
     """
     # Imported here, because a worker shows no tables and should start fast.
     from rich.box import SIMPLE_HEAD
@@ -166,7 +165,7 @@ def show_facts(facts: Iterable[tuple[str, object]]) -> None:
 
 
 def show_lines(lines: Iterable[str]) -> None:
-    """Print lines with arbitrary content, such as error messages of jobs."""
+    """Print untrusted lines, such as the error messages of jobs, with control characters escaped."""
     for line in lines:
         say(plain(line))
 
@@ -177,7 +176,7 @@ def is_terminal(stream: TextIO | None) -> bool:
 
 
 def folded(text: str) -> str:
-    """Return the text in lines that fit the terminal. Continued lines are indented, and words stay whole."""
+    """Wrap the text to the terminal width at word boundaries, indenting continuation lines."""
     width = shutil.get_terminal_size().columns
     return "\n".join(_fold(line, width) for line in text.split("\n"))
 
@@ -190,13 +189,13 @@ def _fold(line: str, width: int) -> str:
 
 
 def _needed_width(lines: Sequence[Sequence[str]]) -> int:
-    """How many columns the terminal needs to show each row in one line."""
+    """Return the terminal width needed to show each row on one line."""
     *widths, last = (max(map(len, cells)) for cells in zip(*lines, strict=True))
     return sum(widths) + len(widths) + min(last, _SHORT_TEXT)
 
 
 def _with_name_below_id(line: Sequence[str], position: int) -> list[str]:
-    """Return the row with the id and the cell beside the id, which is the name, in one cell."""
+    """Merge the id and the adjacent name into one cell."""
     first, second = (position, position + 1) if position == 0 else (position - 1, position)
     name = line[second if first == position else first]
     return [*line[:first], "\n".join(filter(None, (line[position], name))), *line[second + 1 :]]
@@ -219,15 +218,15 @@ class RemovalReport:
     running: list[str] = field(default_factory=list)
 
     def add(self, result: ActionResult) -> None:
-        """Add what an action has done."""
+        """Add the result of an action."""
         self.done += result.done
         self.unknown += result.unknown
         self.running += result.kept
 
     def show(self, connection: str, verb: str, unknown: str, *, as_json: bool) -> None:
-        """Print the removed jobs and an error for each other id, and end the command.
+        """Print the removed jobs and an error for each other id, and exit if there were errors.
 
-        `verb` is what happened to the removed jobs; `unknown` begins the error message for an unknown id.
+        `verb` is what happened to the removed jobs; `unknown` starts the error message for an unknown id.
         """
         if as_json:
             document = {"connection": connection, verb: self.done, "unknown": self.unknown}
@@ -243,8 +242,7 @@ class RemovalReport:
 
 
 _STEP_PAUSE = 0.01
-"""Seconds between two steps. A process that waits for the lock of a SQLite file retries at intervals, and without this
-pause would rarely find the lock free."""
+"""Seconds between steps. Without it, other processes that poll for a SQLite file lock would rarely acquire it."""
 
 
 class Interruption:
@@ -259,7 +257,7 @@ class Interruption:
         self._catches = threading.current_thread() is threading.main_thread()
 
     def allows_next_step(self) -> bool:
-        """Whether to start another step. Pauses between two steps, so that other processes can use the store."""
+        """Whether to start another step. Pauses between steps, so that other processes can use the store."""
         if self._has_begun and not self.requested:
             time.sleep(_STEP_PAUSE)
         self._has_begun = True

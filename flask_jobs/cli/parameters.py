@@ -1,4 +1,4 @@
-"""Conversion of text from the command line to the values of options."""
+"""Parsers for command-line option values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LIMIT: click.IntRange = click.IntRange(min=1, max=1_000_000_000)
 """The number of entries to list."""
 
 POSITION = click.IntRange(min=1, max=2**63 - 1)
-"""The position of a failed job, up to the largest integer of a store."""
+"""The position of a failed job, up to the largest integer that a store supports."""
 
 
 def is_given(option: str) -> bool:
@@ -34,7 +34,7 @@ def queue(text: str) -> str:
 
 
 def queues(text: str) -> list[str]:
-    """Return queue names, separated by commas."""
+    """Parse comma-separated queue names."""
     return _validated(validation.queue_names, text)
 
 
@@ -42,9 +42,9 @@ MAX_SHARE = 1_000
 
 
 def queue_shares(text: str) -> dict[str, int]:
-    """Return queue names with their shares, such as ``high:3,default:1``.
+    """Parse queue names with optional weights, such as ``high:3,default:1``.
 
-    Without any share all of them are 0, else 1 or more. A queue without a share has 1 if another one has a share.
+    If no queue has a weight, all weights are 0. Otherwise a missing weight defaults to 1.
     """
     shares: dict[str, int] = {}
     for part in text.split(","):
@@ -73,7 +73,7 @@ def cause(text: str) -> str:
 
 def seconds(text: str) -> float:
     """Return a finite number of seconds, 0 or more, from text such as ``90``, ``10m`` or ``1h30m``."""
-    duration = validation.parse_duration(str(text))  # a default is a number
+    duration = validation.parse_duration(str(text))  # defaults are numbers
     if duration is None:
         raise click.BadParameter(f"{text!r} is not a number of seconds. Other units are written 10m, 2h or 1d.")
     return _time(duration)
@@ -101,7 +101,7 @@ def _time(number: float) -> float:
 
 
 def process_range(text: str) -> tuple[int, int]:
-    """Return a number of processes such as ``4``, or the least and the most such as ``1-10``."""
+    """Parse a process count such as ``4``, or a range such as ``1-10``, into a minimum and a maximum."""
     least, dash, most = text.partition("-")
     if not (least.isdecimal() and (most.isdecimal() if dash else True)):
         raise click.BadParameter(
@@ -118,7 +118,7 @@ def process_range(text: str) -> tuple[int, int]:
 
 
 def seconds_list(text: str) -> tuple[float, ...]:
-    """Return numbers of seconds, separated by commas."""
+    """Parse comma-separated durations into seconds."""
     return tuple(seconds(part.strip()) for part in text.split(","))
 
 
@@ -130,7 +130,7 @@ def _validated(check: Callable[[V], T], value: V) -> T:
 
 
 def port_address(text: str) -> tuple[str, int]:
-    """Return a port of this host, such as ``9090``, or an address with a port, such as ``0.0.0.0:9090``."""
+    """Parse a local port such as ``9090``, or an address such as ``0.0.0.0:9090``, into a host and a port."""
     host, _, port = text.rpartition(":")
     if not (port.isascii() and port.isdigit() and 0 < int(port) < 65_536):
         raise click.BadParameter(

@@ -1,4 +1,4 @@
-"""The command `push-again`: push jobs from the log `flask_jobs.recovery`, which could not be stored after a commit."""
+"""The `push-again` command, which recovers jobs from the `flask_jobs.recovery` log after a post-commit push failed."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class RecoveryRun:
                 self._refuse(path, f"the file cannot be read completely ({error}).")
 
     def push(self, interruption: Interruption) -> None:
-        """Repeat the pushes and cancellations in the order of their records. An error does not stop the rest."""
+        """Replay the pushes and cancellations in log order, continuing after errors."""
         for group in self.groups.values():
             if interruption.requested:
                 self.interrupted = True
@@ -101,21 +101,21 @@ class RecoveryRun:
                 self._repeat(group.records, connection)
                 self.done_on.setdefault(connection, []).append(group.records[0].id)
             except ConnectionLost as error:
-                # Further jobs of this connection are skipped, because each would wait for the same store.
+                # Skip this connection's remaining jobs, because each would wait for the same unavailable store.
                 self.unavailable[connection] = [group.records[0].id]
                 complain(f"{group.location}: {error}")
             except JobsError as error:
                 self._refuse(group.location, str(error))
 
     def note_actions(self) -> None:
-        """Write to the log of each connection what was done there."""
+        """Write an audit log entry for each affected connection."""
         for connection, ids in self.done_on.items():
             target = CommandTarget.of(connection)
             action = Action(target.operator, "push-again", "jobs of a log", len(ids), tuple(ids))
             record_action(target.driver, action)
 
     def show(self) -> None:
-        """Print the results, and end the command."""
+        """Print the results, and exit with an error code if any work is left."""
         left = [job_id for ids in self.unavailable.values() for job_id in ids]
         if self.quiet:
             results: dict[str, Any] = {name.replace(" ", "_"): self.done.get(name, []) for name in _OUTCOMES}
@@ -155,7 +155,7 @@ class RecoveryRun:
             self._note("pushed" if item.stored else "stored before", item.answer.id)
 
     def _check(self, package: Package, first: Record, connection: str) -> None:
-        """Raise `InvalidArgument` if the log has changed a job, or if the job may run twice."""
+        """Raise `InvalidArgument` if a job was corrupted in the log, or might run twice."""
         for push in pushes_in(package):
             description = self.state.serializer.describe(push.envelope)
             if description["version"] is None:
@@ -181,8 +181,8 @@ class RecoveryRun:
 
 _GZIP = b"\x1f\x8b"
 
-# A record follows its message, with any prefix before the message and any separators between its words. A record may
-# also stand alone in its line.
+# A record either follows its message or is alone on its line. The message may have any prefix, and any separators
+# between its words.
 _MESSAGES = "|".join(r"\W+".join(message.split()) for message in (NOT_STORED, NOT_CANCELLED))
 _RECORD_START = re.compile(rf"(?:{_MESSAGES})\s*" + r'|^\W*(?=\{"connection")')
 
@@ -190,7 +190,7 @@ _RECORD_START = re.compile(rf"(?:{_MESSAGES})\s*" + r'|^\W*(?=\{"connection")')
 _IN_CSV = re.compile(r'\{\\*""')
 
 _JSON_LEVELS = 5
-"""How many log tools may each have put the line of the previous one into a JSON string."""
+"""The maximum nesting depth: each tool in a log pipeline may wrap the line in another JSON string."""
 
 _decode = json.JSONDecoder().raw_decode
 

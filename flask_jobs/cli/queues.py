@@ -80,7 +80,7 @@ def clear(
 def pause(*, queue: str, span: float | None, why: str, connection: str | None, as_json: bool) -> None:
     """Pause a queue: workers take no jobs from it until it is resumed."""
     target = CommandTarget.of(connection)
-    meant = target.misspelt(queue).get(queue)  # asked before the pause, which makes the queue a known one
+    meant = target.misspelt(queue).get(queue)  # check first: pausing makes the queue a known one
     pause_queue(target, queue, seconds=span, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "queue": queue, "paused": True, "seconds": span})
@@ -152,7 +152,7 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
 
 
 def _waiting_job(driver: Inspectable, given: str, report: RemovalReport) -> StoredJob | None:
-    """Return the waiting job with this id. Unknown and running jobs are added to the report, and return None."""
+    """Return the waiting job with this id. For an unknown or running job, update the report and return None."""
     job_id = normalized_id(given)
     job = None if job_id is None else find_latest(driver, job_id)
     if job is None:
@@ -169,7 +169,7 @@ def _named(queues: Sequence[str]) -> str:
 
 
 def _clear(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
-    """Delete the selected jobs in portions, and return how many."""
+    """Delete the selected jobs in chunks and return the count."""
 
     def go_on(done: int) -> bool:
         progress(f"{counted_jobs(done)} deleted")

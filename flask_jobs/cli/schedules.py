@@ -1,4 +1,4 @@
-"""The command group `schedules`: lists schedules, runs one now, and pauses and resumes them."""
+"""The `schedules` command group, which lists, runs, pauses and resumes schedules."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .group import jobs_cli, without_command
 from .output import json_option, say, show_json, show_lines, why_option
 from .target import CommandTarget, connection_option
 
-# How many of the last ticks the list has in text.
+# The number of past ticks in the text output.
 _LAST = 3
 
 
@@ -101,7 +101,7 @@ def _pause(name: str, connection: str | None, *, as_json: bool, paused: bool, wh
 
 
 def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool:
-    """Show a schedule with all that is known of its last ticks. Return False if there is none with this name."""
+    """Print a schedule and its recorded ticks. Return False if no schedule has this name."""
     if normalized_id(name) is not None:
         return False
     found = next((each for each in read_schedules(target) if each.name == name), None)
@@ -119,7 +119,7 @@ def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool
 
 
 def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = _LAST) -> Iterator[str]:
-    """Return the schedule in words, with its next ticks and what came of the last ones."""
+    """Describe the schedule, its upcoming ticks and its recent outcomes."""
     yield f"{status.name}: {status.words}"
     if status.schedule is None:
         yield "  Not defined in this app's code."

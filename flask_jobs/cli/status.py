@@ -1,4 +1,4 @@
-"""The command `status`: what needs an operator, and the state of the queues."""
+"""The `status` command, which shows alerts and the state of the queues."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from .group import jobs_cli
 from .output import end_with, json_option, say, show_json, show_lines, show_table
 from .target import CommandTarget, connection_option
 
-# Seconds between two views of `--watch`, and between two checks of the store, which compare all its tables.
+# Seconds between `--watch` redraws, and between store checks, which inspect every table.
 _REDRAW_EVERY, _CHECK_STORE_EVERY = 2.0, 30.0
 
 _WORKERS = {True: "yes", False: "none", None: "-"}
-"""The cell of a table that tells whether living workers serve a queue."""
+"""The "Workers" cell, by whether live workers serve the queue."""
 
 
 @jobs_cli.command()
@@ -65,7 +65,7 @@ def _show(status: StoreStatus) -> None:
             columns = (*columns, column)
             rows = [(*row, f"{count:,}") for row, count in zip(rows, counts, strict=True)]
     if status.rates:
-        # What comes in is known a minute after the first worker has started.
+        # Arrival rates are only known a minute after the first worker starts.
         is_known = any(rates.added is not None for rates in status.rates.values())
         columns = (*columns, "Jobs/min in / out" if is_known else "Jobs/min")
         rates = (status.rates.get(queue.name, QueueRates()) for queue in status.queues)
@@ -78,7 +78,7 @@ def _show(status: StoreStatus) -> None:
 
 
 def _failed(count: int) -> str:
-    """Return the stored failed jobs. The last hour also counts those that were retried or deleted since."""
+    """Describe the stored failed jobs. The hourly count also includes those since retried or deleted."""
     return f"{count:,} failed job{'s' * (count > 1)}: see `flask jobs failed`." if count else "No failed jobs."
 
 
@@ -94,7 +94,7 @@ def _last_hour(figures: JobStats) -> str:
 
 
 def _watch(target: CommandTarget) -> None:
-    """Show the status again and again. While the store does not answer, show the last one with its age."""
+    """Redraw the status periodically. While the store is unavailable, show the last status and its age."""
     target = replace(target, driver=target.state.connections.reader(target.name))
     check = clock.cached_for(lambda: check_server(target.name, target.driver), every=_CHECK_STORE_EVERY)
     last: tuple[float, StoreStatus] | None = None
@@ -113,7 +113,7 @@ def _watch(target: CommandTarget) -> None:
                 click.clear()
                 _show(read)
             time.sleep(_REDRAW_EVERY)
-    except KeyboardInterrupt:  # the usual end
+    except KeyboardInterrupt:  # the normal way to exit
         return
 
 

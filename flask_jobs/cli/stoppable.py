@@ -21,10 +21,10 @@ _WATCH_OUTPUTS = "flask_jobs.watch_outputs"
 
 
 class StoppableCommand(click.Command):
-    """A command that stop signals end with exit code 0 until the command installs its own signal handlers.
+    """Exits with code 0 on a stop signal, until the command installs its own signal handlers.
 
-    The first process of a container would otherwise ignore the signals while the application loads. A worker process
-    keeps the default handlers, so that its supervisor sees which signal ended the process.
+    A container's PID 1 would otherwise ignore the signals while the application loads. Worker processes keep the
+    default handlers, so that their supervisor can see which signal terminated them.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -37,7 +37,7 @@ class StoppableCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
-        # Opened before the application is loaded, because log handlers keep the streams that they find.
+        # Replace the streams before loading the application, because log handlers keep references to them.
         with lasting_streams() as watch:
             ctx.meta[_WATCH_OUTPUTS] = watch
             return self._invoke(ctx)
@@ -61,7 +61,7 @@ class StoppableCommand(click.Command):
 
 
 def watch_outputs(context: click.Context) -> None:
-    """Start the thread of `lasting_streams`.
+    """Start the watcher thread of `lasting_streams`.
 
     Call this after loading the app and forking: neither monkey-patching nor a fork is safe with a second thread.
     """

@@ -23,7 +23,7 @@ _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class _Output(io.FileIO):
-    """A file that drops its output once the reader has gone, and while the disk is full."""
+    """A file that discards writes once its reader has disconnected, and while the disk is full."""
 
     def write(self, data: Any) -> int:
         try:
@@ -39,13 +39,13 @@ class _Output(io.FileIO):
 
 @contextmanager
 def lasting_streams() -> Iterator[Callable[[], None]]:
-    """Within the block, drop output to standard output and error once their readers have gone.
+    """Within the block, discard writes to stdout and stderr once their readers have disconnected.
 
-    Otherwise each `print` of a job would raise, and the programs that jobs start would be killed. Streams that are not
-    plain files of this process, such as those of a test runner, stay as they are.
+    Otherwise every `print` in a job would raise, and its subprocesses would be killed. Streams that are not plain
+    files, such as a test runner's, are left unchanged.
 
-    Programs that jobs start write to the files directly. Their output is dropped once the function that the block gets
-    was called, which starts a thread.
+    Subprocesses write to the file descriptors directly. Call the yielded function to start a thread that protects them
+    too.
     """
     before = sys.stdout, sys.stderr
     now = _lasting(sys.stdout), _lasting(sys.stderr)
@@ -57,19 +57,19 @@ def lasting_streams() -> Iterator[Callable[[], None]]:
     finally:
         for stream, old in zip(now, before, strict=True):
             if stream is not old:
-                with contextlib.suppress(OSError, ValueError):  # a job has closed it
+                with contextlib.suppress(OSError, ValueError):  # a job may have closed it
                     stream.flush()
         if (sys.stdout, sys.stderr) == now:  # otherwise the application has replaced the streams
             sys.stdout, sys.stderr = before
 
 
 def _lasting(stream: Any) -> Any:
-    """Return a stream that writes to the same file, and drops output once the reader has gone."""
+    """Return a stream for the same file that discards writes once the reader has disconnected."""
     buffer = getattr(stream, "buffer", None)
     raw = getattr(buffer, "raw", buffer)
     if type(stream) is not io.TextIOWrapper or type(raw) is not io.FileIO:
         return stream
-    with contextlib.suppress(OSError):  # its reader has gone already
+    with contextlib.suppress(OSError):  # the reader may already have disconnected
         stream.flush()
     output = _Output(raw.fileno(), "wb", closefd=False)
     return io.TextIOWrapper(
@@ -91,23 +91,23 @@ def _watching(outputs: Sequence[int]) -> Iterator[None]:
         yield
     finally:
         with contextlib.suppress(OSError), ours, theirs:  # a job may have closed them
-            if thread.is_alive():  # not in a process that a job has forked
+            if thread.is_alive():  # false in a process that a job has forked
                 ours.shutdown(socket.SHUT_RDWR)
                 thread.join(1.0)
 
 
 def _watch(outputs: Sequence[int], stop: int) -> None:
-    """Send further output nowhere when the readers of these files have gone, until the socket `stop` is shut down."""
+    """Redirect each output to the null device when its reader disconnects, until the `stop` socket is shut down."""
     poll, left = select.poll(), {*outputs, stop}
     for descriptor in left:
         poll.register(descriptor, select.POLLIN if descriptor == stop else 0)
     while stop in left:
         poll.poll()
-        # Poll again: a job may have closed the file, and another file may have its number by now.
+        # Poll again: a job may have closed the file, and its descriptor may have been reused.
         for descriptor, event in poll.poll(0):
             poll.unregister(descriptor)
             left.remove(descriptor)
-            # POLLNVAL: closed, or of a kind that the system cannot watch.
+            # POLLNVAL: closed, or a file type that the system cannot poll.
             if descriptor != stop and not event & select.POLLNVAL:
                 _drop(descriptor)
 

@@ -1,4 +1,4 @@
-"""The connection that a command works on."""
+"""The connection that a command operates on."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class CommandTarget(BoundConnection):
 
     @property
     def operator(self) -> str:
-        """Who runs the command, for the audit log: the login name and the host."""
+        """The user running the command, as ``login@host``, for the audit log."""
         try:
             user = getpass.getuser()
         except (KeyError, OSError, ImportError):  # a container or Windows service may run as a user without a name
@@ -44,7 +44,7 @@ class CommandTarget(BoundConnection):
             say(no_jobs_in(queue, meant), err=True)
 
     def misspelt(self, *queues: str | None) -> dict[str, str]:
-        """The queues that hold no job, have no worker and are named like a known queue, each with that one."""
+        """Map each queue that has no jobs or workers to a known queue with a similar name, if there is one."""
         return misspelt_queues(self, [*filter(None, queues)])
 
     def _unsupported(self, message: str) -> CapabilityMissing:

@@ -43,7 +43,7 @@ from .target import CommandTarget, connection_option
 
 
 class WorkCommand(StoppableCommand):
-    """Forks the first worker before the application is loaded, if this process is to be its supervisor."""
+    """Forks the first worker before loading the application, if this process will be its supervisor."""
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
@@ -55,11 +55,11 @@ class WorkCommand(StoppableCommand):
 
 
 def _can_fork_early(context: click.Context) -> bool:
-    """Whether a worker will be needed, and this process has nothing yet that the worker must not share."""
+    """Whether a worker will be needed, and this process has no state yet that is unsafe to fork."""
     options, info = context.params, context.find_object(ScriptInfo)
     if options["preload"] or options["in_process"] or options["processes"][0] == 0 or VARIABLE in os.environ:
         return False
-    # A program of the application's own may have loaded the application already.
+    # A custom script may already have loaded the application.
     is_plain_flask = info is not None and info.create_app is None and getattr(info, "_loaded_app", info) is None
     is_main = threading.current_thread() is threading.main_thread()
     if not can_fork_workers() or not is_plain_flask or not is_main or _own_command_line() is None:
@@ -68,13 +68,13 @@ def _can_fork_early(context: click.Context) -> bool:
 
 
 def _import_driver_early(connection: str | None) -> None:
-    """Let the first worker import the driver at the same time as this process."""
-    with suppress(JobsError):  # the command itself raises it
+    """Have the first worker import the driver in parallel with this process."""
+    with suppress(JobsError):  # the command raises this error later
         import_early(f"{drivers.__name__}.{current_state().connections.settings(connection).driver}.driver")
 
 
 def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
-    """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
+    """Raise a usage error for `--preload` if this system cannot fork workers safely."""
     if is_wanted and not can_fork_workers():
         raise click.BadParameter("Workers can be forked on Linux only. Remove --preload.", context, parameter)
     return is_wanted
@@ -249,7 +249,7 @@ def work(
     target = CommandTarget.of(connection)
     is_renewed = target.settings.renew and isinstance(target.driver, Renewable)
     retry_after = target.settings.retry_after
-    # If leases are not renewed, a job must have ended a little before its lease.
+    # Without lease renewal, a job must finish shortly before its lease expires.
     lease = None if is_renewed else retry_after - safety_margin(retry_after)
     settings = WorkSettings(
         WorkerSettings(
@@ -289,7 +289,7 @@ def work(
                 raise click.UsageError(str(error)) from None
         elif handle is not None:
             handle = renew_fork_server(handle)
-        # A forked process has drivers of its own, and its jobs use the same one as its worker.
+        # A forked process gets new drivers. Look this one up again, so that the worker and its jobs share it.
         target = CommandTarget.of(connection)
     watch_outputs(click.get_current_context())
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
@@ -299,7 +299,7 @@ def work(
         if as_json:
             stack.enter_context(json_events(target.state.app, process_name))
         if handle is not None:
-            gc.freeze()  # the app stays as long as the process, so the collector need not look through it again
+            gc.freeze()  # the app lives as long as the process, so the garbage collector can skip it
             end_with(worker_main.run(target, replace(settings, name=process_name), handle))
         else:
             end_with(_supervise(target, settings, command, fork_server))
@@ -321,7 +321,7 @@ def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
 def _pool_rules(
     processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, must_begin: bool
 ) -> PoolRules | None:
-    """Return the rules for a range of processes; None for a fixed number. `must_begin`: a worker starts in any case."""
+    """Return the autoscaling rules, or None for a fixed size. `must_begin` raises the minimum to one process."""
     least, most = processes
     if least == most:
         if any(option is not None for option in (clear_in, jobs_each, total)):
@@ -336,7 +336,7 @@ def _pool_rules(
 
 
 def _check(target: CommandTarget, settings: WorkSettings) -> None:
-    """Raise if workers of this connection would get no jobs, or could run a job twice at a time."""
+    """Raise if this connection's workers would get no jobs, or could run the same job concurrently."""
     if target.driver.runs_inline:
         raise ConfigurationError(
             f"The connection {target.name!r} runs each job where it is dispatched, so it needs no worker. Choose "
@@ -379,7 +379,7 @@ def _supervise(
     target: CommandTarget, settings: WorkSettings, command: Sequence[str] | None, fork_server: ForkServer | None
 ) -> int:
     """Run the supervisor, or a standalone worker if there is no `command`, and return the exit code."""
-    from ..supervisor import main  # not at the top: worker processes start faster without it
+    from ..supervisor import main  # deferred, so that worker processes start faster
 
     options = click.get_current_context().params
     if command is None:

@@ -1,4 +1,4 @@
-"""The commands for workers and what they run: `workers` with its commands, and `stop`."""
+"""The `workers` command group and the `stop` command."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from .group import jobs_cli, without_command
 from .output import complain, end_with, json_option, say, show_json, show_table, why_option
 from .target import CommandTarget, connection_option
 
-# For how many seconds `stop` waits, and how often it looks. A supervisor reads its orders every two seconds, and gives
-# a job two more to end.
+# The timeout and poll interval of `stop`, in seconds. A supervisor polls for commands every two seconds, and gives a
+# job two more to exit.
 _WAIT_SECONDS, _LOOK_EVERY = 15.0, 0.25
 
 _ORDERED = {
@@ -58,13 +58,13 @@ def workers(*, connection: str | None, as_json: bool) -> None:
 
 
 def _worker_rows(report: SupervisorReport) -> Iterator[tuple[str, ...]]:
-    """Return a row for each worker process; for a supervisor without one, or without recent reports, one row."""
+    """Yield a row per worker process, or a single row for a supervisor that has no workers or is not reporting."""
     common = (",".join(report.queues), report.version or "-")
     if report.is_silent:
         yield report.host, report.name or "-", *common, f"silent for {duration(report.seconds_ago)}"
         return
     for worker in report.workers or (WorkerReport(0, report.pid, is_ready=False),):
-        # As in the log.
+        # The same name as in the log.
         name = report.name if report.name and len(report.workers) == 1 else f"{report.name or 'worker'}-{worker.number}"
         yield report.host, f"{name} (pid {worker.pid})", *common, _runs(report, worker)
 

@@ -1,4 +1,4 @@
-"""Output of `show` and `explain` for chains and batches, and the commands `batches` and `prune`."""
+"""The `batches` and `prune` commands, and the output of `show` and `explain` for chains and batches."""
 
 from __future__ import annotations
 
@@ -173,7 +173,7 @@ def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> N
 
 
 def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> None:
-    """Explain at which link a chain is, and why the job of this link waits, runs or has failed."""
+    """Explain which link a chain has reached, and the state of that link's job."""
     job = find_job(target, chain.job_id)
     verb = "has stopped" if isinstance(job, FailedJob) else "is"
     sentence = f"The chain {verb} at link {chain.link} of {chain.total}, the job {chain.job_id}."

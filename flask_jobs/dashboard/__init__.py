@@ -1,1 +1,1 @@
-"""Pages on which operators see jobs and queues and put them right. `Jobs.dashboard` returns the blueprint."""
+"""The web dashboard for monitoring and managing jobs and queues. `Jobs.dashboard` returns the blueprint."""

@@ -1,4 +1,4 @@
-"""Who may see and do what in the dashboard, and the token that keeps other sites from sending its forms."""
+"""Authorization and CSRF protection for the dashboard."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from itsdangerous import BadData, URLSafeSerializer
 from ..errors import InvalidArgument
 
 BROWSER_COOKIE = "flask_jobs_browser"
-"""The cookie that tells browsers apart. Each form has a token that is valid for one browser."""
+"""The cookie that identifies a browser. CSRF tokens are bound to it."""
 
 TOKEN_FIELD = "flask_jobs_token"
 
@@ -27,7 +27,7 @@ _PROXY_HEADERS = {"forwarded", "via", "x-real-ip"}
 class Access:
     """Permission to use the dashboard. `who` is the user's name or id, stored as text in the audit log.
 
-    With the role ``view`` the fields of jobs are hidden. With ``act`` the person may also retry, delete and pause.
+    The ``view`` role hides job arguments. The ``act`` role shows them, and may also retry, delete and pause.
     """
 
     who: str
@@ -46,13 +46,13 @@ class Access:
 
 
 Authorize = Callable[[], Access | ResponseReturnValue | bool | None]
-"""Returns `Access`, None or False for a refusal, or any response, such as a redirect to a login page."""
+"""Returns `Access`, None or False to deny access, or any response, such as a redirect to a login page."""
 
 
 def is_local_request() -> bool:
-    """Whether this machine has sent the request, to a local name, and no proxy has forwarded it.
+    """Whether the request comes from this machine, has a local host name, and was not forwarded by a proxy.
 
-    The name matters because a page of another site can have a name of its own resolved to this machine.
+    Checking the host name prevents DNS rebinding attacks.
     """
     names = {name.lower() for name, _ in request.headers}
     is_forwarded = any(name in _PROXY_HEADERS or name.startswith("x-forwarded") for name in names)
@@ -60,13 +60,13 @@ def is_local_request() -> bool:
 
 
 def browser_id() -> str:
-    """Return the id in the browser's cookie, or a new one that the answer has to set."""
+    """Return the id from the browser's cookie, or a new one that the response must set."""
     known = request.cookies.get(BROWSER_COOKIE, "")
     return known if len(known) >= 40 else secrets.token_urlsafe(32)
 
 
 def signer(purpose: str) -> URLSafeSerializer | None:
-    """Return what signs texts with the app's secret key, so that every web process accepts them; None without a key."""
+    """Return a signer that uses the app's secret key, which all web processes share, or None without a key."""
     key = current_app.secret_key
     if not key:
         return None
@@ -75,7 +75,7 @@ def signer(purpose: str) -> URLSafeSerializer | None:
 
 
 def form_token(browser: str) -> str:
-    """Return the token for the forms that this browser gets. Without a secret key it is empty, and never accepted."""
+    """Return the CSRF token for this browser. Without a secret key it is empty, and never accepted."""
     found = signer("form")
     return "" if found is None else str(found.dumps(browser))
 
@@ -86,9 +86,9 @@ def has_bearer_token() -> bool:
 
 
 def is_forged() -> bool:
-    """Whether another site may have sent this action.
+    """Whether the request may be a cross-site request forgery.
 
-    Only a bearer token replaces the token of the form, because browsers never send one by themselves.
+    Only a bearer token can replace the CSRF token, because browsers never send one automatically.
     """
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         return True

@@ -1,4 +1,4 @@
-"""The actions of the dashboard. Each is logged with the name of the person, and names its jobs in a form."""
+"""The dashboard's POST views. Each takes its targets from the form, and is logged with the user's name."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ from .responses import Visit, page, wants_json
 
 logger = logging.getLogger("flask_jobs.dashboard")
 
-# How many ids one log line has.
+# The maximum number of ids per log line.
 _LISTED = 20
 
-# What stands before the name of a field in a form.
+# The prefix of form inputs that set a job's field.
 _FIELD = "field."
 
-# The same in the form of the page, which shows the old values: the new ones keep their types.
+# The prefix used by the job page's form, which is prefilled with the old values. New values keep the old types.
 _EDITED = "edited."
 
 _ORDERED = {
@@ -58,7 +58,7 @@ _ORDERED = {
 
 
 def retry(visit: Visit) -> Response:
-    """Return failed jobs to their queues. After the retry of one job its page is shown."""
+    """Requeue failed jobs. Retrying a single job redirects to its page."""
     visit.bound.require(StoresFailedJobs)
     if (selection := _selection()) is not None:
         rest, _ = retry_selected(visit.bound, selection, by=visit.access.who)
@@ -75,7 +75,7 @@ def retry(visit: Visit) -> Response:
 
 
 def retry_with_changes(visit: Visit) -> Response:
-    """Retry a failed job with other values in the fields that were filled in. The others keep theirs."""
+    """Retry a failed job with the submitted fields changed. Other fields keep their values."""
     store, job_id = visit.bound.require(StoresFailedJobs), request.form.get("id", "")
     job = store.find_failed(validation.job_id(job_id))
     if job is None:
@@ -92,7 +92,7 @@ def retry_with_changes(visit: Visit) -> Response:
 
 
 def forget(visit: Visit) -> Response:
-    """Delete failed jobs, after a question on a page of its own."""
+    """Delete failed jobs. Asks for confirmation."""
     visit.bound.require(StoresFailedJobs)
     selection = _selection()
     if selection is None and not _ids():
@@ -108,7 +108,7 @@ def forget(visit: Visit) -> Response:
 
 
 def cancel(visit: Visit) -> Response:
-    """Delete waiting jobs, after a question on a page of its own."""
+    """Delete waiting jobs. Asks for confirmation."""
     visit.bound.require(Inspectable)
     selection = _selection()
     if selection is None and not _ids():
@@ -125,7 +125,7 @@ def cancel(visit: Visit) -> Response:
 
 
 def cancel_batch(visit: Visit) -> Response:
-    """Let members of a batch that have not started end without running, after a question on a page of its own."""
+    """Cancel a batch, skipping the members that have not started. Asks for confirmation."""
     driver, batch_id = visit.bound.require(RunsBatches), validation.job_id(request.form.get("batch", ""))
     batch = driver.batch(batch_id)
     if batch is not None and _has_to_ask():
@@ -138,7 +138,7 @@ def cancel_batch(visit: Visit) -> Response:
 
 
 def stop(visit: Visit) -> Response:
-    """Ask the supervisors to stop running jobs, which then fail. After a question on a page of its own."""
+    """Request that running jobs be stopped, which fails them. Asks for confirmation."""
     if not (ids := _ids()):
         return _nothing_named(visit, "jobs")
     if _has_to_ask():
@@ -150,7 +150,7 @@ def stop(visit: Visit) -> Response:
 
 
 def promote(visit: Visit) -> Response:
-    """Let delayed jobs run now."""
+    """Run delayed jobs now."""
     if not (ids := _ids()):
         return _nothing_named(visit, "jobs")
     result = promote_jobs(visit.bound, ids, by=visit.access.who)
@@ -159,7 +159,7 @@ def promote(visit: Visit) -> Response:
 
 
 def run_retries(visit: Visit) -> Response:
-    """Run all retries now that match the search and cause in the form."""
+    """Run the retries that match the submitted search and cause now."""
     if (selection := _selection()) is None:
         text, given = _search() or "", request.form.get("cause")
         queue, cause = visit.search(text).queue, validation.cause(given) if given else None
@@ -169,7 +169,7 @@ def run_retries(visit: Visit) -> Response:
 
 
 def pause(visit: Visit) -> Response:
-    """Pause a queue, for some seconds or until it is resumed."""
+    """Pause a queue for a duration, or until it is resumed."""
     queue = validation.queue_name(request.form.get("queue"))
     seconds = _duration("seconds") if request.form.get("seconds") else None
     why = request.form.get("why", "").strip()
@@ -191,7 +191,7 @@ def resume(visit: Visit) -> Response:
 
 
 def free_lock(visit: Visit) -> Response:
-    """Free a lock in the name of its holder, after a question on a page of its own."""
+    """Release a lock on behalf of its holder. Asks for confirmation."""
     key = request.form.get("key", "")
     found = find_locks(visit.bound, key)
     if found and _has_to_ask():
@@ -209,12 +209,12 @@ def free_lock(visit: Visit) -> Response:
 
 
 def pause_workers(visit: Visit) -> Response:
-    """Let workers take no jobs."""
+    """Stop workers from fetching jobs."""
     return _order(visit, ControlCommand.PAUSE)
 
 
 def resume_workers(visit: Visit) -> Response:
-    """Let workers take jobs again."""
+    """Resume paused workers."""
     return _order(visit, ControlCommand.RESUME)
 
 
@@ -238,7 +238,7 @@ def dismiss_workers(visit: Visit) -> Response:
 def _order(visit: Visit, order: ControlCommand) -> Response:
     driver = visit.bound.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, request.form.get("worker", ""))
-    # Scripts with a bearer token are not asked, whatever response format they accept.
+    # Scripts with a bearer token skip the confirmation, whatever response format they accept.
     if order is ControlCommand.LEAVE and _has_to_ask() and not has_bearer_token():
         return page("shut_down.html", {"targets": chosen, "worker": request.form["worker"]}, visit=visit)
     send_command(driver, chosen, order, by=visit.access.who)
@@ -261,12 +261,12 @@ def run_schedule(visit: Visit) -> Response:
 
 
 def pause_schedule(visit: Visit) -> Response:
-    """Let the ticks of a schedule make no jobs."""
+    """Pause a schedule, so that its runs are skipped."""
     return _set_pause(visit, paused=True)
 
 
 def resume_schedule(visit: Visit) -> Response:
-    """Let the ticks of a schedule make jobs again."""
+    """Resume a paused schedule."""
     return _set_pause(visit, paused=False)
 
 
@@ -292,7 +292,7 @@ def _ids() -> list[str]:
 
 
 def _selection() -> Selection | None:
-    """What a button for all that match was pressed for."""
+    """Return the submitted selection of a bulk action, or None for an action on individual jobs."""
     if not {"all", "spread"} & {*request.form}:
         return None
     selection = Selection.parse(request.form.get("selection", ""))
@@ -302,12 +302,12 @@ def _selection() -> Selection | None:
 
 
 def _fields(prefix: str) -> dict[str, str]:
-    """The texts for the fields of a job."""
+    """Return the form values with this prefix, keyed by field name."""
     return {name.removeprefix(prefix): text for name, text in request.form.items() if name.startswith(prefix)}
 
 
 def _search() -> str | None:
-    """The search on the page from which the form was sent, so that the same list appears again."""
+    """Return the search query of the submitting page, so that the redirect shows the same list."""
     return request.form.get("q") or None
 
 
@@ -324,7 +324,7 @@ def _question(visit: Visit, selection: Selection | None, **words: str) -> Respon
 
 
 def _portion(visit: Visit, rest: Selection, past: str, action: str, back: str) -> Response:
-    """Answer after a portion of all that match: with the result, or with a page that asks for the next portion."""
+    """Respond after one chunk of a bulk action: with the result, or with a page that submits the next chunk."""
     document = {"done": rest.done, "total": rest.total, "selection": None if rest.is_over else str(rest)}
     when = f" Start times are spread over {duration(rest.spread)}." if rest.spread else ""
     message = f"{_jobs(rest.done)} {past}.{when}"
@@ -335,7 +335,7 @@ def _portion(visit: Visit, rest: Selection, past: str, action: str, back: str) -
 
 
 def _back_to(visit: Visit, document: Mapping[str, object], message: str, ids: Sequence[str]) -> Response:
-    """Answer with the page of the job if there is one, else with the list."""
+    """Redirect to the job's page if the action was on a single known job, otherwise to the list."""
     if len(ids) == 1 and document["unknown"] == []:
         return visit.done(document, message, "job", job_id=ids[0])
     return visit.done(document, message, "jobs", q=_search())
@@ -346,7 +346,7 @@ def _nothing_named(visit: Visit, back: str) -> Response:
 
 
 def _report(visit: Visit, verb: str, result: ActionResult, *, kept: str = "") -> str:
-    """Log what was done, and return it in words."""
+    """Log the result, and return a message for the user."""
     if result.done:
         listed = ", ".join(result.done[:_LISTED])
         more = f" and {len(result.done) - _LISTED} more" if len(result.done) > _LISTED else ""

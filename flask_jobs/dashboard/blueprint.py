@@ -1,4 +1,4 @@
-"""The blueprint of the dashboard: its routes, who is let in, and what errors look like."""
+"""The dashboard's blueprint: routes, access checks and error responses."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ logger = logging.getLogger("flask_jobs.dashboard")
 _READING = {"GET", "HEAD", "OPTIONS"}
 
 _ACCESS = "flask_jobs.access"
-"""The key under which the environment of a request has the `Access` that was granted."""
+"""The WSGI environment key of the granted `Access`."""
 
 View = Callable[..., Response]
 
 LastKnownByApp = MutableMapping[AppState, dict[str, LastKnown]]
-"""What was last read in each app, by connection."""
+"""The last known state of each app's stores, by connection."""
 
 PAGES: dict[str, View] = {
     "/": views.overview,
@@ -116,7 +116,7 @@ def _with_visit(view: View, find_state: Callable[[], AppState], last_known: Last
 
 
 def _read(view: View, visit: Visit, **parts: str) -> Response:
-    # A job is read quickly, and people wait for its end.
+    # Always render a job's page: it is cheap, and users watch it for the job to finish.
     is_known = view is not job_views.job and is_unchanged(visit)
     return Response(status=304) if is_known else view(visit, **parts)
 
@@ -131,7 +131,7 @@ def _exempt_from_flask_wtf(blueprint: Blueprint, endpoint: str | None, values: o
 
 
 def _admit(authorize: Authorize | None, back_url: str | None) -> ResponseReturnValue | None:
-    """Answer the request here unless the person may see, and do, what it asks for. No store is asked before."""
+    """Authorize the request before any store is queried. Return a response if the view must not run."""
     answer = _development_access() if authorize is None else authorize()
     if isinstance(answer, Access):
         request.environ.update({_ACCESS: answer, BACK_URL: back_url})
@@ -176,7 +176,7 @@ def _closed(*, has_rule: bool) -> Response:
 
 
 def _secure(answer: Response) -> Response:
-    """Leave a response of the application, such as a login page, as it is."""
+    """Add security headers, except to the application's own responses, such as a login page."""
     if _ACCESS not in request.environ:
         return answer
     answer.headers["X-Jobs-Authorized"] = "true"  # its absence tells an open tab that the login has expired
@@ -184,7 +184,7 @@ def _secure(answer: Response) -> Response:
 
 
 def _explain_error(error: JobsError) -> Response:
-    """Answer with the message, which says what to do."""
+    """Render the error's message with a matching HTTP status."""
     if isinstance(error, Refusal):
         status = error.status
     elif isinstance(error, InvalidArgument):

@@ -1,4 +1,4 @@
-"""Charts as SVG, drawn on the server: colours come from the style sheet, so that they follow the chosen scheme."""
+"""Server-rendered SVG charts. Colours come from the style sheet, so that they follow the colour scheme."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from ..operations.notes.stats import MINUTE, Stats
 
 _MINUTES = 60
 
-# The units of a chart's height above and beneath its base line, and of a sparkline's height.
+# Heights in SVG units: a chart above and below its baseline, and a sparkline.
 _ABOVE, _BENEATH, _SPARK = 48.0, 16.0, 16.0
 
-# The height of the line above a chart that names versions, in pixels, and of the whole.
+# Heights in pixels: the row of version labels, and the whole chart.
 _LABELS, _CHART = 16, 80
 
-# How far two of its labels are apart, in minutes, and how many characters one has.
+# The minimum spacing of version labels in minutes, and their maximum length in characters.
 _BETWEEN_LABELS, _LABEL = 10, 12
 
 _ROWS = 12
-"""Rows of the table that has the numbers of a chart."""
+"""The number of rows in a chart's data table."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hour:
-    """How many jobs were done and how many have failed in each of the last 60 minutes, the oldest first.
+    """Counts of done and failed jobs for each of the last 60 minutes, oldest first.
 
-    `begins` is the instant at which the first minute begins. `deploys` may also have older ones.
+    `begins` is the timestamp of the first minute. `deploys` may include older deploys.
     """
 
     begins: float
@@ -43,7 +43,7 @@ class Hour:
     def of(
         cls, minutes: Mapping[float, Stats], now: float, *, queue: str | None = None, deploys: Sequence[Deploy] = ()
     ) -> Hour:
-        """Count the jobs of all queues, or those of one queue."""
+        """Count the jobs of all queues, or of one queue."""
         begins = now // MINUTE * MINUTE - (_MINUTES - 1) * MINUTE
         outcomes = [
             minutes[at].total(queue=queue).outcomes if at in minutes else {}
@@ -54,7 +54,7 @@ class Hour:
 
     @property
     def rows(self) -> list[tuple[float, int, int, list[str]]]:
-        """The sums of each five minutes: when they begin, how many jobs were done and failed, and new versions."""
+        """Five-minute totals: the start time, the done and failed counts, and the versions deployed."""
         step = _MINUTES // _ROWS
         return [
             (
@@ -68,11 +68,11 @@ class Hour:
 
     @property
     def most(self) -> int:
-        """The most jobs that ended in one minute in the same way."""
+        """The highest per-minute count of done or of failed jobs."""
         return max(*self.done, *self.failed)
 
     def chart(self) -> Markup:
-        """A bar for each minute: done above the line, failed beneath it, on one scale; a line at each new version."""
+        """Draw per-minute bars on one scale, done above the baseline and failed below, with a line at each deploy."""
         scale = min(_ABOVE / max(1, *self.done), _BENEATH / max(1, *self.failed))
         top = _LABELS if (marks := self._marks()) else 0
         return Markup(
@@ -89,17 +89,17 @@ class Hour:
         )
 
     def sparkline(self) -> Markup:
-        """A line of how many jobs ended in each minute."""
+        """Draw a sparkline of the jobs done or failed per minute."""
         return sparkline([done + failed for done, failed in zip(self.done, self.failed, strict=True)])
 
     def _marks(self) -> list[tuple[float, Deploy]]:
-        """The deploys of this hour, the oldest first, each with the minutes from the beginning to it."""
+        """Return this hour's deploys with their offsets in minutes, oldest first."""
         places = [((deploy.at - self.begins) / MINUTE, deploy) for deploy in self.deploys]
         return sorted(((at, deploy) for at, deploy in places if 0 <= at < _MINUTES), key=lambda mark: mark[0])
 
 
 def sparkline(counts: Sequence[int], kind: str = "ended") -> Markup:
-    """A small line of these numbers."""
+    """Draw a sparkline of these counts."""
     scale = (_SPARK - 2) / max(1, *counts)
     points = " ".join(f"{at},{_SPARK - 1 - count * scale:.3g}" for at, count in enumerate(counts))
     return Markup(
@@ -109,7 +109,7 @@ def sparkline(counts: Sequence[int], kind: str = "ended") -> Markup:
 
 
 def _lines(marks: Sequence[tuple[float, Deploy]]) -> Markup:
-    """A line for each deploy, and its version unless another one stands there."""
+    """Draw a line for each deploy, labelled with its version unless labels would overlap."""
     drawn, free_from = Markup(), 0.0
     for at, deploy in marks:
         x = f"{at / _MINUTES:.2%}"
@@ -124,6 +124,6 @@ def _lines(marks: Sequence[tuple[float, Deploy]]) -> Markup:
 
 
 def _bars(kind: str, bars: Sequence[tuple[float, float]]) -> Markup:
-    """One path for all bars: where each begins, and how high it is."""
+    """Draw all bars as one path, given each bar's top and height."""
     drawn = "".join(f"M{at}.1 {top:.3g}h.8v{height:.3g}h-.8z" for at, (top, height) in enumerate(bars) if height)
     return Markup('<path class="{}" d="{}"/>').format(kind, drawn)

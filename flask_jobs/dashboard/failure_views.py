@@ -1,4 +1,4 @@
-"""The page of failures: their causes, and the failed jobs one by one."""
+"""The Failures page: failed jobs grouped by cause, or listed individually."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from .rendering import PAGE_ROWS, browser_zone
 from .responses import Visit, wants_json
 
 _CAUSES = 50
-"""Rows of each list."""
+"""The maximum number of causes listed."""
 
 _DAY = 24 * HOUR
 
 
 def failures(visit: Visit) -> Response:
-    """Show the causes of failures, or the failed jobs that match, the newest first."""
+    """Show the failure causes, or the matching failed jobs, newest first."""
     store = visit.bound.require(StoresFailedJobs)
     by = request.args.get("by") or ("job" if wants_json() or {"q", "cause", "before"} & {*request.args} else "cause")
     return _causes(visit, store) if by == "cause" and isinstance(store, GroupsFailedJobs) else _jobs(visit, store)
@@ -69,9 +69,9 @@ def _causes(visit: Visit, store: StoresFailedJobs) -> Response:
 def _trend(
     cause: str, minutes: Mapping[float, Stats], hours: Mapping[float, Stats], now: float
 ) -> tuple[Markup, str] | None:
-    """How many jobs have failed with this cause in each minute of the last hour, or else in each hour of the last day.
+    """Return a sparkline and label for this cause: by minute for the last hour, or else by hour for the last day.
 
-    None if there were none.
+    Returns None if there were no failures.
     """
     for figures, span, count, words in ((minutes, MINUTE, 60, "last hour"), (hours, HOUR, 24, "last day")):
         begins = now // span * span
@@ -90,7 +90,7 @@ def _jobs(visit: Visit, store: StoresFailedJobs) -> Response:
     cause = resolve_cause(store, cause)
     # Positions fit into 63 bits in every store.
     before = before if before is not None and 0 < before < 2**63 else None
-    # One more than a page tells whether there is a next one.
+    # Read one extra row to detect a next page.
     limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
     found = first_wanted(failed_rows(visit, search, limit=limit, cause=cause, before=before), limit=PAGE_ROWS)
     search = search if found.rows else visit.with_hint(search)

@@ -1,4 +1,4 @@
-"""The fields of a job in the words in which a person writes them: for forms and lists."""
+"""Formats job arguments for forms and lists."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from ..operations.formatting import plain
 from ..serializer.codec import JSON
 from ..serializer.describing import readable
 
-# The characters of a line that a list has room for.
+# The maximum length of a summary, in characters.
 _LINE = 200
 
 _ROW = re.compile(r"([\w.:/-]+)#(\S+)")
 
 
 def as_given(text: str) -> str | None:
-    """Return a described value in the words of ``--field``, or None if these cannot be known."""
+    """Convert a value from `Serializer.describe` to ``--field`` syntax, or return None if that is not possible."""
     if text == HIDDEN or text.startswith(("[unreadable", "<")) or " more characters]" in text or "…" in text:
         return None
     if row := _ROW.fullmatch(text):
@@ -29,7 +29,7 @@ def as_given(text: str) -> str | None:
     except (ValueError, SyntaxError, RecursionError, MemoryError):
         return text  # a date, an amount, a member of an enum
     if isinstance(value, str):
-        # A text that looks like something else is written as JSON.
+        # Quote a string that would otherwise be parsed as another type.
         return json.dumps(value) if value.startswith("@") or _is_json(value) else value
     try:
         return json.dumps(value)
@@ -38,26 +38,26 @@ def as_given(text: str) -> str | None:
 
 
 def as_text(text: str) -> str:
-    """Return a described value for people: a text without quotes, unless it looks like another value."""
+    """Format a described value for display. Strings lose their quotes unless they look like another type."""
     if not text.startswith(("'", '"')):
         return text
     return as_given(text) or text
 
 
 def summary(fields: Mapping[str, str]) -> str:
-    """Return the fields of a job in one line, by which a person tells the jobs of a list apart."""
+    """Format a job's fields as one line, to distinguish it from other jobs in a list."""
     text = ", ".join(f"{field}={as_text(text)}" for field, text in fields.items() if text != HIDDEN)
     return text if len(text) <= _LINE else f"{text[:_LINE]}…"
 
 
 def editable(stored: Mapping[str, JSON]) -> dict[str, str]:
-    """Return the text of those fields that a form can show exactly. `stored` are those of `Serializer.open_fields`."""
+    """Return the text of each field that a form can show losslessly. `stored` comes from `Serializer.open_fields`."""
     texts = {field: raw if isinstance(raw, str) else as_given(readable(raw)) for field, raw in stored.items()}
     return {field: text for field, text in texts.items() if text is not None and plain(text, keep="\n\t") == text}
 
 
 def edited(form: Mapping[str, str], shown: Mapping[str, str]) -> dict[str, str]:
-    """Return the texts of a form that differ from those that it has shown. An empty one without such a text is none."""
+    """Return the submitted values that differ from those shown. An empty input that was not prefilled is unchanged."""
     texts = {field: text.replace("\r\n", "\n") for field, text in form.items()}
     return {field: text for field, text in texts.items() if text != shown.get(field, "")}
 

@@ -1,4 +1,4 @@
-"""The pages about jobs: lists of them, one job, and batches. Each reads a bounded number of jobs."""
+"""The pages for job lists, single jobs and batches. Each reads a bounded number of jobs."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ from .responses import Refusal, Visit, wants_json
 
 _KEEPS_NO_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
 
-# What people do to a job that is not stored afterwards.
+# Operator actions that remove a job from the store, with their past tense.
 _REMOVED = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
 
 _STATES = {name: state for state, name in documents.STATES.items()}
 
 
 def jobs(visit: Visit) -> Response:
-    """List waiting and running jobs. A search for a whole id leads to what has this id."""
+    """List waiting and running jobs. A search for a full id redirects to its job, chain or batch."""
     driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
     if (place := page_of_id(visit, driver, text)) is not None:
         return Response(status=303, headers={"Location": place})
@@ -60,7 +60,7 @@ def jobs(visit: Visit) -> Response:
     now = clock.now()
 
     def page(after: str | None) -> Page:
-        # One more than a page tells whether there is a next one.
+        # Read one extra row to detect a next page.
         limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
         rows = queued_rows(visit, search, limit=limit, state=state, after=after, from_end=from_end, queues=queues)
         return first_wanted(rows, limit=PAGE_ROWS)
@@ -100,7 +100,7 @@ def jobs(visit: Visit) -> Response:
 
 
 def _finished(visit: Visit, text: str) -> Response:
-    """List the finished jobs that are kept, the latest first."""
+    """List the retained finished jobs, newest first."""
     search, driver = visit.search(text), visit.driver
     if search.reads_bodies and not visit.settings.keep_fields:
         search = replace(search, problem=_KEEPS_NO_FIELDS)
@@ -167,7 +167,7 @@ def finished_rows(visit: Visit, search: Search, *, after: EndedJob | None = None
 
 
 def job(visit: Visit, job_id: str) -> Response:
-    """Show a job: why it is where it is, what happened before, its error, its fields, its chain and its batch."""
+    """Show a job's state, history, error, arguments, chain and batch."""
     driver, id_ = visit.bound.require(Inspectable), normalized_id(job_id)
     found = None if id_ is None else find_stored_job(driver, id_)
     if found is None:
@@ -203,7 +203,7 @@ def job(visit: Visit, job_id: str) -> Response:
 
 
 def _hide_partition_key(job: AnyJob) -> AnyJob:
-    """Return the job without the key of its partition, which its explanation would quote."""
+    """Return the job with its partition key hidden, because its explanation would quote it."""
     ties = job.envelope.ties
     if ties is None or ties.partition is None:
         return job
@@ -212,7 +212,7 @@ def _hide_partition_key(job: AnyJob) -> AnyJob:
 
 
 def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) -> Response:
-    """Show what is known of a job that is not stored. One that was retried leads to the new job."""
+    """Show what is known about a job that is no longer stored. A retried job redirects to the new job."""
     unknown = f"Job {given} was not found on connection {visit.connection}. Its record may have expired."
     if id_ is None and split_short_id(given) and not wants_json():
         return Response(status=303, headers={"Location": link("search", q=given)})
@@ -224,7 +224,7 @@ def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) ->
         case str(new_id):
             return Response(status=303, headers={"Location": link("job", job_id=new_id, json=request.args.get("json"))})
     done = next((action for action in actions_on(driver, id_) if action.what in _REMOVED and not action.refused), None)
-    # Supervisors note finished jobs in portions, and so a little after their end.
+    # Supervisors record finished jobs in chunks, so a job that has just finished may not be recorded yet.
     ended_at = driver.ended_at(id_) if isinstance(driver, RemembersEnds) else None
     record = summarize_record(visit.bound, id_, hide_values=not visit.access.may_act)
     if done is None and ended_at is None and not record.document():
@@ -244,7 +244,7 @@ def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) ->
 
 
 def _finished_job(visit: Visit, job: EndedJob) -> Response:
-    """Show what is kept of a job that has ended without an error."""
+    """Show the retained details of a job that finished without an error."""
     body = finished_body(visit.driver, job.id)
     description = visit.state.serializer.describe(Envelope(job.id, job.name, job.queue, body)) if body else None
     fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
@@ -257,7 +257,7 @@ def _finished_job(visit: Visit, job: EndedJob) -> Response:
 
 
 def batches(visit: Visit) -> Response:
-    """List the batches, the newest first."""
+    """List the batches, newest first."""
     driver = visit.bound.require(RunsBatches)
     found = driver.batches(before=normalized_id(request.args.get("before", "")), limit=PAGE_ROWS)
     document = {"batches": [documents.batch(batch) for batch in found]}
@@ -267,7 +267,7 @@ def batches(visit: Visit) -> Response:
 
 
 def batch(visit: Visit, batch_id: str) -> Response:
-    """Show how far a batch is."""
+    """Show a batch's progress."""
     driver, id_ = visit.driver, normalized_id(batch_id)
     found = driver.batch(id_) if isinstance(driver, RunsBatches) and id_ is not None else None
     if found is None:
@@ -288,7 +288,7 @@ def batch(visit: Visit, batch_id: str) -> Response:
 
 
 def _folded(history: Sequence[Entry]) -> list[tuple[float, str]]:
-    """The history in words, with the instant of each line. Equal releases in a row are one line."""
+    """Format the history as pairs of timestamp and text, collapsing runs of identical releases."""
     lines = []
     for (event, reason), group in groupby(history, key=lambda entry: (entry.event, entry.reason)):
         entries = list(group)
@@ -301,15 +301,15 @@ def _folded(history: Sequence[Entry]) -> list[tuple[float, str]]:
 
 
 def _done(action: Action, job: AnyJob) -> tuple[float, str]:
-    """What a person did to a job, with its instant."""
-    # A retry is noted when it is done. By then a worker may have run the new job.
+    """Format an operator's action on the job as a pair of timestamp and text."""
+    # A retry is recorded after it completes, by which time a worker may already have run the new job.
     at = min(action.at, job.pushed_at) if job.envelope.id in action.new_ids else action.at
     why, refused = f" ({action.why})" if action.why else "", ", refused" if action.refused else ""
     return at, f"{action.what} by {action.who}{why}{refused}"
 
 
 def page_of_id(visit: Visit, driver: Inspectable, text: str) -> str | None:
-    """The page of the job, chain or batch with this id; None if the text is no id."""
+    """Return the URL of the job, chain or batch with this id, or None if the text is not an id."""
     if (id_ := normalized_id(text)) is None:
         return None
     as_json = request.args.get("json")
@@ -318,4 +318,4 @@ def page_of_id(visit: Visit, driver: Inspectable, text: str) -> str | None:
             return link("job", job_id=chain.job_id, json=as_json)
         if isinstance(driver, RunsBatches) and driver.batch(id_) is not None:
             return link("batch", batch_id=id_, json=as_json)
-    return link("job", job_id=id_, json=as_json)  # which also says that there is none
+    return link("job", job_id=id_, json=as_json)  # this page also handles unknown ids

@@ -1,4 +1,4 @@
-"""What this process has last had from the store of a connection, for the time when the store is away or too slow."""
+"""Caches each connection's last known state in this process, for when its store is unavailable or too slow."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from ..errors import ConnectionLost, StoreError
 from ..operations.queues import QueueStatus
 
 RETRY_AFTER = 5
-"""Seconds after which a page tries again."""
+"""Seconds until the client should retry."""
 
-# After a store has kept a page waiting in vain, pages do not ask it for so many times as long: other requests of the
-# application need the process, too.
+# After a failed read, pages skip the store for this multiple of the time it took, so that they do not starve the
+# application's other requests.
 _SPARED = 2.0
 
 _MOST_QUEUES = 200
@@ -23,7 +23,7 @@ _MOST_QUEUES = 200
 
 @dataclass(slots=True)
 class LastKnown:
-    """The last answer of a store, and the last levels of its queues; None as long as there were none."""
+    """When a store last responded, and the queue sizes last read from it. Timestamps are None until then."""
 
     answered: float | None = None
     queues: Sequence[QueueStatus] = ()
@@ -32,12 +32,12 @@ class LastKnown:
     _spared_until: float = 0.0
 
     def keep(self, queues: Sequence[QueueStatus]) -> None:
-        """Remember the levels of the queues, or of those that are latest."""
+        """Cache the queues' status. If there are too many, keep those with the highest latency."""
         latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MOST_QUEUES]
         self.queues, self.queues_read = sorted(latest, key=lambda queue: queue.name), clock.now()
 
     def ask(self, read: Callable[[], Response]) -> Response | StoreError:
-        """Return the page that `read` makes, or the error of the store."""
+        """Return the response from `read`, or the store's error. Backs off after a lost connection."""
         began = clock.monotonic()
         if self._error is not None and began < self._spared_until:
             return self._error

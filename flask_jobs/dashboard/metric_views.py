@@ -20,10 +20,10 @@ from .responses import Visit
 
 _DEPLOYS = 200
 
-# The width that the label of a deploy needs, in percent of a chart.
+# The width of a deploy's label, as a percentage of the chart's width.
 _LABEL_WIDTH = 28.0
 
-# The seconds between two labels of the time axis and their format, by period.
+# The interval in seconds and the format of the time axis labels, by period.
 _TIME_AXES = {"1h": (900, "%H:%M"), "1d": (6 * 3_600, "%H:%M"), "2w": (3 * 86_400, "%d %b")}
 
 

@@ -1,4 +1,4 @@
-"""How the pages of the dashboard are made: their templates, links, instants and colours."""
+"""Template rendering for the dashboard, with its links, timestamps and colour schemes."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ PAGE_ROWS = 50
 COLOURS_COOKIE = "flask_jobs_colours"
 
 COLOURS = ("system", "light", "dark")
-"""What a person can choose; the system's own choice is the default."""
+"""The available colour schemes. The first is the default."""
 
-# The last instant whose year has four digits in every zone.
+# The last timestamp whose year has four digits in every time zone.
 _LAST = 253_402_214_400.0
 
 
@@ -40,19 +40,19 @@ def render(template: str, context: Mapping[str, object]) -> str:
 
 
 def chosen_colours() -> str:
-    """Return the colours that this browser has chosen."""
+    """Return the colour scheme selected in this browser."""
     given = request.cookies.get(COLOURS_COOKIE, "")
     return given if given in COLOURS else COLOURS[0]
 
 
 def link(endpoint: str, **values: str | int | None) -> str:
-    """Return the address of another page, relative to the present one.
+    """Return the URL of another page, relative to the current one.
 
-    So links also work behind a proxy that removes a part of the path and does not say so.
+    Relative links also work behind a proxy that strips a path prefix without reporting it.
     """
     if endpoint != "static":
         values.setdefault("connection", request.args.get("connection"))
-    path, mark, query = url_for(f".{endpoint}", **values).partition("?")  # type: ignore[arg-type]  # for its own options
+    path, mark, query = url_for(f".{endpoint}", **values).partition("?")  # type: ignore[arg-type]  # for url_for's own options
     here = url_for(request.endpoint or "", **(request.view_args or {})).partition("?")[0]
     # With strict_slashes=False the browser's URL may differ from the canonical one.
     here = here.rstrip("/") + ("/" if request.path.endswith("/") else "")
@@ -63,23 +63,23 @@ def link(endpoint: str, **values: str | int | None) -> str:
 
 @cache
 def asset(name: str) -> str:
-    """Return the mark of a file of the package, with which browsers may keep it until a release changes the file."""
+    """Return the content hash of a static file, so that browsers can cache it until it changes."""
     return hashlib.sha256(Path(__file__).with_name("static").joinpath(name).read_bytes()).hexdigest()[:12]
 
 
 def here(**changes: str | None) -> str:
-    """Return the address of the present page with other values in its query; after an action that of the overview."""
+    """Return the current page's URL with these query parameters changed. After a POST, use the overview's URL."""
     if request.method == "POST":
         return link("overview", **changes)
     endpoint = (request.endpoint or "").rpartition(".")[2]
     path = link(endpoint, **(request.view_args or {})).partition("?")[0]
-    # Not through url_for, which gives names such as "endpoint" and "_method" a meaning.
+    # Avoid url_for, which treats names such as "endpoint" and "_method" specially.
     query = urlencode({name: value for name, value in (request.args.to_dict() | changes).items() if value is not None})
     return f"{path}?{query}" if query else path
 
 
 def next_step(finding: Finding) -> tuple[str, str] | None:
-    """Return where on the pages a person goes on with a finding: the words of the link and its address."""
+    """Return the label and URL of the page on which to investigate a finding."""
     subject = finding.subject
     match finding.kind:
         case "unserved-queue" | "late-queue" | "paused-queue" if subject:
@@ -98,12 +98,12 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
 
 
 def moment(at: float) -> Markup:
-    """An instant as time from now. The exact one appears on focus."""
+    """Render a timestamp as a relative time. The exact time appears on focus."""
     return Markup('<time datetime="{}" data-exact="{}">{}</time>').format(iso(at), exact(at), relative(at, clock.now()))
 
 
 def exact(at: float) -> str:
-    """An instant in the zone of the browser, or in UTC if it is unknown: ``2026-03-02 07:00:00 CET``."""
+    """Format a timestamp in the browser's time zone, or in UTC if that is unknown: ``2026-03-02 07:00:00 CET``."""
     local = clock.as_datetime(min(max(at, 0.0), _LAST)).astimezone(browser_zone())
     zone = f"{local:%Z}"
     return f"{local:%Y-%m-%d %H:%M:%S} {f'UTC{zone}' if zone[:1] in '+-' else zone}"
@@ -113,13 +113,13 @@ def browser_zone() -> ZoneInfo:
     """Return the time zone of the browser, or UTC if it is unknown."""
     try:
         return ZoneInfo(request.cookies.get(ZONE_COOKIE, "")[:64])
-    except (ValueError, KeyError, OSError):  # what a cookie of any text can raise
+    except (ValueError, KeyError, OSError):  # the cookie may contain anything
         return ZoneInfo("UTC")
 
 
 @cache
 def _environment() -> Environment:
-    """The templates have an environment of their own, so that nothing which the app adds to its own can break them."""
+    """Create a separate Jinja environment, so that the app's customizations cannot break the templates."""
     environment = Environment(
         loader=FileSystemLoader(Path(__file__).with_name("templates")),
         autoescape=True,
@@ -136,12 +136,12 @@ def _environment() -> Environment:
 
 
 def _visible(value: object) -> object:
-    """Show control characters as escapes: a terminal or a reversed text must not change what a page seems to say."""
+    """Escape control characters, so that terminal codes and bidirectional overrides cannot disguise a page's text."""
     return value if isinstance(value, Markup) else plain(value, keep="\n\t")
 
 
 def _with_code(text: str) -> Markup:
-    """Mark what stands between backticks as code."""
+    """Render text between backticks as code."""
     parts = [escape(_visible(part)) for part in text.split("`")]
     return Markup("").join(Markup("<code>{}</code>").format(part) if n % 2 else part for n, part in enumerate(parts))
 

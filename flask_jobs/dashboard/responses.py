@@ -1,4 +1,4 @@
-"""How the dashboard answers: with a page, or with the document that the matching command prints with ``--json``."""
+"""Dashboard responses: an HTML page, or the document that the matching command prints with ``--json``."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _MESSAGE_COOKIE = "flask_jobs_message"
 
 _A_YEAR = 31_536_000
 
-# The characters of a body from which on a list does not read it: fifty of them would keep a page waiting.
+# Lists do not parse bodies longer than this, because fifty of them would slow the page down.
 _LARGE = 20_000
 
 _NO_NEWS = re.compile(r'(?<=">)[^<]*</time>|<input type="hidden"[^>]*>')
@@ -46,14 +46,14 @@ _HEADERS = {
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
         "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
     ),
-    "Referrer-Policy": "same-origin",  # extensions against forged requests ask for a referrer
+    "Referrer-Policy": "same-origin",  # CSRF extensions require a referrer
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
 
 
 class Refusal(JobsError):
-    """A request that cannot be answered as it was meant; the message says why, `status` is that of the answer."""
+    """Rejects a request with this message and HTTP `status`."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
@@ -67,7 +67,7 @@ class _PageConnection(BoundConnection):
 
 @dataclass(frozen=True, slots=True)
 class Visit:
-    """A request that was let in, and the connection that it is about."""
+    """An authorized request, and the connection that it refers to."""
 
     access: Access
     state: AppState
@@ -76,7 +76,7 @@ class Visit:
 
     @classmethod
     def begin(cls, access: Access, state: AppState, last_known: dict[str, LastKnown]) -> Visit:
-        """Choose the connection that the address names, or the first one that stores jobs."""
+        """Use the connection named in the URL, or else the first one that stores jobs."""
         name = request.args.get("connection") or next(iter(state.stored_connections()), None)
         try:
             settings = state.connections.settings(name)
@@ -91,7 +91,7 @@ class Visit:
 
     @property
     def driver(self) -> Driver:
-        """The driver of the connection. For a page it only reads, and not for long."""
+        """The connection's driver. Except in a POST, this is a read-only driver with short timeouts."""
         connections = self.state.connections
         return connections.driver(self.connection) if request.method == "POST" else connections.reader(self.connection)
 
@@ -101,7 +101,7 @@ class Visit:
         return _PageConnection(self.state, self.settings, self.driver)
 
     def search(self, text: str) -> Search:
-        """Read a search. Only a person who may see fields can search by them."""
+        """Parse a search query. Only users who may see fields can search by them."""
         search = Search.parse(text, now=clock.now(), zone=browser_zone())
         return (
             search
@@ -110,14 +110,14 @@ class Visit:
         )
 
     def with_hint(self, search: Search) -> Search:
-        """Add to a search that has found nothing what was probably meant."""
+        """Add a "did you mean" hint to a search that found nothing."""
         queues = [] if search.queue is None else [search.queue]
         of_queues = misspelt_queues(self.bound, queues).items()
         hints = [*misspelt_words(search), *starmap(no_jobs_in, of_queues)]
         return search if search.problem or not hints else replace(search, problem=hints[0])
 
     def permitted(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Return the document of a job without the values of its fields, unless the person may see them."""
+        """Return a job's document with its field values and keys hidden, unless the user may see them."""
         if self.access.may_act:
             return document
         hidden: dict[str, Any] = {key: HIDDEN for key in ("unique_key", "partition") if key in document}
@@ -126,19 +126,19 @@ class Visit:
         return {**document, **hidden}
 
     def summary(self, envelope: Envelope) -> str:
-        """Return the fields of a job in one line for lists, unless they are hidden from the person, or large."""
+        """Format a job's fields as one line for lists. Empty if the user may not see them, or the body is large."""
         if not self.access.may_act or len(envelope.body) > _LARGE:
             return ""
         return summary(self.state.serializer.describe(envelope)["fields"])
 
     def show(self, template: str, document: Mapping[str, Any], **context: object) -> Response:
-        """Answer with the document if the client prefers JSON, else with the page."""
+        """Respond with the document if the client prefers JSON, otherwise with the page."""
         if wants_json():
             return json_answer({"connection": self.connection, **document})
         return page(template, context, visit=self)
 
     def done(self, document: Mapping[str, Any], message: str, endpoint: str, **values: str | None) -> Response:
-        """Answer an action: with its document, or with a message on the page that it leads to."""
+        """Respond to an action with its JSON document, or with a redirect that flashes `message`."""
         if wants_json():
             return json_answer({"connection": self.connection, **document})
         answer = Response(status=303, headers={"Location": link(endpoint, **values)})
@@ -148,7 +148,7 @@ class Visit:
 
 
 def without_store(visit: Visit, error: StoreError) -> Response:
-    """Answer for a store that is away or too slow: say so, and show what was last known."""
+    """Respond with a 503 and the last known state, because the store is unavailable or too slow."""
     last_known = visit.last_known
     if wants_json():
         levels = {
@@ -166,20 +166,20 @@ def without_store(visit: Visit, error: StoreError) -> Response:
 
 
 def wants_json() -> bool:
-    """Whether the address ends with ``?json``, or the client prefers JSON to HTML."""
+    """Whether the URL has a ``json`` parameter, or the client prefers JSON to HTML."""
     kinds = ["text/html", "application/json"]
     return "json" in request.args or request.accept_mimetypes.best_match(kinds) == "application/json"
 
 
 def json_answer(document: Mapping[str, Any], status: int = 200) -> Response:
-    """Answer with a JSON document."""
+    """Return a JSON response."""
     return Response(f"{json.dumps(document, indent=2)}\n", status, mimetype="application/json")
 
 
 def page(template: str, context: Mapping[str, object], *, visit: Visit | None = None, status: int = 200) -> Response:
-    """Answer with a page. Its forms work if `visit` has the role for actions.
+    """Return an HTML response. It includes CSRF tokens if `visit` has the ``act`` role.
 
-    `counted` in the context is the answer of `last_counted`, if the caller has read it already.
+    Pass the result of `last_counted` as `counted` in the context if it is already loaded.
     """
     may_act = visit is not None and visit.access.may_act
     browser = browser_id()
@@ -212,16 +212,16 @@ def page(template: str, context: Mapping[str, object], *, visit: Visit | None = 
 
 
 def is_unchanged(visit: Visit) -> bool:
-    """Whether the browser has made its page since the queues were counted last. This reads one row.
+    """Whether the browser's copy is from the latest snapshot of queue sizes. This reads one row.
 
-    If no supervisor counts them, the page has to be made to know.
+    Without a supervisor taking snapshots, only rendering the page can tell whether it has changed.
     """
     counted = last_counted(visit.driver) if request.if_none_match else None
     return counted is not None and _known_news()[1] == str(counted)
 
 
 def colours_chosen() -> Response | None:
-    """Keep the colours that the address asks for, and answer with the address without them."""
+    """Save the colour scheme from the query string in a cookie, and redirect to the URL without it."""
     wanted = request.args.get("colours")
     if wanted is None or request.method != "GET":
         return None
@@ -232,32 +232,32 @@ def colours_chosen() -> Response | None:
 
 
 def secured(answer: Response) -> Response:
-    """Add the headers that keep other sites, and markup in data, from doing anything with a page."""
+    """Add caching headers, and security headers against clickjacking and injected markup."""
     answer.headers.update(_HEADERS)
-    # Pages hold data of the application. The address of style sheet and script changes with their contents.
+    # Pages contain application data. Static files have a content hash in their URLs.
     is_static = (request.endpoint or "").endswith(".static") and answer.status_code == 200
     answer.headers["Cache-Control"] = "private, max-age=31536000, immutable" if is_static else "no-store"
     return answer
 
 
 def _known_news() -> tuple[str, str]:
-    """What the browser has: the mark of its page, and when the queues had been counted."""
+    """Split the client's ETag into the page's hash and the time of the queue size snapshot."""
     news, _, counted = next(iter(request.if_none_match.as_set()), "").partition("/")
     return news, counted
 
 
 def _news(html: str) -> str:
-    """A mark that stays the same while a page says the same: neither the time that has passed nor tokens count."""
+    """Hash the page, ignoring relative times and CSRF tokens."""
     return hashlib.sha256(_NO_NEWS.sub("", html).encode("utf-8", "replace")).hexdigest()[:32]
 
 
 def _set_cookie(answer: Response, name: str, value: str, *, seconds: int | None = None) -> None:
-    # For all paths: behind a proxy the browser may know the dashboard under another one.
+    # Valid for all paths, because a proxy may serve the dashboard under a different one.
     answer.set_cookie(name, value, max_age=seconds, secure=request.is_secure, httponly=True, samesite="Lax")
 
 
 def _message() -> str:
-    """What the last action has said, if it was this app."""
+    """Return the last action's flash message, if this app signed it."""
     found, given = signer("message"), request.cookies.get(_MESSAGE_COOKIE)
     if found is None or given is None:
         return ""
@@ -268,6 +268,6 @@ def _message() -> str:
 
 
 def _token_of_app() -> dict[str, str]:
-    """The token that an extension such as Flask-WTF wants in every form of the app."""
+    """Return the CSRF token that an extension such as Flask-WTF requires in every form."""
     make = current_app.jinja_env.globals.get("csrf_token")
     return {current_app.config.get("WTF_CSRF_FIELD_NAME", "csrf_token"): str(make())} if callable(make) else {}

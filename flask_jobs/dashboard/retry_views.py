@@ -62,7 +62,7 @@ def retries(visit: Visit) -> Response:
 
 
 def counts(visit: Visit) -> Response:
-    """Return the labels for the navigation. The script loads them separately, so that they delay no page."""
+    """Return the navigation badges. The script loads them separately, so that they do not delay the page."""
     driver, now = visit.driver, clock.now()
     recorded = recent_queue_sizes(driver, now=now)
     numbers = {"workers": sum(len(report.workers) for report in read_heartbeats(driver) if not report.is_silent)}
@@ -81,6 +81,6 @@ def counts(visit: Visit) -> Response:
 
 
 def _queues_with_retries(driver: Inspectable) -> list[str]:
-    """Return where to look when other queues' delayed jobs have used up the scan."""
+    """Return the queues with recent retries, to suggest when other queues' delayed jobs exhaust the scan."""
     recent = sum_stats(read_stats(driver, since=clock.now() - HOUR).values())
     return sorted({queue for queue, _, stats in recent if stats.outcomes[RETRIED]})

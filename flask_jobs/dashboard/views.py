@@ -1,4 +1,4 @@
-"""The pages about the whole: the overview, queues, schedules, workers, and the audit log."""
+"""The overview, and the pages for queues, schedules, workers, locks and the audit log."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ from .charts import Hour
 from .responses import Visit
 
 _TICKS = 3
-"""Past ticks of a schedule."""
+"""The number of past ticks shown per schedule."""
 
 _NEXT = 10
-"""Jobs of a queue that come next."""
+"""The number of upcoming jobs shown for a queue."""
 
 _LOCKS = 20
-"""Locks, and jobs that wait for a limit. Each job is looked up."""
+"""The maximum number of locks, and of rate-limited jobs, shown. Each costs a job lookup."""
 
 _ACTIONS = 50
-"""Entries of a page of the log."""
+"""The page size of the audit log."""
 
 
 def overview(visit: Visit) -> Response:
@@ -96,7 +96,7 @@ def queues(visit: Visit) -> Response:
 
 
 def queue(visit: Visit, queue: str) -> Response:
-    """Show one queue: what runs, what comes next, and who works for it."""
+    """Show a queue's running jobs, upcoming jobs and workers."""
     driver, name = visit.bound.require(Inspectable), validation.queue_name(queue)
     supervisors = read_heartbeats(driver)
     status = read_queue(driver, name, supervisors)
@@ -155,7 +155,7 @@ def workers(visit: Visit) -> Response:
 
 
 def schedules(visit: Visit) -> Response:
-    """List the schedules, with their next ticks and what came of the last ones."""
+    """List the schedules, with their upcoming runs and recent outcomes."""
     driver = visit.driver
     found = read_schedules(visit.bound, now=store_time(driver))
     outcomes = read_outcomes(driver, found, last=_TICKS)
@@ -165,7 +165,7 @@ def schedules(visit: Visit) -> Response:
 
 
 def locks(visit: Visit) -> Response:
-    """Show which locks and rate limits hold jobs back."""
+    """Show the locks and rate limits that block jobs."""
     held = read_locks(visit.bound, limit=_LOCKS)
     waiting = read_turns(visit.bound, limit=_LOCKS)
     document = {
@@ -176,7 +176,7 @@ def locks(visit: Visit) -> Response:
 
 
 def log(visit: Visit) -> Response:
-    """Show what people have done, the newest first."""
+    """Show the audit log, newest first."""
     found = read_actions(visit.driver, before=request.args.get("before"), limit=_ACTIONS)
     document = {"actions": [documents.action(action) for action in found]}
     last = found[-1].key if len(found) == _ACTIONS else None
@@ -184,7 +184,7 @@ def log(visit: Visit) -> Response:
 
 
 def metrics(visit: Visit) -> Response:
-    """Answer Prometheus with the metrics of all hosts."""
+    """Serve the Prometheus metrics of all hosts."""
     answer = metrics_of_all_hosts(visit.bound)
     return Response(answer.text, answer.status, content_type=answer.content_type)
 
@@ -194,13 +194,13 @@ def _held(key: str, by: Hold | BookedTurn, job: StoredJob | None) -> dict[str, s
 
 
 def _late(visit: Visit, queues: Sequence[QueueStatus]) -> set[str]:
-    """The names of those queues that are late."""
+    """Return the names of the queues whose latency exceeds their threshold."""
     late_after = visit.state.config.queue_is_late_after
     return {queue.name for queue in queues if queue.waiting > late_after(queue.name)}
 
 
 def _workers(supervisors: Sequence[SupervisorReport]) -> Counter[str]:
-    """How many worker processes serve each queue, as far as they report."""
+    """Count the active worker processes per queue, according to their heartbeats."""
     live = [supervisor for supervisor in supervisors if not supervisor.is_silent]
     return Counter(queue for one in live for queue in one.queues for worker in one.workers if not worker.is_stopping)
 
@@ -210,7 +210,7 @@ def _has_jobs(queue: QueueStatus) -> bool:
 
 
 def _at_work(supervisors: Sequence[SupervisorReport]) -> str:
-    """How many workers there are, in words."""
+    """Summarize the live workers, such as ``4 workers on 2 hosts``."""
     live = [supervisor for supervisor in supervisors if not supervisor.is_silent]
     if not live:
         return "No workers running"

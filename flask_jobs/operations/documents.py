@@ -1,4 +1,4 @@
-"""Jobs, chains and batches as JSON documents. Keys are stable; instants are ISO 8601 in UTC."""
+"""Jobs, chains and batches as JSON documents. Keys are stable; timestamps are ISO 8601 in UTC."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from .queues import QueueStatus
 from .schedules import ScheduleStatus
 
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}
-"""The names of the states in commands. A job that is reserved for a worker counts as running."""
+"""The display names of the states. A job that is reserved for a worker counts as running."""
 
 FINISHED = "finished"
-"""The state of a job that has ended without an error."""
+"""The state of a job that finished without an error."""
 
 
 def stored_job(job: StoredJob) -> dict[str, Any]:
@@ -55,7 +55,7 @@ def failed_job(job: FailedJob) -> dict[str, Any]:
 
 
 def finished_job(job: EndedJob) -> dict[str, Any]:
-    """A job that has ended without an error, as far as it is kept."""
+    """The retained details of a job that finished without an error."""
     return {
         "id": job.id,
         "name": job.name,
@@ -73,7 +73,7 @@ def finished_job(job: EndedJob) -> dict[str, Any]:
 
 
 def failure_cause(cause: FailureCause) -> dict[str, Any]:
-    """The failed jobs that have one cause."""
+    """A group of failed jobs with the same cause."""
     return {
         "cause": cause.key,
         "name": cause.name,
@@ -87,7 +87,7 @@ def failure_cause(cause: FailureCause) -> dict[str, Any]:
 
 
 def job_details(job: StoredJob | FailedJob, description: Description) -> dict[str, Any]:
-    """A job with its fields, its history and its whole error."""
+    """A job with its fields, history and full error."""
     details = {
         "version": description["version"],
         "tags": description["tags"],
@@ -131,7 +131,7 @@ def job_report(report: JobReport) -> dict[str, Any]:
 
 
 def chain(stored: StoredChain, job: StoredJob | FailedJob | None) -> dict[str, Any]:
-    """A chain with the job of its current link and the links that wait."""
+    """A chain with its current job and its remaining links."""
     return {
         "chain": stored.id,
         "link": stored.link,
@@ -177,7 +177,7 @@ def queue(read: QueueStatus) -> dict[str, Any]:
 
 
 def rates(read: QueueRates) -> dict[str, Any]:
-    """How many jobs come into a queue each minute, and how many end."""
+    """The jobs per minute that enter and leave a queue."""
     return {
         "in_a_minute": None if read.added is None else round(read.added, 1),
         "out_a_minute": round(read.ended, 1),
@@ -185,7 +185,7 @@ def rates(read: QueueRates) -> dict[str, Any]:
 
 
 def stats(counted: JobStats) -> dict[str, Any]:
-    """How attempts have ended, and the 95th percentiles of their wait and run times in seconds."""
+    """Outcome counts, and the 95th percentiles of wait and run time in seconds."""
     waits, runs = counted.waits.quantile(0.95), counted.runs.quantile(0.95)
     return {
         **{outcome: counted.outcomes[outcome] for outcome in OUTCOMES},
@@ -207,12 +207,12 @@ def finding(found: Finding) -> dict[str, Any]:
 
 
 def stopping(stop: StopRequest | None) -> dict[str, str]:
-    """Who has asked to stop a running job. The key is left out for other jobs."""
+    """Who requested that a running job be stopped. Empty without a stop request."""
     return {} if stop is None else {"stopped_by": stop.by}
 
 
 def action(done: Action) -> dict[str, Any]:
-    """An entry of the audit log. An entry without a reason or a refusal has None there."""
+    """An audit log entry. "why" and "refused" are None if empty."""
     return {
         "key": done.key,
         "at": iso(done.at),
@@ -227,7 +227,7 @@ def action(done: Action) -> dict[str, Any]:
 
 
 def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 3) -> dict[str, Any]:
-    """A schedule with its next ticks, and what came of the last ones."""
+    """A schedule with its upcoming ticks and recent outcomes."""
     stored = status.stored
     return {
         "name": status.name,
@@ -264,7 +264,7 @@ def counters(counted: Counters) -> dict[str, int]:
 
 
 def instants(job: StoredJob | FailedJob) -> dict[str, float | None]:
-    """The instants of a job by their names."""
+    """A job's timestamps by name."""
     if isinstance(job, FailedJob):
         return {"pushed_at": job.pushed_at, "failed_at": job.failed_at}
     return {
@@ -292,7 +292,7 @@ def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None 
 
 
 def shortened(text: str, limit: int = 1_000) -> str:
-    """The first `limit` characters of a text."""
+    """Truncate the text to `limit` characters, including the ellipsis."""
     return text if len(text) <= limit else f"{text[: limit - 1]}…"
 
 

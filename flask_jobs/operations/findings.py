@@ -1,4 +1,4 @@
-"""Findings: what needs an operator, where, and what to do."""
+"""Findings: problems that need an operator's attention, with advice on fixing them."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Finding:
     """A problem in one or two sentences, with what to do about it. `str()` gives both together.
 
     `kind` is the stable name of the rule that found it. `subject` is a job's name or id, a queue or an option. `title`
-    is a short headline, by default that of the kind. `affected` is the number of jobs or attempts, if known.
+    is a short headline, which defaults to the kind's. `affected` is the number of jobs or attempts, if known.
     """
 
     kind: str
@@ -58,7 +58,7 @@ class Finding:
 
     @property
     def is_urgent(self) -> bool:
-        """Whether jobs fail, or do not run, until a person acts."""
+        """Whether jobs will fail, or not run, until an operator intervenes."""
         return self.kind not in _LESS_URGENT
 
 

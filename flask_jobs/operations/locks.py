@@ -1,4 +1,4 @@
-"""Locks and rate limits that hold jobs back: who holds them, until when, and freeing a lock."""
+"""Inspects the locks and rate limits that block jobs, and releases locks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _PAGE = 1_000
 
 @dataclass(frozen=True, slots=True)
 class LockStatus:
-    """A held place of a lock. `key` is readable, as far as the holder's job tells it; `job` is None if it has ended."""
+    """A held slot of a lock. `key` is readable if the holder's job reveals it; `job` is None if it has ended."""
 
     key: str
     hold: Hold
@@ -34,7 +34,7 @@ class LockStatus:
 
 @dataclass(frozen=True, slots=True)
 class TurnStatus:
-    """A job that waits for its turn, because a rate limit is exhausted. `key` is readable, as for a lock."""
+    """A job that is waiting for a rate limit. `key` is readable, as in `LockStatus`."""
 
     key: str
     turn: BookedTurn
@@ -42,7 +42,7 @@ class TurnStatus:
 
 
 def lock_connection(state: AppState) -> str:
-    """Return the connection on which the app keeps its locks, unless a middleware names another one."""
+    """Return the connection that stores the app's locks, unless a middleware names another one."""
     store = state.config.store
     return state.config.default if store is None or store == MEMORY else store
 
@@ -55,8 +55,8 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
 
 
 def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
-    """Return a page of the held locks; `after` has `key` and `place` of the last `hold` on the previous page."""
-    # One more, for the lock by which supervisors agree on a leader. No job holds that one.
+    """Return a page of held locks. `after` is the `key` and `place` of the last `hold` on the previous page."""
+    # Read one extra, because the leader election lock is filtered out.
     holds = inspectable_store(bound).holds(after=after, limit=limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
     found = [(hold, _find(bound, hold.job_id)) for hold in held_by_jobs]
@@ -64,19 +64,19 @@ def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), lim
 
 
 def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[TurnStatus]:
-    """Return the jobs that wait for their turn with a rate limit, the earliest first."""
+    """Return the jobs that are waiting for a rate limit, earliest first."""
     turns = inspectable_store(bound).turns(limit=limit)
     found = [(turn, _find(bound, turn.job_id)) for turn in turns]
     return [TurnStatus(_display_key(bound.state, turn.key, job), turn, job) for turn, job in found]
 
 
 def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
-    """Return the held places of the lock with this key, in its readable or its stored form."""
+    """Return the held slots of the lock with this key, given in readable or stored form."""
     if HIDDEN in key:
         return list(_find_redacted(bound, key))
     places: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
-        # The places of a key follow each other.
+        # The slots of a key are listed consecutively.
         page = inspectable_store(bound).holds(after=(stored, -1), limit=_PAGE)
         holds = [hold for hold in page if hold.key == stored]
         jobs = [_find(bound, hold.job_id) for hold in holds]
@@ -89,9 +89,9 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
 def free_locks(
     bound: BoundConnection, locks: Sequence[LockStatus], *, by: str | None = None, why: str = ""
 ) -> list[LockStatus]:
-    """Release these places in the name of their holders, and return those that were still held.
+    """Release these slots on behalf of their holders, and return those that were still held.
 
-    The holder of a lock may still run: another job can then run beside it.
+    A holder may still be running, so another job may then run concurrently with it.
     """
     store = inspectable_store(bound)
     freed = [lock for lock in locks if store.free(lock.hold)]
@@ -102,7 +102,7 @@ def free_locks(
 
 
 def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
-    """Find the job on the connection of its locks, or on the default one."""
+    """Find the job on the lock's connection, or else on the default connection."""
     default = bound.state.config.default
     for each in (bound.driver,) if bound.name == default else (bound.driver, bound.state.connections.reader(default)):
         if isinstance(each, Inspectable) and (job := each.find(job_id)) is not None:
@@ -133,7 +133,7 @@ def _redact_key(state: AppState, key: str, job: StoredJob | None) -> str:
 
 
 def _readable(state: AppState, key: str, job: StoredJob | None) -> str:
-    """Return the text of a key that is stored as a hash, if the middleware of the job has such a key."""
+    """Recover the original text of a hashed key from the job's middleware, if possible."""
     if not key.startswith("#") or job is None:
         return key
     try:

@@ -1,4 +1,4 @@
-"""How full, how late, how well served the queues of a connection are, and what about them needs an operator."""
+"""The size, latency and workers of a connection's queues, and the alerts derived from them."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ from .notes.queue_sizes import QueueRates, measure_queues
 from .notes.stats import OTHERS, Stats
 
 UNSERVED_AFTER = 60.0
-"""Seconds for which a job may be due while no worker serves its queue. A worker may start or restart meanwhile."""
+"""The latency in seconds at which a queue without workers raises an alert. Allows time for a worker to restart."""
 
 DRAINING_AFTER = 3.0
-"""Seconds for which a job may be due while all workers of its queue are finishing their last jobs."""
+"""The latency in seconds at which a queue raises an alert if all of its workers are shutting down."""
 
 PAUSED_AFTER = 3_600.0
-"""Seconds for which a job may be due in a paused queue."""
+"""The latency in seconds at which a paused queue raises an alert."""
 
-# How similar a misspelt queue name is to the right one, from 0 to 1: "hihg" is 0.75 like "high".
+# Minimum similarity of a suggested queue name, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
 
-# How many ready jobs are read to find the oldest due one. They come by id, and a job may have been delayed.
+# Ready jobs read to find the oldest due one. They are sorted by id, which differs from due order after a delay.
 _READ_JOBS = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """The pause of a queue: until an instant, or with None until the queue is resumed.
+    """A queue's pause. `until` is a timestamp, or None if it lasts until the queue is resumed.
 
-    `by` says who has paused the queue and why, and is empty if that is unknown.
+    `by` is who paused the queue and why, or empty if unknown.
     """
 
     until: float | None = None
@@ -50,11 +50,11 @@ class Pause:
 class QueueStatus:
     """The state of one queue.
 
-    `waiting` is for how many seconds its oldest due job has been due; 0 if no job is. `is_served` says whether a
-    living worker serves the queue; None if the driver cannot tell. `paused_until` is None if the pause has no end.
-    `paused_by` says who has paused the queue and why, if that is known. `has_paused_workers`: all workers that serve
-    the queue are paused. `similar` is a queue with living workers and a similar name, if this one has no worker.
-    `has_draining_workers`: some workers of the queue are finishing their last jobs.
+    `waiting` is its latency: the seconds since its oldest job became due, or 0. `is_served` is whether a live worker
+    serves it, or None if the driver cannot tell. `paused_until` is None for an indefinite pause, and `paused_by` is who
+    paused it and why, if known. `has_paused_workers` means that all of its workers are paused, and
+    `has_draining_workers` that some are finishing their last jobs. If it has no workers, `similar` is a served queue
+    with a similar name.
     """
 
     name: str
@@ -75,9 +75,9 @@ def read_queues(
     supervisors: Sequence[SupervisorReport] = (),
     levels: Mapping[float, Mapping[str, Sizes]] | None = None,
 ) -> list[QueueStatus]:
-    """Read the state of all queues that hold a job, are paused or have workers, and of those in `also`, by name.
+    """Read every queue that has jobs or workers, is paused, or is listed in `also`, sorted by name.
 
-    `levels` is the answer of `recent_queue_sizes`, if the caller has read it already.
+    Pass `recent_queue_sizes()` as `levels` if it is already loaded.
     """
     return _read(driver, sorted({*driver.queues(), *also, *served_queues(supervisors)}), supervisors, levels)
 
@@ -115,7 +115,7 @@ def _read(
 
 
 def read_pauses(driver: Driver) -> Mapping[str, Pause]:
-    """Return the paused queues, each with who has paused it and why."""
+    """Return the paused queues, each with who paused it and why."""
     paused = driver.paused() if isinstance(driver, Pausable) else {}
     actions = latest_pauses(driver) if paused else {}
     return {queue: Pause(until, _said(actions.get(queue))) for queue, until in paused.items()}
@@ -131,9 +131,9 @@ def check_queues(
     late_after: Callable[[str], float],
     rates: Mapping[str, QueueRates] = MappingProxyType({}),
 ) -> list[Finding]:
-    """Return what about the queues needs an operator, the longest wait first.
+    """Return the alerts for these queues, highest latency first.
 
-    `late_after` gives the seconds for which a job of a queue may be due. `rates` tell when a late queue will be empty.
+    `late_after` returns a queue's latency threshold in seconds. `rates` are used to estimate when a backlog will clear.
     """
     longest_first = sorted(queues, key=lambda queue: -queue.waiting)
     found = [_check_queue(queue, late_after(queue.name), rates.get(queue.name)) for queue in longest_first]
@@ -171,7 +171,7 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
 
 
 def _outlook(queue: QueueStatus, rates: QueueRates | None) -> str:
-    """Say when a late queue will be empty, or that it is growing; nothing if that is unknown."""
+    """Describe when the backlog will clear, or that it is growing. Empty if unknown."""
     if rates is None or rates.added is None:
         return ""
     trend = rates.added - rates.ended if rates.trend is None else rates.trend
@@ -186,12 +186,12 @@ def active_queues(minutes: Mapping[float, Stats]) -> set[str]:
 
 
 def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:
-    """Return the queues that these supervisors serve, without those that are silent or draining."""
+    """Return the queues that these supervisors serve, ignoring silent and draining supervisors."""
     return {queue for report in supervisors if not (report.is_silent or report.is_draining) for queue in report.queues}
 
 
 def similar_served_queue(driver: Driver, queue: str) -> str | None:
-    """Return the queue with living workers that was probably meant."""
+    """Return the served queue that was probably meant."""
     return similar_queue(queue, served_queues(read_heartbeats(driver)))
 
 
@@ -226,7 +226,7 @@ def _longest_wait(driver: Inspectable, queue: str) -> float:
 
 
 def _due_since(job: StoredJob) -> float:
-    """The instant since which a ready job is due: the end of its lease, of its delay, or its latest return."""
+    """Return when a ready job became due: the end of its lease or delay, or when it was last queued."""
     if job.leased_until is not None:
         return job.leased_until
     if job.due is not None:

@@ -1,4 +1,4 @@
-"""Schedules as operators see them: when they fire, what came of their last ticks, and what about them needs care."""
+"""Schedule status, recent outcomes and alerts, and the actions that run, pause and resume a schedule."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .formatting import duration
 from .notes.audit_log import Action, record_action
 from .notes.kinds import FAILED_RUNS, NoteStore
 
-# How many coming ticks are shown.
+# The number of upcoming ticks shown.
 _COMING = 3
 
 # Seconds for which missed runs are reported after the schedule has resumed.
@@ -40,10 +40,10 @@ _WITHOUT_JOB = {
 
 @dataclass(frozen=True, slots=True)
 class ScheduleStatus:
-    """A schedule that the code or the store has.
+    """A schedule that is declared in code, stored, or both.
 
-    `schedule` is None if this code does not have it, and `stored` None if no worker has declared it yet. `timing` is
-    the one in force, and `now` the store's time.
+    `schedule` is None if this code does not declare it, and `stored` is None if no worker has stored it yet. `timing`
+    is the effective timing, and `now` the store's time.
     """
 
     name: str
@@ -75,7 +75,7 @@ class ScheduleStatus:
 
     @property
     def last(self) -> Sequence[Tick]:
-        """The ticks that are over, the latest first."""
+        """The past ticks, newest first."""
         return () if self.stored is None else self.stored.ticks[::-1]
 
     @property
@@ -84,7 +84,7 @@ class ScheduleStatus:
         return f"{self.timing.in_words}, {self.timing.zone}"
 
     def local(self, tick: float) -> str:
-        """An instant in the time zone of the schedule, such as ``Mon 2 Mar 07:00``."""
+        """Format a timestamp in the schedule's time zone, such as ``Mon 2 Mar 07:00``."""
         time = self.timing.local(tick)
         return f"{time:%a} {time.day} {time:%b} {time:%H:%M:%S}".removesuffix(":00")
 
@@ -103,13 +103,13 @@ def read_schedules(bound: BoundConnection, *, now: float | None = None) -> list[
 
 def _read_notes(driver: Driver, now: float | None) -> tuple[float, Mapping[str, StoredNote]]:
     if isinstance(driver, KeepsSchedules):
-        with suppress(SchemaMissing):  # `check_store` tells of it
+        with suppress(SchemaMissing):  # reported by `check_store`
             return read_notes(driver, now)
     return clock.now(), {}
 
 
 def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = False) -> Iterator[Finding]:
-    """Return which schedules of this code are not kept. `has_workers`: there are some, of this or of older code."""
+    """Yield alerts for declared schedules that are not firing. `has_workers` includes workers that run older code."""
     for status in statuses:
         stored, name, title = status.stored, status.name, f"Schedule {status.name} did not run"
         if status.schedule is None or status.is_paused:
@@ -193,7 +193,7 @@ def record_failed_runs(driver: Driver, failed_ids: Collection[str]) -> None:
 
 
 def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) -> Pushed:
-    """Dispatch the job of a schedule now. The next tick stays as it is.
+    """Dispatch a schedule's job now, without changing its next tick.
 
     `by` is the operator, for the audit log.
     """
@@ -217,11 +217,10 @@ def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) ->
 
 
 def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str | None = None, why: str = "") -> bool:
-    """Pause or resume a schedule, and return whether that has changed it. Ticks during a pause are not made up for.
+    """Pause or resume a schedule, and return whether it changed. Ticks that fall due during a pause are skipped.
 
-    Resuming also restarts a schedule that is waiting because the clock was set back.
-
-    `by` is the operator, for the audit log.
+    Resuming also restarts a schedule that is waiting because the clock was set back. `by` is the operator, for the
+    audit log.
     """
     driver = bound.require(KeepsSchedules)
     has_changed = False
@@ -233,7 +232,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
             stored, _ = next_state(None, timing, now=now, started_at=now)
         has_changed = (stored.paused_since is not None) is not paused
         if has_changed and not paused:
-            # Until now, for no supervisor may have been there to note it.
+            # Skip the paused ticks up to now, because no supervisor may have been running to do so.
             stored, _ = next_state(stored, Timing.parse(stored.timing), now=now, started_at=now)
         elif (
             not paused
@@ -251,7 +250,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
 
 
 def _timing(schedule: Schedule | None, stored: StoredSchedule | None, zone: str) -> Timing | None:
-    """Return the timing in force. A newer release may have stored one that this code cannot read."""
+    """Return the effective timing. A newer release may have stored one that this code cannot parse."""
     if stored is not None:
         with suppress(InvalidArgument):
             return Timing.parse(stored.timing)

@@ -62,7 +62,7 @@ def read_anomalies(
     hours = read_stats(notes, since=now - _DAY, span=HOUR)
     deployed = deployed_ago(supervisors)
     baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
-    # The leader has grouped failed jobs just before it looks for findings.
+    # The leader groups failed jobs just before it checks for findings.
     causes = read_causes(driver, with_latest=False) if recent.causes else []
     return [*check_failures(causes, baseline, deployed=deployed, now=now), *check_runs(supervisors, baseline)]
 
@@ -96,7 +96,7 @@ def check_failures(
     """Yield alerts for spikes and for failures new since the deploy `deployed` seconds ago, most frequent first."""
     for cause in sorted(causes, key=lambda cause: -baseline.recent.get(cause.key, 0)):
         recent = baseline.recent.get(cause.key, 0)
-        # The ten minutes are part of the day.
+        # Exclude the recent window, which the day's count includes.
         usual = max(0, baseline.failures.get(cause.key, 0) - recent) * RECENT / (_DAY - RECENT)
         is_new = deployed is not None and cause.first_at >= now - deployed and cause.key not in baseline.known_before
         if recent and is_new:

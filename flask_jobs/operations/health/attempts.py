@@ -17,7 +17,7 @@ from ..notes.stats import MINUTE, OTHERS, Stats
 from ..queues import QueueStatus
 
 MIN_ATTEMPTS = 10
-"""How many failed or successful attempts it takes to judge a job."""
+"""The minimum number of failed or successful attempts needed to evaluate a job."""
 
 _ERROR_TYPE = re.compile(r"(?:\S+\.)?(\w+)(?::|$)")
 

@@ -33,7 +33,7 @@ _SEARCHED_JOBS = 1_000
 def check_app(
     state: AppState, connections: Sequence[str], *, timeout: float, with_stores: bool = True
 ) -> list[Finding]:
-    """Check all jobs, and the settings and stores of these connections. `timeout` is that of the workers."""
+    """Check all jobs, and the settings and stores of these connections. `timeout` is the workers' `--timeout`."""
     findings = [*check_jobs(state), *check_declared_schedules(state), *check_consumers(state)]
     for name in connections:
         try:
@@ -68,7 +68,7 @@ def collect_warnings(state: AppState, *, grace: float | None = None) -> list[Fin
 def check_atomic_arguments(state: AppState) -> Iterator[Finding]:
     """Warn of atomic jobs that take a row from a second database. Only running them shows whether they write to it."""
     for name, cls in state.registry.jobs().items():
-        with suppress(Exception):  # other checks report a wrong set-up, and `get_bind` may need a request
+        with suppress(Exception):  # other checks report misconfiguration, and `get_bind` may need a request
             record_options = options.record_options(cls)
             fields = state.records.atomic.find_other_binds(cls) if record_options and record_options.atomic else []
             for field in fields:
@@ -160,7 +160,7 @@ def check_server(connection: str, driver: Driver) -> list[Finding]:
 
 
 def check_clock(connection: str, driver: Driver) -> Iterator[Finding]:
-    """Check that the clock of the store agrees with that of this host."""
+    """Check that the store's clock agrees with this host's."""
     yield from compare_clocks(connection, store=store_time(driver), host=clock.now())
 
 
@@ -200,7 +200,7 @@ def _check_limiters(state: AppState, cls: type[Job]) -> None:
     job = object.__new__(cls)
     for field in signature_of(cls).parameters:
         object.__setattr__(job, field, MagicMock())
-    # An argument may be wrong only because it is a mock. The middleware may leave the caller's session in an error.
+    # A mock may cause a spurious `InvalidArgument`. Isolate the middleware, which could break the caller's session.
     with suppress(InvalidArgument), state.isolated_context():
         state.check_limiters(job)
 

@@ -28,7 +28,7 @@ CONTENT_TYPE = CONTENT_TYPE_LATEST
 def exposition(
     stats: Stats, processes: Mapping[str, int], status: StoreStatus | None, *, expected: Sequence[tuple[str, str]] = ()
 ) -> str:
-    """Return all metrics as text. Without a `status` those that concern the store are left out."""
+    """Render all metrics as text. Store metrics are omitted without a `status`."""
     registry = CollectorRegistry()
     registry.register(_Collector([*_of_stats(stats, expected), *_of_pools(processes), *_of_store(status)]))
     return generate_latest(registry).decode()

@@ -108,7 +108,7 @@ def read_findings(
         minutes = read_stats(notes, since=now - HOUR)
     recent = {begins: stats for begins, stats in minutes.items() if begins > now - RECENT - MINUTE}
     late_after = bound.state.config.queue_is_late_after
-    # The leader reads this every few seconds. Only the sentence about a late queue needs the rates.
+    # The leader calls this every few seconds, and only the high-latency alert needs the rates.
     needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
     rates = (
         read_rates(driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels) if needs_rates else {}

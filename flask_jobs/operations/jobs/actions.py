@@ -22,10 +22,10 @@ from ..notes.audit_log import Action, record_action, subject_of
 from ..notes.control_commands import request_stops
 
 RUNS = "The job is running."
-"""The reason why `cancel_jobs` or `promote_jobs` keeps a job."""
+"""The reason why `cancel_jobs` or `promote_jobs` skips a job."""
 
 IN_PARTITION = "The job is waiting for another one in its partition."
-"""The reason why `promote_jobs` keeps a job that is not running."""
+"""The reason why `promote_jobs` skips a job that is not running."""
 
 
 @dataclass(slots=True)

@@ -170,7 +170,7 @@ def _jobs_by_id(
 
 
 SEARCHED_JOBS = 5_000
-"""The most jobs that are read for one page of a search."""
+"""The maximum number of jobs scanned for one page of search results."""
 
 _SEARCH_SECONDS = 0.15
 
@@ -213,7 +213,7 @@ def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) ->
         return []
     try:
         if with_latest:
-            with suppress(StoreRefused):  # another transaction holds the jobs: a later page groups them
+            with suppress(StoreRefused):  # another transaction has locked the jobs; a later call groups them
                 group_new_failures(driver)
         return driver.causes(limit=limit)
     except SchemaMissing:

@@ -104,7 +104,7 @@ def forget_selected(
         count = with_cause(driver.flush, now.cause)(older_than=age, queue=now.queue, limit=limit) if limit else 0
         if count or now.is_by_age:
             return replace(now, is_over=not count).after_deleting(count)
-        # The driver was given an age, so it has kept the jobs that stop a partition.
+        # Flushing by age skips jobs that stop a partition, so delete those individually.
         now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
         return now.after_deleting(sum(map(driver.flush_job, ids[:limit])))
 
@@ -191,7 +191,7 @@ def _run(
     report: Callable[[int], None] = lambda count: None,
 ) -> Selection:
     """Process chunks until none remain or the callback stops it. Progress is reported even after an error."""
-    if selection.search.problem:  # the action would reach jobs that are not meant
+    if selection.search.problem:  # a partly parsed query would match unintended jobs
         raise InvalidArgument(selection.search.problem)
     proceed, now = should_continue or for_a_second(), selection
     try:
@@ -224,7 +224,7 @@ def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Select
 def _next_failed(
     driver: StoresFailedJobs, selection: Selection, read_fields: ReadFields, *, skip_stopping: bool = False
 ) -> tuple[Selection, list[str]]:
-    """Read the next failed jobs, the newest first, and return the ids of those that match."""
+    """Scan the next failed jobs, newest first, and return the ids that match."""
     search, since = selection.search, selection.asked_at - (selection.older_than or 0.0)
     before = int(selection.after) if selection.after else selection.upto + 1
     rows = failed_jobs(
@@ -252,7 +252,7 @@ def _next_failed(
 def _next_waiting(
     driver: Inspectable, selection: Selection, read_fields: ReadFields
 ) -> tuple[Selection, list[StoredJob]]:
-    """Read the next stored jobs, and return those that wait and match."""
+    """Scan the next stored jobs, and return the waiting ones that match."""
     search = selection.search
 
     def row(job: StoredJob) -> dict[str, Any]:
@@ -286,8 +286,8 @@ def _next_in_order(
     if len(read) < selection.page:
         after = f"{number + 1}/"
     else:
-        # The store finds the next page by the last job of this one, which the caller may delete meanwhile. Without that
-        # job it would return the first page again, so a job that does not match is given to it, if there is one.
+        # A cursor refers to a job, and the store restarts from the first page if the caller has deleted that job. So
+        # use the last job that does not match, if there is one.
         kept = [each["place"] for each in read if each["job"] is None]
         after = f"{number}/{kept[-1] if kept else place}"
     is_over = after == f"{len(_IN_ORDER)}/"

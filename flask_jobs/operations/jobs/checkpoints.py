@@ -1,4 +1,4 @@
-"""A job's steps, cursors and result as operators see them, and retrying without them."""
+"""Summarizes a job's steps, cursors and result for display, and discards them for a retry from the start."""
 
 from __future__ import annotations
 
@@ -103,9 +103,9 @@ def _own_record(driver: Driver, job_id: str) -> StoredRecord | None:
 def _name_redactor(
     bound: BoundConnection, job: AnyJob | str, *, record: StoredRecord, name: str
 ) -> Callable[[str], str]:
-    """Return what redacts the names of steps and cursors. It hides them entirely if the arguments are unknown."""
+    """Return a function that redacts step and cursor names. It hides them entirely if the arguments are unknown."""
     body = finished_body(bound.driver, job) if isinstance(job, str) else job.envelope.body
-    # A retry may have edited the arguments that the names were made from.
+    # A retry may have edited the arguments that the names were derived from.
     if body is None or record.first_id != record.job_id:
         return lambda _: HIDDEN
     envelope, serializer = Envelope(record.job_id, name, "", body), bound.state.serializer

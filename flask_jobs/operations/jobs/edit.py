@@ -33,16 +33,15 @@ def retry_edited(
 ) -> str:
     """Dispatch a failed job with these fields changed, delete the failed one, and return the new id.
 
-    The values are those of `flask jobs dispatch --field`: rows, values from JSON, and `FieldText`. Each takes the type
-    of the old value, unless its annotation names one scalar type; an `EditedText` always does. The other fields,
-    including hidden ones, keep their values.
+    Values are as for `flask jobs dispatch --field`: rows, JSON values and `FieldText`. Each takes the type of the old
+    value, unless its annotation names one scalar type; an `EditedText` always does. The other fields, including hidden
+    ones, keep their values.
 
     A crash between the two steps leaves both jobs. Repeating the call then deletes the failed one, and stores no second
     job as long as the store remembers its id. A job that stops its partition is replaced atomically, in place.
 
-    Raises `InvalidArgument` for an unknown field, for a job whose place in a chain, a batch or a stopped partition a
-    new job cannot take, and for one that was retried or deleted meanwhile, and `KeyHeld` if another job holds the
-    unique key.
+    Raises `InvalidArgument` if a field is unknown, if the job would lose its position in a chain, batch or stopped
+    partition, or if it was retried or deleted concurrently. Raises `KeyHeld` if another job holds the unique key.
     """
     driver = bound.require(StoresFailedJobs)
     old = job.envelope
@@ -75,7 +74,7 @@ def _push_and_forget(driver: StoresFailedJobs, old: Envelope, push: Push) -> boo
     if not pushed.stored:
         return False
     if not is_first and isinstance(driver, Inspectable) and driver.cancel(pushed.id):
-        if isinstance(driver, KeepsRecords):  # the other retry looks for it under the old id
+        if isinstance(driver, KeepsRecords):  # the concurrent retry expects the record under the old id
             driver.move_record(pushed.id, old.id)
         raise _already_handled(old)
     return True
@@ -120,7 +119,7 @@ def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object
 
 def _with(job: Job, name: str, fields: Mapping[str, object]) -> Job:
     known = fields_of(job)
-    # An argument of a task that was left out at dispatch can be given now.
+    # A task's argument can be set even if it was omitted at dispatch.
     allowed = job.signature.parameters if isinstance(job, TaskJob) else known
     if unknown := [field for field in fields if field not in allowed]:
         message = f"The stored job {name} has no field {unknown[0]!r}. It has {', '.join(allowed) or 'none'}."

@@ -42,8 +42,8 @@ def explain(
 ) -> Explanation:
     """Explain the state of the job at `now`.
 
-    `is_served` says whether a living worker serves the job's queue, `similar` which queue with workers has a similar
-    name, and `stopped_by` who has asked to stop the job.
+    `is_served` is whether a live worker serves the job's queue, `similar` is a served queue with a similar name, and
+    `stopped_by` is who requested that the job be stopped.
     """
     unserved = "no live worker serves this queue" if is_served is False else ""
     if unserved and similar is not None:
@@ -69,7 +69,7 @@ def explain_finished(job: EndedJob, now: float) -> str:
 
 
 def explain_unknown(ended_at: float | None, now: float) -> str:
-    """Say what is known of a job that is not stored: when it ended, or that it may never have existed."""
+    """Describe a job that is not stored: when it ended, or that it may never have existed."""
     if ended_at is None:
         return "it has ended, or never existed"
     return f"it ended {relative(ended_at, now)}, and no details were kept"
@@ -181,7 +181,7 @@ def _in_line(job: StoredJob) -> str:
 
 
 def _ordinal(place: int) -> str:
-    """The place in words: "third", "number 21"."""
+    """Format a position: "third", "number 21"."""
     return _ORDINALS[place] if place < len(_ORDINALS) else f"number {place:,}"
 
 

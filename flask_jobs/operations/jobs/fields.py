@@ -74,7 +74,7 @@ def load_model(registry: Registry, session: Callable[[], Session], text: str) ->
 
 
 def _identity(cls: type, name: str, key: str) -> tuple[object, ...]:
-    from sqlalchemy import inspect as inspect_class  # not at the top, because an app without models may not need it
+    from sqlalchemy import inspect as inspect_class  # deferred: an app without models may not need it
     from sqlalchemy.exc import NoInspectionAvailable
 
     try:
@@ -154,7 +154,7 @@ def converted_like(cls: type[Job], name: str, field: str, old: object, given: ob
 
 
 def is_annotated_as(cls: type[Job], field: str, value: object) -> bool:
-    """Whether the annotation leaves no doubt about this value: None if optional, or its one scalar type."""
+    """Whether the annotation determines this value's type: None for an optional field, or its only scalar type."""
     kind = _annotation(_function_of(cls), field)
     kinds = typing.get_args(kind) if typing.get_origin(kind) in (typing.Union, types.UnionType) else (kind,)
     if value is None:
@@ -190,14 +190,14 @@ def _keep_entry_types(old: Mapping[Any, object], new: Mapping[Any, object]) -> d
     entries = {}
     for text, item in new.items():
         key = keys[str(text)] if str(text) in keys else _keep_type(_typical(old), text)
-        # The other values of a record say nothing about a new one, unless JSON cannot express their type.
+        # A dict's existing values only determine a new entry's type if JSON cannot express them.
         like = old[key] if key in old else None if _is_json([*old.values()]) else _typical(old.values())
         entries[key] = _keep_type(like, item)
     return entries
 
 
 def _typical(values: abc.Collection[object]) -> object:
-    """Return a value whose type an added item takes, or None if JSON decides. Raises if the type is ambiguous."""
+    """Return a sample of the type for added items, or None to keep their JSON types. Raises if that is ambiguous."""
     by_type = {type(value): value for value in values if value is not None}
     if len(by_type) == 1:
         return by_type.popitem()[1]

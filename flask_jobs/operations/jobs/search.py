@@ -30,7 +30,7 @@ _LONGEST = 200
 # A quoted part may contain spaces.
 _WORD = re.compile(r'(?:"[^"]*"|\S)+')
 
-# By how much the clock of a store may have been set back, in seconds.
+# How far a store's clock may have been set back, in seconds.
 _CLOCK_STEP = 600.0
 
 _CLOCK = re.compile(r"[0-9]{1,2}:[0-9]{2}")
@@ -42,7 +42,7 @@ _TIME_ADVICE = (
 _FIELD_ADVICE = "Enter a field with its full value, such as order=4711 or address.city=Rome."
 _LENGTH_ADVICE = f"Only the first {_LONGEST} characters of a search are read."
 
-# Minimum similarity of a suggestion, from 0 to 1: "hihg" is 0.75 like "high".
+# Minimum similarity of a suggestion, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
 
 # The number of recent failed jobs scanned for queue names.
@@ -55,14 +55,13 @@ _STATES = ("ready", "delayed", "running", "waiting", "finished", "failed")
 class Search:
     """A parsed search query.
 
-    Each word is part of a name, an error or a partition key, or the shortened id of a job, its chain or its batch.
-    ``partition:account:7`` is a whole partition key, ``queue:mail`` a queue,
-    and ``tag:customer:7`` a whole tag. ``name:invoice`` looks only at names, and ``error:timeout`` only at
-    errors. ``order=4711`` is a field with its value, and ``address.city=Rome`` a value within a field. ``since:2h`` and
-    ``until:14:30`` are when a job was dispatched, failed or finished.
+    A bare word matches part of a name, error or partition key, or the shortened id of a job, its chain or its batch.
+    ``partition:account:7``, ``queue:mail`` and ``tag:customer:7`` match exactly. ``name:invoice`` searches only names,
+    and ``error:timeout`` only errors. ``order=4711`` matches a field's value, and ``address.city=Rome`` a nested value.
+    ``since:2h`` and ``until:14:30`` filter by when a job was dispatched, failed or finished.
 
-    `problem` says what could not be understood and was left out. `shown` is the search without the queue and without
-    the values of fields, for people who may not see these.
+    `problem` explains any part that was invalid and ignored. `shown` is the query without the queue and the field
+    values, for users who may not see those.
     """
 
     words: tuple[str, ...] = ()

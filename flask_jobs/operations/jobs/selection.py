@@ -1,4 +1,4 @@
-"""Selects the jobs of a bulk action, and tracks how far the action has got."""
+"""Selects the jobs of a bulk action, and tracks its progress."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ _UTC = "UTC"
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """All failed or all waiting jobs that match, as they were at the instant `asked_at`.
+    """All failed or all waiting jobs that matched at the timestamp `asked_at`.
 
     - `text`: a search query, with times in the time zone `zone`.
-    - `queue` and `name`: an exact queue and name; `cause`: that of failures.
-    - `total`: how many matched at that instant; None if only reading them all could tell. A confirmation shows this
-      number, so no more jobs are deleted, even if it comes from an outdated count.
+    - `queue`, `name` and `cause`: exact filters.
+    - `total`: the number of matches at that time, or None if counting needs a scan. The confirmation shows this number,
+      so no more jobs are deleted, even if it comes from an outdated count.
     - `done`: the number of jobs processed so far.
-    - `upto`: the position of the newest failed job that is meant.
-    - `older_than`: the age in seconds that a failed job must have had at that instant; None for any.
+    - `upto`: the position of the newest failed job included.
+    - `older_than`: the minimum age of a failed job at that time, in seconds, or None.
     - `after`: the cursor, for actions that scan jobs.
-    - `page`: how many waiting jobs are read at a time, as the size of those before allows.
-    - `spread`: over how many seconds retried jobs are due, at equal distances; 0: at once.
+    - `page`: the page size for waiting jobs, adapted to the size of those already read.
+    - `spread`: the seconds over which retried jobs are evenly spread; 0 makes them due immediately.
     - `due`: when the next retried job is due.
     - `key`: the key of the audit log entry.
     """
@@ -155,7 +155,7 @@ def select_failed_of_batch(driver: StoresFailedJobs, batch_id: str) -> Selection
 
 
 def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: str | None = None) -> Selection:
-    """Select the waiting jobs that match. Only an `Inspectable` driver can look in all queues."""
+    """Select the matching waiting jobs. Only an `Inspectable` driver can search all queues."""
     now = store_time(driver)
     search = Search.parse(text, now=now)
     queue = queue or search.queue

@@ -1,1 +1,1 @@
-"""Records that supervisors and operators keep in the store. `notes` lists every kind."""
+"""Records that supervisors and operators keep in the store. `kinds` lists every kind."""

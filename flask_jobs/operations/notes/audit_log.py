@@ -67,7 +67,7 @@ def record_action(driver: Driver, action: Action) -> None:
 
 
 def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) -> list[Action]:
-    """Return a page of the log, the newest action first. `before` is the `key` of the last one on the previous page."""
+    """Return a page of the log, newest first. `before` is the `key` of the last entry on the previous page."""
     store = NoteStore(driver)
     last = None if before is None or not _is_key(before) else store.find(AUDIT_LOG, before)
     if before is not None and last is None:

@@ -31,9 +31,9 @@ class ControlCommand(Enum):
     """A command for workers."""
 
     PAUSE = "pause"
-    """Take no jobs."""
+    """Stop fetching jobs."""
     RESUME = "resume"
-    """Take jobs again."""
+    """Resume fetching jobs."""
     LEAVE = "leave"
     """Shut down after the current job."""
     RESTART = "restart"

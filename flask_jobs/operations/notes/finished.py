@@ -82,7 +82,7 @@ class FinishedNotes:
         self._names: Counter[str] = Counter()
 
     def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
-        """Return the notes to write, if some of these attempts have finished their jobs."""
+        """Return the notes to write for those attempts that finished their jobs."""
         now = clock.monotonic()
         refill = (now - self._refilled_at) * self.most / 2 / self._keep
         self._room, self._refilled_at = min(self._room + refill, self.most / 2), now
@@ -161,7 +161,7 @@ def finished_jobs(
 ) -> Iterator[EndedJob]:
     """Yield finished jobs lazily, newest first. `after` is the last job of the previous page."""
     waiting: list[tuple[float, str, EndedJob]] = []
-    # A note's instant is that of its last job.
+    # A note's timestamp is the end time of its last job.
     before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
     for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE, before=before):
         # All jobs of this note and the next ones ended at `note.at` or before.
@@ -180,7 +180,7 @@ def _order(job: EndedJob) -> tuple[float, str]:
 
 
 def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
-    """Return the finished job with this id, if it is kept."""
+    """Return the finished job with this id, if it is retained."""
     notes = NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE)
     found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
     return next(found, None)

@@ -52,7 +52,7 @@ _SAME_END = 1.0
 
 @dataclass(frozen=True, slots=True)
 class RunningJob:
-    """A job that a worker runs, and for how many seconds. `limit` is its time limit in seconds, 0 for none."""
+    """A running job. `seconds` is its run time so far, and `limit` its timeout in seconds, or 0 for none."""
 
     id: str
     name: str
@@ -209,7 +209,7 @@ def _silence(report: SupervisorReport, retry_after: float) -> Finding:
 
 
 def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:
-    """Compare versions with that of the supervisor that was started last."""
+    """Yield an alert if workers keep running a different version than the most recently started supervisor."""
     known = [report for report in live if report.version is not None]
     if not known:
         return
@@ -237,7 +237,7 @@ def _text(report: SupervisorReport) -> str:
     text = json.dumps(asdict(report))
     if len(text) <= LONGEST_NOTE:
         return text
-    # Hundreds of jobs at a time: their number matters more than their names.
+    # With hundreds of concurrent jobs the report does not fit into a note, so omit the jobs.
     return json.dumps(asdict(replace(report, workers=tuple(replace(worker, jobs=()) for worker in report.workers))))
 
 
@@ -294,7 +294,7 @@ class Marks:
         self._added: dict[str, tuple[float, int]] = {}
 
     def add(self, queue: str) -> None:
-        """Mark the queue as served by a living worker."""
+        """Mark the queue as served by a live worker."""
         first, second = _keys(queue)
         # A counter's expiry cannot be extended, so a second counter starts halfway through the first.
         if self._add(first).left < MARK_SECONDS / 2:
@@ -305,9 +305,9 @@ class Marks:
         while self._added:
             key, (ends, added) = self._added.popitem()
             if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _SAME_END:
-                continue  # the count has expired, and the present one is that of others
+                continue  # our counter has expired; the current one belongs to other commands
             if self._store.tally(key, -added, seconds=MARK_SECONDS).count < 0:
-                self._store.clear(key)  # the count has expired between the two calls
+                self._store.clear(key)  # the counter expired between the two calls
 
     def _add(self, key: str) -> Tally:
         tally = self._store.tally(key, seconds=MARK_SECONDS)
@@ -317,12 +317,12 @@ class Marks:
 
 
 def is_served(store: Store, queue: str) -> bool:
-    """Whether a living worker serves the queue, or one was killed within the last minute."""
+    """Whether a live worker serves the queue, or one was killed within the last minute."""
     return queue in served(store, [queue])
 
 
 def served(store: Store, queues: Collection[str]) -> set[str]:
-    """Return those queues that a living worker serves, or whose last one was killed within the last minute."""
+    """Return the queues that a live worker serves, or whose last worker was killed within the last minute."""
     counts = store.counts([key for queue in queues for key in _keys(queue)])
     return {queue for queue in queues if any(counts[key] > 0 for key in _keys(queue))}
 

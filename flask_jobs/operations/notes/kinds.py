@@ -37,7 +37,7 @@ class NoteKind:
 
 
 AUDIT_LOG = NoteKind("actions", 90 * _DAY, keep=10_000)  # audit_log
-CONTROL_COMMANDS = NoteKind(stop_requests.NOTE_KIND, 60.0)  # remote_control; stop requests last longer
+CONTROL_COMMANDS = NoteKind(stop_requests.NOTE_KIND, 60.0)  # control_commands; stop requests last longer
 DEPLOYS = NoteKind("deploys", 90 * _DAY, keep=1_000)  # deploys
 FAILED_RUNS = NoteKind("failed-runs", 400 * _DAY, keep=1_000)  # schedules
 FINISHED_JOBS = NoteKind("finished", _HOUR)  # finished; the setting `keep_finished` overrides the retention

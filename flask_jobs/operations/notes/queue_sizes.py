@@ -16,7 +16,7 @@ from .kinds import QUEUE_SIZES, NoteStore
 from .stats import MINUTE, Stats, read_stats, sum_stats
 
 COUNTED = 10_000
-"""The most jobs per state that a command or page counts, across queues. Longer queues use the latest snapshot."""
+"""The maximum jobs per state that a command or page counts, across queues. Longer queues use the latest snapshot."""
 
 _FEWEST_COUNTED = 100
 

@@ -37,7 +37,7 @@ _MOST_CAUSES = 200
 MINUTE, HOUR = 60.0, 3_600.0
 
 Row = Sequence[Any]
-"""A stored `JobStats`: queue, name, outcomes, buckets and sum of waits, the same of runs, longest wait and run."""
+"""A stored `JobStats`: queue, name, outcomes, wait buckets and sum, run buckets and sum, longest wait and run."""
 
 _ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
