@@ -21,7 +21,7 @@ from ..worker import stopping
 from . import parameters
 from .fields import read_fields
 from .group import jobs_cli
-from .output import ERROR, OK, complain, counted_jobs, end_with, json_option, progress, say, show_json
+from .output import ERROR, OK, exit_with, format_job_count, json_option, print_error, progress, say, show_json
 from .target import CommandTarget, connection_option
 
 # Interval between progress messages while old failed jobs are grouped.
@@ -87,41 +87,41 @@ def restart(*, connection: str | None, as_json: bool) -> None:
     """
     state = current_state()
     names = [connection] if connection is not None else state.stored_connections() or [state.config.default]
-    asked = _ask_to_restart(names)
-    is_done = bool(asked) and all(asked.values())
+    requested = _request_restarts(names)
+    is_done = bool(requested) and all(requested.values())
     if as_json:
-        each = [{"connection": name, "asked": was_asked} for name, was_asked in asked.items()]
+        each = [{"connection": name, "asked": was_requested} for name, was_requested in requested.items()]
         show_json({"connection": names[0], "asked": is_done, "connections": each})
-    elif names := [name for name, was_asked in asked.items() if was_asked]:
+    elif names := [name for name, was_requested in requested.items() if was_requested]:
         which = "connection" if len(names) == 1 else f"{len(names)} connections:"
         say(
             f"Workers of {which} {', '.join(names)} will stop after their current job; "
             "their process manager starts them again."
         )
-    end_with(OK if is_done else ERROR)
+    exit_with(OK if is_done else ERROR)
 
 
-def _ask_to_restart(names: Sequence[str]) -> dict[str, bool]:
+def _request_restarts(names: Sequence[str]) -> dict[str, bool]:
     """Request a restart on each connection, and return by connection whether its store accepted the request.
 
     With a single connection, errors are raised. With several, they are printed and the others are still tried.
     """
-    asked: dict[str, bool] = {}
+    requested: dict[str, bool] = {}
     for name in names:
         try:
             target = CommandTarget.of(name)
             stopping.request_restart(target.require(KeepsLocks, "tell workers to restart").store)
             broadcast_restart(target.driver, by=target.operator)
             record_action(target.driver, Action(target.operator, "restart", "all workers"))
-            asked[name] = True
+            requested[name] = True
         except JobsError as error:
             if len(names) == 1:
                 raise
-            complain(f"The workers of connection {name} were not asked to restart: {error}")
+            print_error(f"The workers of connection {name} were not asked to restart: {error}")
             # A connection that is unusable here, for example without its client package, does not fail the command.
             if isinstance(error, ConnectionLost | StoreRefused):
-                asked[name] = False
-    return asked
+                requested[name] = False
+    return requested
 
 
 @jobs_cli.command("init-db")
@@ -139,7 +139,7 @@ def init_db(*, sql: bool, connection: str | None, as_json: bool) -> None:
     if driver is not None:
         driver.create_tables()
         while grouped := group_new_failures(driver, seconds=_GROUP_SECONDS):
-            progress(f"{counted_jobs(grouped, 'failed')} grouped by their cause")
+            progress(f"{format_job_count(grouped, 'failed')} grouped by their cause")
     if as_json:
         show_json({"connection": target.name, "driver": target.settings.driver, "ready": True})
     elif driver is None:

@@ -17,7 +17,7 @@ from ..operations.findings import Finding
 from ..operations.health.checks import check_app, check_grace, collect_warnings
 from . import output, parameters
 from .group import jobs_cli
-from .output import end_with, json_option, say, show_json, show_lines
+from .output import exit_with, json_option, say, show_json, show_lines
 from .parameters import is_given
 from .target import CommandTarget, connection_option
 
@@ -63,7 +63,7 @@ def check(
             click.echo(f"Warning: {warning}")  # not wrapped, so that a command in it can be copied
     else:
         say("No problems found.")
-    end_with(output.ERROR if findings else output.OK)
+    exit_with(output.ERROR if findings else output.OK)
 
 
 @runtime_checkable

@@ -43,8 +43,8 @@ def private_app(state: AppState, key: str) -> Flask:
     cookie = f"flask_jobs_{secrets.token_hex(4)}"  # browsers share cookies among all ports of a host
     who = os.environ.get("USER") or os.environ.get("USERNAME", "terminal")
 
-    def is_key(given: str | None) -> bool:
-        return hmac.compare_digest((given or "").encode("utf-8", "replace"), key.encode())
+    def is_key(candidate: str | None) -> bool:
+        return hmac.compare_digest((candidate or "").encode("utf-8", "replace"), key.encode())
 
     def authorize() -> Access | Response | None:
         if not is_local_request():
@@ -53,9 +53,9 @@ def private_app(state: AppState, key: str) -> Flask:
             return Access(who, "act")
         if not is_key(request.args.get("key")):
             return Response(_NO_KEY, 403, mimetype="text/plain")
-        answer = Response(status=303, headers={"Location": "./"})
-        answer.set_cookie(cookie, key, httponly=True, samesite="Lax")
-        return answer
+        response = Response(status=303, headers={"Location": "./"})
+        response.set_cookie(cookie, key, httponly=True, samesite="Lax")
+        return response
 
     app.register_blueprint(create_blueprint(lambda: state, authorize))
     return app

@@ -36,13 +36,13 @@ from .group import jobs_cli
 from .output import (
     Interruption,
     RemovalReport,
-    complain,
     confirm_deletion,
-    counted_jobs,
-    end_with,
+    exit_with,
     force_option,
+    format_job_count,
     is_terminal,
     json_option,
+    print_error,
     progress,
     say,
     show_json,
@@ -116,9 +116,9 @@ def _show_causes(target: CommandTarget, limit: int, *, as_json: bool) -> None:
 
 
 def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
-    place, error = place_of(cause.error), _error_text(cause.error)
+    location, error = place_of(cause.error), _error_text(cause.error)
     since, last = relative(cause.first_at, now), relative(cause.last_at, now)
-    return cause.key, cause.name, f"{cause.count:,}", since, last, f"{error} ({place})" if place else error
+    return cause.key, cause.name, f"{cause.count:,}", since, last, f"{error} ({location})" if location else error
 
 
 @jobs_cli.command()
@@ -193,11 +193,11 @@ def retry(
             retried_ids = run.retry_all(queue, name, cause, spread or 0.0) if is_bulk else run.retry_ids(ids)
         show_retried(run, retried_ids, is_bulk=is_bulk, as_json=as_json)
     for reason in run.result.reasons.values():
-        complain(reason)
-    for given in run.result.unknown:
-        note = lookup.retry_note(target, normalized_id(given))
-        complain(f"No failed job has the id {given!r} on connection {target.name!r}{note}.")
-    end_with(run.exit_code)
+        print_error(reason)
+    for raw_id in run.result.unknown:
+        note = lookup.retry_hint(target, normalized_id(raw_id))
+        print_error(f"No failed job has the id {raw_id!r} on connection {target.name!r}{note}.")
+    exit_with(run.exit_code)
 
 
 @jobs_cli.command()
@@ -211,14 +211,14 @@ def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
     store = target.require(StoresFailedJobs)
     report = RemovalReport()
     known: list[str] = []
-    for given in lookup.expand_ids(target, ids, lookup.failed_ids):
-        job_id = normalized_id(given)
+    for raw_id in lookup.expand_ids(target, ids, lookup.failed_ids):
+        job_id = normalized_id(raw_id)
         if job_id is not None and store.find_failed(job_id) is not None:
             known.append(job_id)
         else:
-            report.unknown.append(given)
+            report.unknown.append(raw_id)
     if known and not confirm_deletion(
-        f"{counted_jobs(len(known), 'failed')} from connection {target.name!r}", force=force
+        f"{format_job_count(len(known), 'failed')} from connection {target.name!r}", force=force
     ):
         known = []
     report.add(forget_jobs(target, known, by=target.operator))
@@ -254,24 +254,24 @@ def flush(
     target.warn_of_misspelling(queue)
     age = older_than if hours is None else hours * 3600
     selection = select_failed(store, queue=queue, cause=cause, age=age)
-    agreed = confirm_deletion(f"{_selection(age, queue, cause)} from connection {target.name!r}", force=force)
+    confirmed = confirm_deletion(f"{_selection(age, queue, cause)} from connection {target.name!r}", force=force)
     with Interruption() as interruption:
-        count = flush_failed(target, selection, interruption) if agreed else 0
+        count = flush_failed(target, selection, interruption) if confirmed else 0
     if as_json:
         show_json({"connection": target.name, "flushed": count, "interrupted": interruption.requested})
     else:
-        say(f"{counted_jobs(count, 'failed')} deleted.")
-    end_with(output.INTERRUPTED if interruption.requested else output.OK)
+        say(f"{format_job_count(count, 'failed')} deleted.")
+    exit_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 
 def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
     """Delete the selected failed jobs in chunks and return the count. Jobs that failed after the selection are kept."""
 
-    def go_on(done: int) -> bool:
-        progress(f"{counted_jobs(done, 'failed')} deleted")
+    def should_continue(done: int) -> bool:
+        progress(f"{format_job_count(done, 'failed')} deleted")
         return interruption.allows_next_step()
 
-    count = forget_selected(target, selection, should_continue=go_on, by=target.operator).done
+    count = forget_selected(target, selection, should_continue=should_continue, by=target.operator).done
     if (
         selection.older_than is not None
         and selection.cause is None
@@ -286,7 +286,7 @@ def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: f
     with suppress(SchemaMissing):  # the tables predate partitions
         old = (one for one in driver.stopped_partitions() if one.failed_at <= before)
         if waiting := [one.waiting for one in old if queue in (None, one.queue)]:
-            blocked = f"{counted_jobs(len(waiting), 'failed')} blocking {counted_jobs(sum(waiting), 'waiting')}"
+            blocked = f"{format_job_count(len(waiting), 'failed')} blocking {format_job_count(sum(waiting), 'waiting')}"
             click.echo(f"Kept {blocked}. See `flask jobs status` for the stopped partitions.", err=True)
 
 
@@ -303,18 +303,18 @@ class RetryRun:
     def retry_ids(self, ids: Sequence[str]) -> Iterator[IdPair]:
         """Retry the jobs with these ids."""
         target, result = self.target, self.result
-        wanted = takewhile(lambda given: not self.interruption.requested, ids)
+        pending = takewhile(lambda raw_id: not self.interruption.requested, ids)
         try:
-            retry_jobs(target, wanted, by=target.operator, why=self.why, result=result)
+            retry_jobs(target, pending, by=target.operator, why=self.why, result=result)
         finally:  # report partial progress before an error propagates
             yield from zip(result.done, result.new_ids, strict=True)
 
-    def retry_edited(self, given: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
+    def retry_edited(self, raw_id: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
         """Retry the job with these fields changed."""
-        target, job_id = self.target, normalized_id(given)
+        target, job_id = self.target, normalized_id(raw_id)
         job = None if job_id is None else self.store.find_failed(job_id)
         if job is None:
-            self.result.unknown.append(given)
+            self.result.unknown.append(raw_id)
             return
         by, why = target.operator, self.why
         try:
@@ -332,11 +332,9 @@ class RetryRun:
         """Retry the selected jobs in chunks."""
         target = self.target
         while not selection.is_over and self.interruption.allows_next_step():
-            selection, portion = retry_selected(
-                target, selection, should_continue=once, by=target.operator, why=self.why
-            )
-            yield from portion
-            if portion and selection.done < (selection.total or 0):
+            selection, chunk = retry_selected(target, selection, should_continue=once, by=target.operator, why=self.why)
+            yield from chunk
+            if chunk and selection.done < (selection.total or 0):
                 progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")
 
     def summary(self) -> Iterator[tuple[str, Any]]:

@@ -73,12 +73,14 @@ class JobsGroup(AppGroup):
             with hand_over.args[0].make_context(NAME, ctx.meta[_DEFERRED], ctx.parent) as context:
                 return context.command.invoke(context)
         except JobsError as error:
-            output.complain(str(error))
+            output.print_error(str(error))
             ctx.exit(output.ERROR)
         except ModuleNotFoundError as error:
             if error.name not in _CLIENTS:
                 raise
-            output.complain(f"The app needs the package {error.name}, which is not installed: {_CLIENTS[error.name]}")
+            output.print_error(
+                f"The app needs the package {error.name}, which is not installed: {_CLIENTS[error.name]}"
+            )
             ctx.exit(output.ERROR)
         except KeyboardInterrupt:
             output.say("Interrupted.", err=True)

@@ -67,7 +67,7 @@ def list_jobs(
         list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
         return
     queues = driver.queues() if queue is None else [queue]
-    convert = partial(_document if as_json else _row, orders=read_commands(driver))
+    convert = partial(_document if as_json else _row, commands=read_commands(driver))
     found = stored_jobs(driver, queues, state=_state(state), after=after, limit=limit, convert=convert)
     if as_json:
         show_json_with({"connection": target.name}, "jobs", found)
@@ -134,27 +134,27 @@ def explain_job(*, id_: str, connection: str | None, as_json: bool) -> None:
             _explain_job(target, job, retry_of=_retried_id(id_, job), as_json=as_json)
 
 
-def _expand_id(target: CommandTarget, given: str) -> str:
+def _expand_id(target: CommandTarget, raw_id: str) -> str:
     sources = (lookup.stored_ids, lookup.failed_ids, lookup.batch_ids, lookup.finished_ids)
-    return lookup.expand_one_id(target, given, *sources)
+    return lookup.expand_one_id(target, raw_id, *sources)
 
 
-def _retried_id(given: str, job: AnyJob) -> str | None:
+def _retried_id(raw_id: str, job: AnyJob) -> str | None:
     """Return the requested id if it belongs to a failed job that `job` replaced, else None."""
-    id_ = normalized_id(given)
+    id_ = normalized_id(raw_id)
     return None if id_ == job.envelope.id else id_
 
 
-def _document(job: StoredJob, orders: Commands) -> dict[str, Any]:
-    return {**documents.stored_job(job), **documents.stopping(orders.stop_of(job))}
+def _document(job: StoredJob, commands: Commands) -> dict[str, Any]:
+    return {**documents.stored_job(job), **documents.stopping(commands.stop_of(job))}
 
 
-def _row(job: StoredJob, orders: Commands) -> dict[str, Any]:
+def _row(job: StoredJob, commands: Commands) -> dict[str, Any]:
     return {
         "id": job.envelope.id,
         "name": named(job.envelope),
         "queue": job.envelope.queue,
-        "state": documents.state_text(job, clock.now(), orders.stop_of(job)),
+        "state": documents.state_text(job, clock.now(), commands.stop_of(job)),
     }
 
 
@@ -167,12 +167,12 @@ def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_js
         )
         return
     now = clock.now()
-    _say_retried(retry_of, job)
+    _print_retried(retry_of, job)
     show_facts([*_job_facts(target, job, now), *record.facts(), *_field_facts(description)])
     show_lines(explain(job, now=now).past())
 
 
-def _say_retried(old_id: str | None, job: AnyJob) -> None:
+def _print_retried(old_id: str | None, job: AnyJob) -> None:
     if old_id is not None:
         say(f"{old_id} failed and was retried as {job.envelope.id}.")
 
@@ -189,7 +189,7 @@ def _explain_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as
         document = documents.job_explanation(job, report.explanation.sentence)
         show_json({"connection": target.name, **document, **documents.job_report(report), **record.document()})
         return
-    _say_retried(retry_of, job)
+    _print_retried(retry_of, job)
     show_lines((report.explanation.sentence, *record.lines()))
     show_lines((*map(_action, reversed(report.actions)), *report.explanation.past()))
 
@@ -202,9 +202,9 @@ def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple
         yield "schedule", f"{tick.schedule}, for {iso(tick.at)}"
     yield "state", documents.state_text(job, now, find_stop_request(target.driver, job))
     yield from documents.counters(job.counters).items()
-    for name, instant in documents.instants(job).items():
-        if instant is not None:
-            yield name, f"{iso(instant)} ({relative(instant, now)})"
+    for name, timestamp in documents.timestamps(job).items():
+        if timestamp is not None:
+            yield name, f"{iso(timestamp)} ({relative(timestamp, now)})"
     if job.envelope.retried_from is not None:
         yield "retried from", job.envelope.retried_from
     if (trace := trace_id(job.envelope)) is not None:

@@ -15,12 +15,12 @@ from ..serializer.metadata import named
 from . import output, parameters
 from .group import jobs_cli, without_command
 from .output import (
-    complain,
     confirm,
-    end_with,
+    exit_with,
     force_option,
     iso,
     json_option,
+    print_error,
     say,
     show_json,
     show_table,
@@ -74,8 +74,8 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
     target = _target(connection)
     found = find_locks(target, key)
     if not found:
-        complain(f"No job holds the lock {key!r} on connection {target.name!r}.")
-        end_with(output.ERROR)
+        print_error(f"No job holds the lock {key!r} on connection {target.name!r}.")
+        exit_with(output.ERROR)
     if not confirm(f"release the lock {key!r} of {_holders(found)}", force=force):
         found = []
     freed = free_locks(target, found, by=target.operator, why=why)

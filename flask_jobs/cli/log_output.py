@@ -18,7 +18,7 @@ from flask import Flask
 
 from .. import clock, events
 from ..driver import history
-from .output import folded, is_terminal, iso, plain
+from .output import is_terminal, iso, plain, wrap_text
 
 
 @contextmanager
@@ -64,7 +64,7 @@ class WorkerLogFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Format the record, escaping any terminal control characters that an error message may contain."""
         text = "\n".join(plain(line) for line in super().format(record).split("\n"))
-        return folded(text) if self._is_for_terminal else text
+        return wrap_text(text) if self._is_for_terminal else text
 
 
 @contextmanager

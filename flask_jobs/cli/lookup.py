@@ -19,7 +19,7 @@ from ..operations.jobs.lookup import find_record, find_stored_job, first_newer, 
 from ..operations.notes.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
 from . import output
-from .output import complain
+from .output import print_error
 from .target import CommandTarget
 
 Found = AnyJob | StoredChain | StoredBatch | EndedJob | StoredRecord
@@ -36,20 +36,20 @@ _DROPPED_HINT = (
 )
 
 
-def find(target: CommandTarget, given: str) -> Found:
+def find(target: CommandTarget, raw_id: str) -> Found:
     """Return the job, chain or batch with this id. For a failed job that was retried, return the new job.
 
     A finished job is found while it or its record is retained. Otherwise the command fails.
     """
-    id_ = normalized_id(given)
+    id_ = normalized_id(raw_id)
     if id_ is None:
-        _end_with_unknown(target, given, None)
+        _exit_with_unknown(target, raw_id, None)
     driver = target.require(Inspectable)
     found: Found | str | None
     found = find_job(target, id_) or _find_chain(target, id_) or _find_batch(target, id_) or trace_job(driver, id_)
     if isinstance(found, str):
         found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
-    return found or find_record(driver, id_) or _end_with_unknown(target, given, id_)
+    return found or find_record(driver, id_) or _exit_with_unknown(target, raw_id, id_)
 
 
 def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
@@ -63,7 +63,7 @@ def catch_of(target: CommandTarget, chain: StoredChain) -> AnyJob | None:
     return None if found is None else find_job(target, found)
 
 
-def retry_note(target: CommandTarget, id_: str | None) -> str:
+def retry_hint(target: CommandTarget, id_: str | None) -> str:
     """Return a suffix for the "no failed job" error that says what happened to the job, if known."""
     if id_ is None:
         return ""
@@ -75,25 +75,25 @@ def retry_note(target: CommandTarget, id_: str | None) -> str:
     return f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately" if is_delayed else ""
 
 
-def expand_ids(target: CommandTarget, given: Sequence[str], *sources: IdSource) -> list[str]:
+def expand_ids(target: CommandTarget, raw_id: Sequence[str], *sources: IdSource) -> list[str]:
     """Expand shortened ids, and replace ``-`` with the ids on standard input.
 
     A prefix that matches no id in these sources is returned unchanged. An ambiguous prefix is a usage error.
     """
-    texts = [word for text in given for word in (sys.stdin.read().lstrip("\ufeff").split() if text == "-" else [text])]
+    texts = [word for text in raw_id for word in (sys.stdin.read().lstrip("\ufeff").split() if text == "-" else [text])]
     return [_expand_id(target, text, sources) for text in texts]
 
 
-def expand_one_id(target: CommandTarget, given: str, *sources: IdSource) -> str:
+def expand_one_id(target: CommandTarget, raw_id: str, *sources: IdSource) -> str:
     """Like `expand_ids`, for a command that takes exactly one id."""
-    ids = expand_ids(target, [given], *sources)
+    ids = expand_ids(target, [raw_id], *sources)
     if len(ids) != 1:
         raise click.UsageError(f"Expected one id on standard input, but got {len(ids):,}.")
     return ids[0]
 
 
-def stored_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Return ids of waiting and running jobs that start with `beginning`."""
+def stored_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
+    """Return ids of waiting and running jobs that start with `prefix`."""
     driver = target.driver
     if isinstance(driver, Inspectable):
         for queue in driver.queues():
@@ -102,15 +102,15 @@ def stored_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
                 driver,
                 [queue],
                 state=None,
-                after=beginning,
+                after=prefix,
                 limit=sys.maxsize,
                 convert=lambda job: {"id": job.envelope.id},
                 page=100,
             )
-            yield from takewhile(lambda id_: id_.startswith(beginning), (row["id"] for row in rows))
+            yield from takewhile(lambda id_: id_.startswith(prefix), (row["id"] for row in rows))
 
 
-def failed_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
+def failed_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
     """Yield the ids of failed jobs. Raises a usage error on reaching `_SEARCHED_FAILED_JOBS`."""
     store = target.driver
     if not isinstance(store, StoresFailedJobs):
@@ -121,19 +121,19 @@ def failed_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
     for count, job_id in enumerate(ids, start=1):
         yield job_id
         if count == _SEARCHED_FAILED_JOBS:
-            raise click.BadParameter(f"There are too many failed jobs to search for {beginning!r}: use the full id.")
+            raise click.BadParameter(f"There are too many failed jobs to search for {prefix!r}: use the full id.")
 
 
-def finished_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
+def finished_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
     """Return the ids of the retained finished jobs."""
     return (job.id for job in finished_jobs(target.driver))
 
 
-def batch_ids(target: CommandTarget, beginning: str) -> Iterator[str]:
-    """Yield batch ids in descending order, from the last one that starts with `beginning`."""
+def batch_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
+    """Yield batch ids in descending order, from the last one that starts with `prefix`."""
     if isinstance(target.driver, RunsBatches):
         # "g" sorts after all hexadecimal digits, so this cursor follows every id with the prefix.
-        yield from (batch.id for batch in target.driver.batches(before=f"{beginning}g", limit=PORTION))
+        yield from (batch.id for batch in target.driver.batches(before=f"{prefix}g", limit=PORTION))
 
 
 def _find_chain(target: CommandTarget, id_: str) -> StoredChain | None:
@@ -144,21 +144,21 @@ def _find_batch(target: CommandTarget, id_: str) -> StoredBatch | None:
     return target.driver.batch(id_) if isinstance(target.driver, RunsBatches) else None
 
 
-def _end_with_unknown(target: CommandTarget, given: str, id_: str | None) -> NoReturn:
+def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> NoReturn:
     if id_ is None:
-        near = _nearest_schedule(target, given)
-        complain(f"{given!r} is neither an id nor a schedule on connection {target.name!r}.{near}")
+        near = _nearest_schedule(target, raw_id)
+        print_error(f"{raw_id!r} is neither an id nor a schedule on connection {target.name!r}.{near}")
     else:
         ended = ended_at(target.driver, id_)
         hint = "" if ended is not None else _DROPPED_HINT.format(id_)
         known = explain_unknown(ended, clock.now())
-        complain(f"There is no job {given!r} on connection {target.name!r}: {known}.{hint}")
+        print_error(f"There is no job {raw_id!r} on connection {target.name!r}: {known}.{hint}")
     raise click.exceptions.Exit(output.ERROR)
 
 
-def _nearest_schedule(target: CommandTarget, given: str) -> str:
+def _nearest_schedule(target: CommandTarget, raw_id: str) -> str:
     names = [schedule.name for schedule in read_schedules(target)]
-    return did_you_mean(given, names, kind="the schedule ")
+    return did_you_mean(raw_id, names, kind="the schedule ")
 
 
 def _is_catch_of(job: AnyJob, chain_id: str) -> bool:
@@ -166,15 +166,15 @@ def _is_catch_of(job: AnyJob, chain_id: str) -> bool:
     return ties is not None and ties.chain == chain_id and ties.is_callback
 
 
-def _expand_id(target: CommandTarget, given: str, sources: Sequence[IdSource]) -> str:
-    if normalized_id(given) is not None or (parts := split_short_id(given)) is None:
-        return given
-    beginning, end = parts
+def _expand_id(target: CommandTarget, raw_id: str, sources: Sequence[IdSource]) -> str:
+    if normalized_id(raw_id) is not None or (parts := split_short_id(raw_id)) is None:
+        return raw_id
+    prefix, end = parts
 
     def matches(id_: str) -> bool:
-        return id_.startswith(beginning) and id_.endswith(end)
+        return id_.startswith(prefix) and id_.endswith(end)
 
-    found = sorted({id_ for source in sources for id_ in islice(filter(matches, source(target, beginning)), 2)})
+    found = sorted({id_ for source in sources for id_ in islice(filter(matches, source(target, prefix)), 2)})
     if len(found) > 1:
-        raise click.BadParameter(f"{found[0]} and {found[1]} begin with {given!r}: use a longer prefix.")
-    return found[0] if found else given
+        raise click.BadParameter(f"{found[0]} and {found[1]} begin with {raw_id!r}: use a longer prefix.")
+    return found[0] if found else raw_id

@@ -54,7 +54,7 @@ PIPE_WIDTH = 1_000
 ID_WIDTH = 36
 """The length of a job id."""
 
-_SHORT_TEXT = 40
+_MIN_LAST_CELL_WIDTH = 40
 """The minimum width of a row's last cell. With less space, a table shows the job name below the id."""
 
 
@@ -62,10 +62,10 @@ def say(text: str = "", *, err: bool = False) -> None:
     """Print text. On a terminal, long lines are wrapped at word boundaries."""
     # Pass the stream explicitly, or click would replace an ASCII stream with its own UTF-8 stream.
     stream = sys.stderr if err else sys.stdout
-    click.echo(folded(text) if is_terminal(stream) else text, file=stream)
+    click.echo(wrap_text(text) if is_terminal(stream) else text, file=stream)
 
 
-def complain(message: str) -> None:
+def print_error(message: str) -> None:
     """Print an error message on stderr."""
     say(f"Error: {message}", err=True)
 
@@ -75,7 +75,7 @@ def progress(message: str) -> None:
     say(f"{message} …", err=True)
 
 
-def end_with(code: int) -> None:
+def exit_with(code: int) -> None:
     """Exit with this code, unless it is `OK`."""
     if code != OK:
         raise click.exceptions.Exit(code)
@@ -86,7 +86,7 @@ def confirm(what: str, *, force: bool) -> bool:
     if force:
         return True
     if not sys.stdin.isatty():
-        complain(f"This would {what}. Cannot prompt without a terminal: add --force to skip confirmation.")
+        print_error(f"This would {what}. Cannot prompt without a terminal: add --force to skip confirmation.")
         raise click.exceptions.Exit(ERROR)
     # Prompt on stderr, so that stdout contains only the command's result.
     try:
@@ -100,7 +100,7 @@ def confirm_deletion(jobs: str, *, force: bool) -> bool:
     return confirm(f"delete {jobs}, and the later jobs of any chain this ends", force=force)
 
 
-def counted_jobs(count: int, kind: str = "") -> str:
+def format_job_count(count: int, kind: str = "") -> str:
     """Format a job count: ``1 failed job``, ``1,200 jobs``."""
     return " ".join(filter(None, (f"{count:,}", kind, "job" if count == 1 else "jobs")))
 
@@ -142,10 +142,10 @@ def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None
     console, lines = _console(), [[plain(cell) for cell in row] for row in (columns, *rows)]
     if "ID" in columns and _needed_width(lines) > console.width:
         lines = [_with_name_below_id(line, columns.index("ID")) for line in lines]
-    heads, *cells = lines
+    headers, *cells = lines
     table = Table(box=SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
-    for head in heads:
-        table.add_column(head, overflow="fold", width=ID_WIDTH if head.startswith("ID") else None)
+    for header in headers:
+        table.add_column(header, overflow="fold", width=ID_WIDTH if header.startswith("ID") else None)
     for line in cells:
         table.add_row(*map(Text, line))
     console.print(table)
@@ -175,13 +175,13 @@ def is_terminal(stream: TextIO | None) -> bool:
     return stream is not None and stream.isatty()
 
 
-def folded(text: str) -> str:
+def wrap_text(text: str) -> str:
     """Wrap the text to the terminal width at word boundaries, indenting continuation lines."""
     width = shutil.get_terminal_size().columns
-    return "\n".join(_fold(line, width) for line in text.split("\n"))
+    return "\n".join(_wrap_line(line, width) for line in text.split("\n"))
 
 
-def _fold(line: str, width: int) -> str:
+def _wrap_line(line: str, width: int) -> str:
     if len(line) <= width:
         return line
     words = textwrap.TextWrapper(width, subsequent_indent="    ", break_long_words=False, break_on_hyphens=False)
@@ -191,7 +191,7 @@ def _fold(line: str, width: int) -> str:
 def _needed_width(lines: Sequence[Sequence[str]]) -> int:
     """Return the terminal width needed to show each row on one line."""
     *widths, last = (max(map(len, cells)) for cells in zip(*lines, strict=True))
-    return sum(widths) + len(widths) + min(last, _SHORT_TEXT)
+    return sum(widths) + len(widths) + min(last, _MIN_LAST_CELL_WIDTH)
 
 
 def _with_name_below_id(line: Sequence[str], position: int) -> list[str]:
@@ -234,11 +234,11 @@ class RemovalReport:
         else:
             for job_id in self.done:
                 say(f"{job_id} {verb}")
-        for given in self.unknown:
-            complain(f"{unknown} {given!r} on connection {connection!r}.")
+        for raw_id in self.unknown:
+            print_error(f"{unknown} {raw_id!r} on connection {connection!r}.")
         for job_id in self.running:
-            complain(f"{job_id} is running: it cannot be {verb} any more.")
-        end_with(ERROR if self.unknown or self.running else OK)
+            print_error(f"{job_id} is running: it cannot be {verb} any more.")
+        exit_with(ERROR if self.unknown or self.running else OK)
 
 
 _STEP_PAUSE = 0.01
@@ -253,25 +253,25 @@ class Interruption:
 
     def __init__(self) -> None:
         self.requested = False
-        self._has_begun = False
-        self._catches = threading.current_thread() is threading.main_thread()
+        self._has_started = False
+        self._handles_sigint = threading.current_thread() is threading.main_thread()
 
     def allows_next_step(self) -> bool:
         """Whether to start another step. Pauses between steps, so that other processes can use the store."""
-        if self._has_begun and not self.requested:
+        if self._has_started and not self.requested:
             time.sleep(_STEP_PAUSE)
-        self._has_begun = True
+        self._has_started = True
         return not self.requested
 
     def __enter__(self) -> Interruption:
-        if self._catches:
+        if self._handles_sigint:
             self._previous = signal.signal(signal.SIGINT, self._on_interrupt)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._catches:
+        if self._handles_sigint:
             signal.signal(signal.SIGINT, self._previous)
 
     def _on_interrupt(self, number: int, frame: FrameType | None) -> None:

@@ -102,12 +102,12 @@ def _time(number: float) -> float:
 
 def process_range(text: str) -> tuple[int, int]:
     """Parse a process count such as ``4``, or a range such as ``1-10``, into a minimum and a maximum."""
-    least, dash, most = text.partition("-")
-    if not (least.isdecimal() and (most.isdecimal() if dash else True)):
+    minimum, dash, maximum = text.partition("-")
+    if not (minimum.isdecimal() and (maximum.isdecimal() if dash else True)):
         raise click.BadParameter(
             f"{text!r} is not a valid process count. Use a number such as 4, or a range such as 1-10."
         )
-    first, last = int(least), int(most or least)
+    first, last = int(minimum), int(maximum or minimum)
     if last < max(first, 1):
         raise click.BadParameter(
             f"{text!r} is not a valid range: the minimum comes first, as in 1-10, and the maximum must be at least 1."

@@ -25,7 +25,7 @@ from ..errors import ConnectionLost, InvalidArgument, JobsError
 from ..operations.notes.audit_log import Action, record_action
 from . import output
 from .group import jobs_cli
-from .output import Interruption, complain, end_with, json_option, show_json
+from .output import Interruption, exit_with, json_option, print_error, show_json
 from .target import CommandTarget
 
 _OUTCOMES = ("pushed", "stored before", "duplicate", "cancelled", "not waiting")
@@ -50,7 +50,7 @@ def push_again(*, logs: Sequence[str], connection: str | None, allow_repeats: bo
     run.read(logs or ["-"])
     with Interruption() as interruption:
         run.push(interruption)
-    run.note_actions()
+    run.record_actions()
     run.show()
 
 
@@ -85,7 +85,7 @@ class RecoveryRun:
                     for number, text in _records_in(log):
                         self._add(f"{path}, line {number}", text)
             except (OSError, EOFError, zlib.error) as error:
-                self._refuse(path, f"the file cannot be read completely ({error}).")
+                self._reject(path, f"the file cannot be read completely ({error}).")
 
     def push(self, interruption: Interruption) -> None:
         """Replay the pushes and cancellations in log order, continuing after errors."""
@@ -103,11 +103,11 @@ class RecoveryRun:
             except ConnectionLost as error:
                 # Skip this connection's remaining jobs, because each would wait for the same unavailable store.
                 self.unavailable[connection] = [group.records[0].id]
-                complain(f"{group.location}: {error}")
+                print_error(f"{group.location}: {error}")
             except JobsError as error:
-                self._refuse(group.location, str(error))
+                self._reject(group.location, str(error))
 
-    def note_actions(self) -> None:
+    def record_actions(self) -> None:
         """Write an audit log entry for each affected connection."""
         for connection, ids in self.done_on.items():
             target = CommandTarget.of(connection)
@@ -125,14 +125,14 @@ class RecoveryRun:
             parts = [f"{count:,} {name}" for name, count in [*counts.items(), ("refused", len(self.refused))] if count]
             click.echo(f"{', '.join(parts)}." if parts else "The log has no job to push again.")
         if self.interrupted:
-            end_with(output.INTERRUPTED)
-        end_with(output.ERROR if left or self.refused else output.OK)
+            exit_with(output.INTERRUPTED)
+        exit_with(output.ERROR if left or self.refused else output.OK)
 
     def _add(self, location: str, text: str) -> None:
         try:
             record = read_record(text)
         except InvalidArgument as error:
-            self._refuse(location, str(error))
+            self._reject(location, str(error))
             return
         key = record.whole or (record.id if record.push is not None else f"cancel {record.id}")
         records = self.groups.setdefault(key, _RecordGroup(location, [])).records
@@ -143,16 +143,16 @@ class RecoveryRun:
         first = records[0]
         options = Options(connection=connection, after_commit=False)
         if first.push is None:
-            answer = self.state.dispatcher.cancel(first.id, options)
-            self._note("cancelled" if answer.status is CancelStatus.CANCELLED else "not waiting", first.id)
+            result = self.state.dispatcher.cancel(first.id, options)
+            self._record("cancelled" if result.status is CancelStatus.CANCELLED else "not waiting", first.id)
             return
         package = package_of(records)
         self._check(package, first, connection)
         (item,) = self.state.dispatcher.push_packages([package], options)
         if item.answer.status is Status.DUPLICATE:
-            self._note("duplicate", item.answer.id, f" of {item.answer.holder}, which holds its unique key")
+            self._record("duplicate", item.answer.id, f" of {item.answer.holder}, which holds its unique key")
         else:
-            self._note("pushed" if item.stored else "stored before", item.answer.id)
+            self._record("pushed" if item.stored else "stored before", item.answer.id)
 
     def _check(self, package: Package, first: Record, connection: str) -> None:
         """Raise `InvalidArgument` if a job was corrupted in the log, or might run twice."""
@@ -169,14 +169,14 @@ class RecoveryRun:
                 "whether the job has run; if it has not, add --allow-repeats."
             )
 
-    def _note(self, outcome: str, job_id: str, details: str = "") -> None:
+    def _record(self, outcome: str, job_id: str, details: str = "") -> None:
         self.done.setdefault(outcome, []).append(job_id)
         if not self.quiet:
             click.echo(f"{job_id} {outcome}{details}")
 
-    def _refuse(self, location: str, reason: str) -> None:
+    def _reject(self, location: str, reason: str) -> None:
         self.refused.append({"place": location, "reason": reason})
-        complain(f"{location}: {reason}")
+        print_error(f"{location}: {reason}")
 
 
 _GZIP = b"\x1f\x8b"

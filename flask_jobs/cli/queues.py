@@ -12,19 +12,19 @@ from ..driver.stored import State, StoredJob
 from ..driver.validation import normalized_id
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
 from ..operations.jobs.bulk import cancel_selected
-from ..operations.jobs.search import no_jobs_in
+from ..operations.jobs.search import queue_typo_hint
 from ..operations.jobs.selection import Selection, select_waiting
 from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import (
     Interruption,
     RemovalReport,
-    complain,
     confirm_deletion,
-    counted_jobs,
-    end_with,
+    exit_with,
     force_option,
+    format_job_count,
     json_option,
+    print_error,
     progress,
     say,
     show_json,
@@ -54,7 +54,7 @@ def clear(
     target.warn_of_misspelling(*names)
     selections = [select_waiting(driver, queue=queue) for queue in names]
     if total := sum(selection.total or 0 for selection in selections):
-        jobs = counted_jobs(total, "waiting")
+        jobs = format_job_count(total, "waiting")
         if not confirm_deletion(f"{jobs} from {_named(names)} of connection {target.name!r}", force=force):
             selections = []
     with Interruption() as interruption:
@@ -67,8 +67,8 @@ def clear(
         show_json({**document, "queues": each, "interrupted": interruption.requested})
     else:
         for queue, count in cleared.items():
-            say(f"{counted_jobs(count)} deleted from queue {queue}.")
-    end_with(output.INTERRUPTED if interruption.requested else output.OK)
+            say(f"{format_job_count(count)} deleted from queue {queue}.")
+    exit_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 
 @jobs_cli.command()
@@ -80,14 +80,14 @@ def clear(
 def pause(*, queue: str, span: float | None, why: str, connection: str | None, as_json: bool) -> None:
     """Pause a queue: workers take no jobs from it until it is resumed."""
     target = CommandTarget.of(connection)
-    meant = target.misspelt(queue).get(queue)  # check first: pausing makes the queue a known one
+    suggestion = target.misspelt(queue).get(queue)  # check first: pausing makes the queue a known one
     pause_queue(target, queue, seconds=span, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "queue": queue, "paused": True, "seconds": span})
     else:
         say(f"Queue {queue} is paused {'until it is resumed' if span is None else f'for {span:g} s'}.")
-    if meant is not None:
-        say(f"{no_jobs_in(queue, meant)} That queue is not affected.", err=True)
+    if suggestion is not None:
+        say(f"{queue_typo_hint(queue, suggestion)} That queue is not affected.", err=True)
 
 
 @jobs_cli.command()
@@ -117,8 +117,8 @@ def cancel(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
     driver = target.require(Inspectable)
     report = RemovalReport()
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
-    waiting = [job.envelope.id for given in whole_ids if (job := _waiting_job(driver, given, report)) is not None]
-    jobs = counted_jobs(len(waiting), "waiting")
+    waiting = [job.envelope.id for raw_id in whole_ids if (job := _waiting_job(driver, raw_id, report)) is not None]
+    jobs = format_job_count(len(waiting), "waiting")
     if waiting and not confirm_deletion(f"{jobs} from connection {target.name!r}", force=force):
         waiting = []
     report.add(cancel_jobs(target, waiting, by=target.operator))
@@ -142,21 +142,21 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
     else:
         for job_id in report.done:
             say(f"{job_id} is due now.")
-    for given in report.unknown:
-        complain(f"No waiting job has the id {given!r} on connection {target.name!r}.")
+    for raw_id in report.unknown:
+        print_error(f"No waiting job has the id {raw_id!r} on connection {target.name!r}.")
     for job_id in running:
-        complain(f"{job_id} is already running.")
+        print_error(f"{job_id} is already running.")
     for job_id in waiting:
-        complain(f"{job_id} is waiting for another job in its partition: see `flask jobs explain {job_id}`.")
-    end_with(output.ERROR if report.unknown or report.kept else output.OK)
+        print_error(f"{job_id} is waiting for another job in its partition: see `flask jobs explain {job_id}`.")
+    exit_with(output.ERROR if report.unknown or report.kept else output.OK)
 
 
-def _waiting_job(driver: Inspectable, given: str, report: RemovalReport) -> StoredJob | None:
+def _waiting_job(driver: Inspectable, raw_id: str, report: RemovalReport) -> StoredJob | None:
     """Return the waiting job with this id. For an unknown or running job, update the report and return None."""
-    job_id = normalized_id(given)
+    job_id = normalized_id(raw_id)
     job = None if job_id is None else find_latest(driver, job_id)
     if job is None:
-        report.unknown.append(given)
+        report.unknown.append(raw_id)
     elif job.state is State.RESERVED:
         report.running.append(job.envelope.id)
     else:
@@ -171,10 +171,10 @@ def _named(queues: Sequence[str]) -> str:
 def _clear(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
     """Delete the selected jobs in chunks and return the count."""
 
-    def go_on(done: int) -> bool:
-        progress(f"{counted_jobs(done)} deleted")
+    def should_continue(done: int) -> bool:
+        progress(f"{format_job_count(done)} deleted")
         return interruption.allows_next_step()
 
     if interruption.requested:
         return 0
-    return cancel_selected(target, selection, should_continue=go_on, by=target.operator).done
+    return cancel_selected(target, selection, should_continue=should_continue, by=target.operator).done

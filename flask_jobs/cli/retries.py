@@ -19,7 +19,7 @@ from ..operations.jobs.selection import Selection
 from ..operations.notes.kinds import store_time
 from . import output, parameters
 from .group import jobs_cli
-from .output import Interruption, counted_jobs, end_with, json_option, progress, say, show_json, show_table
+from .output import Interruption, exit_with, format_job_count, json_option, progress, say, show_json, show_table
 from .target import CommandTarget, connection_option
 
 
@@ -72,7 +72,7 @@ def _row(one: Retry | RetryCause) -> tuple[str, ...]:
 
 def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> None:
     def should_continue(done: int) -> bool:
-        progress(f"{counted_jobs(done)} queued to run now")
+        progress(f"{format_job_count(done)} queued to run now")
         return interruption.allows_next_step()
 
     with Interruption() as interruption:
@@ -80,5 +80,5 @@ def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> N
     if as_json:
         show_json({"connection": target.name, "promoted": done, "interrupted": interruption.requested})
     else:
-        say(f"{counted_jobs(done)} queued to run now.")
-    end_with(output.INTERRUPTED if interruption.requested else output.OK)
+        say(f"{format_job_count(done)} queued to run now.")
+    exit_with(output.INTERRUPTED if interruption.requested else output.OK)

@@ -128,6 +128,6 @@ def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 
     else:
         if status.due_since is not None:
             yield f"  due since {status.local(status.due_since)}"
-        yield f"  next: {', '.join(map(status.local, status.coming))}"
+        yield f"  next: {', '.join(map(status.local, status.upcoming))}"
     if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.last[:last]]:
         yield f"  last: {', '.join(ticks)}"

@@ -18,11 +18,11 @@ from ..operations.notes.stats import JobStats
 from ..operations.queues import QueueStatus
 from . import output
 from .group import jobs_cli
-from .output import end_with, json_option, say, show_json, show_lines, show_table
+from .output import exit_with, json_option, say, show_json, show_lines, show_table
 from .target import CommandTarget, connection_option
 
 # Seconds between `--watch` redraws, and between store checks, which inspect every table.
-_REDRAW_EVERY, _CHECK_STORE_EVERY = 2.0, 30.0
+_REDRAW_INTERVAL, _STORE_CHECK_INTERVAL = 2.0, 30.0
 
 _WORKERS = {True: "yes", False: "none", None: "-"}
 """The "Workers" cell, by whether live workers serve the queue."""
@@ -41,13 +41,13 @@ def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -
     if watch:
         _watch(target)
         return
-    of_store = check_server(target.name, target.driver)
-    read = read_status(target, of_store)
+    store_findings = check_server(target.name, target.driver)
+    read = read_status(target, store_findings)
     if as_json:
         show_json(read.document(target.settings))
     else:
         _show(read)
-    end_with(output.ERROR if check and read.findings else output.OK)
+    exit_with(output.ERROR if check and read.findings else output.OK)
 
 
 def _show(status: StoreStatus) -> None:
@@ -82,12 +82,12 @@ def _failed(count: int) -> str:
     return f"{count:,} failed job{'s' * (count > 1)}: see `flask jobs failed`." if count else "No failed jobs."
 
 
-def _last_hour(figures: JobStats) -> str:
+def _last_hour(stats: JobStats) -> str:
     """Return the last hour in one line: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
-    parts = [f"{figures.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
-    if retried := figures.outcomes[RETRIED]:
+    parts = [f"{stats.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
+    if retried := stats.outcomes[RETRIED]:
         parts.append(f"{retried:,} retried")
-    for name, seconds in (("wait", figures.waits.quantile(0.95)), ("run", figures.runs.quantile(0.95))):
+    for name, seconds in (("wait", stats.waits.quantile(0.95)), ("run", stats.runs.quantile(0.95))):
         if seconds is not None:
             parts.append(f"{name} p95 {short(seconds)}")
     return f"Last hour: {', '.join(parts)}."
@@ -96,7 +96,7 @@ def _last_hour(figures: JobStats) -> str:
 def _watch(target: CommandTarget) -> None:
     """Redraw the status periodically. While the store is unavailable, show the last status and its age."""
     target = replace(target, driver=target.state.connections.reader(target.name))
-    check = clock.cached_for(lambda: check_server(target.name, target.driver), every=_CHECK_STORE_EVERY)
+    check = clock.cached_for(lambda: check_server(target.name, target.driver), every=_STORE_CHECK_INTERVAL)
     last: tuple[float, StoreStatus] | None = None
     try:
         while True:
@@ -104,7 +104,7 @@ def _watch(target: CommandTarget) -> None:
                 read = read_status(target, check())
             except (ConnectionLost, StoreRefused) as error:
                 click.clear()
-                output.complain(str(error))
+                output.print_error(str(error))
                 if last is not None:
                     say(f"{duration(clock.now() - last[0])} ago:\n")
                     _show(last[1])
@@ -112,7 +112,7 @@ def _watch(target: CommandTarget) -> None:
                 last = clock.now(), read
                 click.clear()
                 _show(read)
-            time.sleep(_REDRAW_EVERY)
+            time.sleep(_REDRAW_INTERVAL)
     except KeyboardInterrupt:  # the normal way to exit
         return
 

@@ -15,7 +15,7 @@ from .._internal.threads import install_handler, restore_handler
 from ..worker.process import VARIABLE
 from ..worker.signals import handled_stop_signals
 from .group import defer_to_app_command
-from .streams import lasting_streams
+from .streams import resilient_streams
 
 _WATCH_OUTPUTS = "flask_jobs.watch_outputs"
 
@@ -38,7 +38,7 @@ class StoppableCommand(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
         # Replace the streams before loading the application, because log handlers keep references to them.
-        with lasting_streams() as watch:
+        with resilient_streams() as watch:
             ctx.meta[_WATCH_OUTPUTS] = watch
             return self._invoke(ctx)
 
@@ -61,7 +61,7 @@ class StoppableCommand(click.Command):
 
 
 def watch_outputs(context: click.Context) -> None:
-    """Start the watcher thread of `lasting_streams`.
+    """Start the watcher thread of `resilient_streams`.
 
     Call this after loading the app and forking: neither monkey-patching nor a fork is safe with a second thread.
     """

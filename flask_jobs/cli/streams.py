@@ -17,7 +17,7 @@ from typing import Any
 from .._internal.portability import can_poll
 from .._internal.threads import start_with_signals_blocked
 
-_GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET, errno.ENOTCONN)
+_DISCONNECTED = (errno.EPIPE, errno.EIO, errno.ECONNRESET, errno.ENOTCONN)
 
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
@@ -31,14 +31,14 @@ class _Output(io.FileIO):
         except OSError as error:
             if error.errno in _FULL:
                 return len(data)
-            if error.errno not in _GONE:
+            if error.errno not in _DISCONNECTED:
                 raise
         _drop(self.fileno())
         return super().write(data)
 
 
 @contextmanager
-def lasting_streams() -> Iterator[Callable[[], None]]:
+def resilient_streams() -> Iterator[Callable[[], None]]:
     """Within the block, discard writes to stdout and stderr once their readers have disconnected.
 
     Otherwise every `print` in a job would raise, and its subprocesses would be killed. Streams that are not plain
@@ -48,7 +48,7 @@ def lasting_streams() -> Iterator[Callable[[], None]]:
     too.
     """
     before = sys.stdout, sys.stderr
-    now = _lasting(sys.stdout), _lasting(sys.stderr)
+    now = _resilient(sys.stdout), _resilient(sys.stderr)
     sys.stdout, sys.stderr = now
     outputs = [stream.fileno() for stream, old in zip(now, before, strict=True) if stream is not old]
     try:
@@ -63,7 +63,7 @@ def lasting_streams() -> Iterator[Callable[[], None]]:
             sys.stdout, sys.stderr = before
 
 
-def _lasting(stream: Any) -> Any:
+def _resilient(stream: Any) -> Any:
     """Return a stream for the same file that discards writes once the reader has disconnected."""
     buffer = getattr(stream, "buffer", None)
     raw = getattr(buffer, "raw", buffer)
@@ -113,6 +113,6 @@ def _watch(outputs: Sequence[int], stop: int) -> None:
 
 
 def _drop(descriptor: int) -> None:
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, descriptor)
-    os.close(nowhere)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, descriptor)
+    os.close(devnull)

@@ -10,7 +10,7 @@ import click
 
 from ..app_state import BoundConnection, current_state
 from ..errors import CapabilityMissing, InvalidArgument
-from ..operations.jobs.search import misspelt_queues, no_jobs_in
+from ..operations.jobs.search import misspelt_queues, queue_typo_hint
 from .output import say
 
 connection_option = click.option("--connection", metavar="NAME", help="Use this connection instead of JOBS_DEFAULT.")
@@ -40,8 +40,8 @@ class CommandTarget(BoundConnection):
 
     def warn_of_misspelling(self, *queues: str | None) -> None:
         """Suggest the right name on stderr for each queue that is probably misspelt."""
-        for queue, meant in self.misspelt(*queues).items():
-            say(no_jobs_in(queue, meant), err=True)
+        for queue, suggestion in self.misspelt(*queues).items():
+            say(queue_typo_hint(queue, suggestion), err=True)
 
     def misspelt(self, *queues: str | None) -> dict[str, str]:
         """Map each queue that has no jobs or workers to a known queue with a similar name, if there is one."""

@@ -37,7 +37,7 @@ from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_tim
 from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
-from .output import end_with, say
+from .output import exit_with, say
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
@@ -73,11 +73,11 @@ def _import_driver_early(connection: str | None) -> None:
         import_early(f"{drivers.__name__}.{current_state().connections.settings(connection).driver}.driver")
 
 
-def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
+def _check_preload(context: click.Context, parameter: click.Parameter, enabled: bool) -> bool:
     """Raise a usage error for `--preload` if this system cannot fork workers safely."""
-    if is_wanted and not can_fork_workers():
+    if enabled and not can_fork_workers():
         raise click.BadParameter("Workers can be forked on Linux only. Remove --preload.", context, parameter)
-    return is_wanted
+    return enabled
 
 
 @jobs_cli.command(cls=WorkCommand)
@@ -242,8 +242,8 @@ def work(
     """
     handle = SupervisorHandle.take()
     reload = current_state().app.debug if reload is None else reload
-    pool = _pool_rules(processes, clear_in, jobs_each, total, must_begin=once or stop_when_empty or reload)
-    _refuse_unavailable_options(click.get_current_context().params)
+    pool = _pool_rules(processes, clear_in, jobs_each, total, needs_worker=once or stop_when_empty or reload)
+    _reject_unavailable_options(click.get_current_context().params)
     refuse_green_threads()
     _import_driver_early(connection)
     target = CommandTarget.of(connection)
@@ -300,12 +300,12 @@ def work(
             stack.enter_context(json_events(target.state.app, process_name))
         if handle is not None:
             gc.freeze()  # the app lives as long as the process, so the garbage collector can skip it
-            end_with(worker_main.run(target, replace(settings, name=process_name), handle))
+            exit_with(worker_main.run(target, replace(settings, name=process_name), handle))
         else:
-            end_with(_supervise(target, settings, command, fork_server))
+            exit_with(_supervise(target, settings, command, fork_server))
 
 
-def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
+def _reject_unavailable_options(options: Mapping[str, Any]) -> None:
     """Raise a usage error for options that this system cannot honor."""
     names = ["--memory"] if options["memory"] and read_peak_memory() is None else []
     if not can_supervise():
@@ -319,11 +319,11 @@ def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
 
 
 def _pool_rules(
-    processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, must_begin: bool
+    processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, needs_worker: bool
 ) -> PoolRules | None:
-    """Return the autoscaling rules, or None for a fixed size. `must_begin` raises the minimum to one process."""
-    least, most = processes
-    if least == most:
+    """Return the autoscaling rules, or None for a fixed size. `needs_worker` raises the minimum to one process."""
+    minimum, maximum = processes
+    if minimum == maximum:
         if any(option is not None for option in (clear_in, jobs_each, total)):
             raise click.UsageError(
                 "--clear-in, --jobs-each and --total need a range of processes, such as --processes 1-10."
@@ -331,7 +331,7 @@ def _pool_rules(
         return None
     if clear_in is not None and jobs_each is not None:
         raise click.UsageError("Pass either --clear-in or --jobs-each.")
-    rules = PoolRules(max(least, 1) if must_begin else least, most, jobs_each=jobs_each, total=total)
+    rules = PoolRules(max(minimum, 1) if needs_worker else minimum, maximum, jobs_each=jobs_each, total=total)
     return rules if clear_in is None else replace(rules, clear_in=clear_in)
 
 
@@ -383,7 +383,7 @@ def _supervise(
 
     options = click.get_current_context().params
     if command is None:
-        _refuse_supervisor_options(options)
+        _reject_supervisor_options(options)
 
     def on_ready() -> None:
         _announce(target, settings)
@@ -408,7 +408,7 @@ def _supervise(
     )
 
 
-def _refuse_supervisor_options(options: Mapping[str, Any]) -> None:
+def _reject_supervisor_options(options: Mapping[str, Any]) -> None:
     """Raise a usage error for options that a standalone worker cannot honor."""
     if options["health_port"] or options["heartbeat"]:
         raise click.UsageError("--health-port and --heartbeat need a supervisor: remove --in-process.")

@@ -22,14 +22,14 @@ from ..operations.notes.control_commands import (
 from ..operations.notes.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
 from . import lookup, output
 from .group import jobs_cli, without_command
-from .output import complain, end_with, json_option, say, show_json, show_table, why_option
+from .output import exit_with, json_option, print_error, say, show_json, show_table, why_option
 from .target import CommandTarget, connection_option
 
 # The timeout and poll interval of `stop`, in seconds. A supervisor polls for commands every two seconds, and gives a
 # job two more to exit.
-_WAIT_SECONDS, _LOOK_EVERY = 15.0, 0.25
+_WAIT_SECONDS, _POLL_INTERVAL = 15.0, 0.25
 
-_ORDERED = {
+_COMMAND_EFFECTS = {
     ControlCommand.PAUSE: "will take no jobs until they are resumed",
     ControlCommand.RESUME: "will take jobs again",
     ControlCommand.LEAVE: "will shut down after the current job",
@@ -86,7 +86,7 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
 @json_option
 def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
     """Pause workers so that they fetch no new jobs. Running jobs continue."""
-    _order(id_, ControlCommand.PAUSE, connection, why=why, as_json=as_json)
+    _send_command(id_, ControlCommand.PAUSE, connection, why=why, as_json=as_json)
 
 
 @workers.command()
@@ -95,7 +95,7 @@ def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
 @json_option
 def resume(*, id_: str, connection: str | None, as_json: bool) -> None:
     """Resume paused workers."""
-    _order(id_, ControlCommand.RESUME, connection, as_json=as_json)
+    _send_command(id_, ControlCommand.RESUME, connection, as_json=as_json)
 
 
 @workers.command()
@@ -109,20 +109,20 @@ def leave(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
     For a host or a supervisor the whole `flask jobs work` command exits. A single worker process is replaced by a new
     one.
     """
-    _order(id_, ControlCommand.LEAVE, connection, why=why, as_json=as_json)
+    _send_command(id_, ControlCommand.LEAVE, connection, why=why, as_json=as_json)
 
 
-def _order(id_: str, order: ControlCommand, connection: str | None, *, as_json: bool, why: str = "") -> None:
+def _send_command(id_: str, command: ControlCommand, connection: str | None, *, as_json: bool, why: str = "") -> None:
     target = CommandTarget.of(connection)
     driver = target.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, id_)
-    send_command(driver, chosen, order, by=target.operator, why=why)
+    send_command(driver, chosen, command, by=target.operator, why=why)
     if as_json:
         each = [{"host": one.supervisor.host, "pid": (one.worker or one.supervisor).pid} for one in chosen]
-        show_json({"connection": target.name, "order": order.value, "workers": each})
+        show_json({"connection": target.name, "order": command.value, "workers": each})
         return
     for one in chosen:
-        say(f"{str(one)[0].upper()}{str(one)[1:]} {_ORDERED[order]}.")
+        say(f"{str(one)[0].upper()}{str(one)[1:]} {_COMMAND_EFFECTS[command]}.")
 
 
 @jobs_cli.command()
@@ -138,26 +138,26 @@ def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool)
     target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
-    asked = stop_jobs(target, whole_ids, by=target.operator, why=why)
-    outcomes, ends = dict.fromkeys(asked.done, StopOutcome.RUNNING), clock.monotonic() + _WAIT_SECONDS
-    while StopOutcome.RUNNING in outcomes.values() and clock.monotonic() < ends:
-        time.sleep(_LOOK_EVERY)
+    requested = stop_jobs(target, whole_ids, by=target.operator, why=why)
+    outcomes, deadline = dict.fromkeys(requested.done, StopOutcome.RUNNING), clock.monotonic() + _WAIT_SECONDS
+    while StopOutcome.RUNNING in outcomes.values() and clock.monotonic() < deadline:
+        time.sleep(_POLL_INTERVAL)
         running = [job_id for job_id, outcome in outcomes.items() if outcome is StopOutcome.RUNNING]
         outcomes |= {job_id: outcome_of_stop(driver, job_id) for job_id in running}
     by_outcome = {
         outcome.value: [job_id for job_id, found in outcomes.items() if found is outcome] for outcome in StopOutcome
     }
     if as_json:
-        show_json({"connection": target.name, **by_outcome, "waiting": asked.kept, "unknown": asked.unknown})
+        show_json({"connection": target.name, **by_outcome, "waiting": requested.kept, "unknown": requested.unknown})
     for job_id in by_outcome["stopped"] if not as_json else ():
         say(f"{job_id} stopped")
     for job_id in by_outcome["ended"]:
-        complain(f"{job_id} ended on its own: nothing was stopped.")
+        print_error(f"{job_id} ended on its own: nothing was stopped.")
     for job_id in by_outcome["running"]:
-        complain(f"{job_id} is still running or waiting for a worker. It fails unless its current attempt succeeds.")
-    for job_id in asked.kept:
-        complain(f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`.")
-    for given in asked.unknown:
-        complain(f"No running job has the id {given!r} on connection {target.name!r}.")
-    is_complete = len(by_outcome["stopped"]) == len(outcomes) and not asked.kept and not asked.unknown
-    end_with(output.OK if is_complete else output.ERROR)
+        print_error(f"{job_id} is still running or waiting for a worker. It fails unless its current attempt succeeds.")
+    for job_id in requested.kept:
+        print_error(f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`.")
+    for raw_id in requested.unknown:
+        print_error(f"No running job has the id {raw_id!r} on connection {target.name!r}.")
+    is_complete = len(by_outcome["stopped"]) == len(outcomes) and not requested.kept and not requested.unknown
+    exit_with(output.OK if is_complete else output.ERROR)

@@ -23,14 +23,14 @@ from .group import jobs_cli, without_command
 from .lookup import catch_of, find_job
 from .output import (
     Interruption,
-    complain,
     confirm,
     confirm_deletion,
-    counted_jobs,
-    end_with,
+    exit_with,
     force_option,
+    format_job_count,
     iso,
     json_option,
+    print_error,
     say,
     show_facts,
     show_json,
@@ -89,8 +89,8 @@ def cancel_one(*, id_: str, why: str, force: bool, connection: str | None, as_js
     elif is_cancelled:
         say(f"The batch {id_} is cancelled.")
     if not is_cancelled:
-        complain(f"The batch {id_} was not cancelled: it has finished, was already cancelled, or never existed.")
-    end_with(output.OK if is_cancelled else output.ERROR)
+        print_error(f"The batch {id_} was not cancelled: it has finished, was already cancelled, or never existed.")
+    exit_with(output.OK if is_cancelled else output.ERROR)
 
 
 @batches.command("retry")
@@ -105,7 +105,7 @@ def retry_one(*, id_: str, why: str, connection: str | None, as_json: bool) -> N
         run = RetryRun(target, target.require(StoresFailedJobs), interruption, why)
         retried = run.retry_selection(select_failed_of_batch(run.store, id_))
         show_retried(run, retried, is_bulk=True, as_json=as_json)
-    end_with(run.exit_code)
+    exit_with(run.exit_code)
 
 
 @jobs_cli.command()
@@ -138,8 +138,8 @@ def prune(
         pruned = {"failed": jobs, "batches": finished}
         show_json({"connection": target.name, "pruned": pruned, "interrupted": interruption.requested})
     else:
-        say(f"{counted_jobs(jobs, 'failed')} and {finished:,} {'batch' if finished == 1 else 'batches'} deleted.")
-    end_with(output.INTERRUPTED if interruption.requested else output.OK)
+        say(f"{format_job_count(jobs, 'failed')} and {finished:,} {'batch' if finished == 1 else 'batches'} deleted.")
+    exit_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 
 def show_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> None:

@@ -20,20 +20,20 @@ from .access import Access, Authorize, is_forged, is_local_request
 from .last_known import LastKnown
 from .responses import (
     BACK_URL,
-    Refusal,
-    Visit,
-    colours_chosen,
+    DashboardRequest,
+    RequestError,
+    add_security_headers,
     is_unchanged,
-    json_answer,
+    json_response,
     page,
-    secured,
+    save_colour_choice,
+    unavailable_response,
     wants_json,
-    without_store,
 )
 
 logger = logging.getLogger("flask_jobs.dashboard")
 
-_READING = {"GET", "HEAD", "OPTIONS"}
+_SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 
 _ACCESS = "flask_jobs.access"
 """The WSGI environment key of the granted `Access`."""
@@ -91,34 +91,34 @@ def create_blueprint(
     """Create the blueprint. `find_state` returns the state of the current app."""
     blueprint = Blueprint("jobs_dashboard", __name__, static_folder="static", static_url_path="/assets")
     blueprint.url_value_preprocessor(partial(_exempt_from_flask_wtf, blueprint))
-    blueprint.before_request(partial(_admit, authorize, back_url))
+    blueprint.before_request(partial(_authorize_request, authorize, back_url))
     blueprint.after_request(_secure)
-    blueprint.register_error_handler(JobsError, _explain_error)
+    blueprint.register_error_handler(JobsError, _handle_error)
     last_known: LastKnownByApp = WeakKeyDictionary()
     for method, routes in (("GET", PAGES), ("POST", ACTIONS)):
         for rule, view in routes.items():
-            function = _with_visit(view, find_state, last_known)
+            function = _wrap_view(view, find_state, last_known)
             blueprint.add_url_rule(rule, view.__name__, function, methods=[method])
     return blueprint
 
 
-def _with_visit(view: View, find_state: Callable[[], AppState], last_known: LastKnownByApp) -> Callable[..., Response]:
-    def answer(**parts: str) -> Response:
+def _wrap_view(view: View, find_state: Callable[[], AppState], last_known: LastKnownByApp) -> Callable[..., Response]:
+    def wrapper(**parts: str) -> Response:
         state = find_state()
-        visit = Visit.begin(request.environ[_ACCESS], state, last_known.setdefault(state, {}))
-        if request.method not in _READING:
-            _check_action(visit)
-            return view(visit, **parts)
-        found = visit.last_known.ask(lambda: _read(view, visit, **parts))
-        return without_store(visit, found) if isinstance(found, StoreError) else found
+        current = DashboardRequest.from_request(request.environ[_ACCESS], state, last_known.setdefault(state, {}))
+        if request.method not in _SAFE_METHODS:
+            _check_action(current)
+            return view(current, **parts)
+        found = current.last_known.fetch(lambda: _read(view, current, **parts))
+        return unavailable_response(current, found) if isinstance(found, StoreError) else found
 
-    return answer
+    return wrapper
 
 
-def _read(view: View, visit: Visit, **parts: str) -> Response:
+def _read(view: View, current: DashboardRequest, **parts: str) -> Response:
     # Always render a job's page: it is cheap, and users watch it for the job to finish.
-    is_known = view is not job_views.job and is_unchanged(visit)
-    return Response(status=304) if is_known else view(visit, **parts)
+    is_known = view is not job_views.job and is_unchanged(current)
+    return Response(status=304) if is_known else view(current, **parts)
 
 
 def _exempt_from_flask_wtf(blueprint: Blueprint, endpoint: str | None, values: object) -> None:
@@ -130,67 +130,67 @@ def _exempt_from_flask_wtf(blueprint: Blueprint, endpoint: str | None, values: o
         exempt(blueprint)
 
 
-def _admit(authorize: Authorize | None, back_url: str | None) -> ResponseReturnValue | None:
+def _authorize_request(authorize: Authorize | None, back_url: str | None) -> ResponseReturnValue | None:
     """Authorize the request before any store is queried. Return a response if the view must not run."""
-    answer = _development_access() if authorize is None else authorize()
-    if isinstance(answer, Access):
-        request.environ.update({_ACCESS: answer, BACK_URL: back_url})
-        return colours_chosen()
-    if answer is None or answer is False:
-        return _closed(has_rule=authorize is not None)
-    if answer is True:
+    result = _development_access() if authorize is None else authorize()
+    if isinstance(result, Access):
+        request.environ.update({_ACCESS: result, BACK_URL: back_url})
+        return save_colour_choice()
+    if result is None or result is False:
+        return _access_denied(has_rule=authorize is not None)
+    if result is True:
         raise ConfigurationError(
             "The dashboard's authorize function returned True, which identifies neither a user nor a role. "
             "Return flask_jobs.Access(name, 'view') or Access(name, 'act')."
         )
-    return answer
+    return result
 
 
 def _development_access() -> Access | None:
     return Access("this machine", "act") if current_app.debug and is_local_request() else None
 
 
-def _check_action(visit: Visit) -> None:
-    if not visit.access.may_act:
+def _check_action(current: DashboardRequest) -> None:
+    if not current.access.may_act:
         sentence = "This action requires the 'act' role. Your role is 'view'."
         what = (request.endpoint or "").rpartition(".")[2].replace("_", "-")
-        record_action(visit.driver, Action(visit.access.who, what, refused=sentence))
-        _refuse(visit, sentence)
+        record_action(current.driver, Action(current.access.who, what, refused=sentence))
+        _reject(current, sentence)
     if is_forged():
-        _refuse(
-            visit,
+        _reject(
+            current,
             "The CSRF token is missing or invalid, so nothing was changed. Go back, reload the page and "
             "try again. If this persists, check that the app has a SECRET_KEY and that cookies are enabled.",
         )
 
 
-def _refuse(visit: Visit, sentence: str) -> None:
-    log.write(logger, logging.WARNING, "%s was refused %s: %s", plain(visit.access.who), request.path, sentence)
-    raise Refusal(sentence, 403)
+def _reject(current: DashboardRequest, sentence: str) -> None:
+    log.write(logger, logging.WARNING, "%s was refused %s: %s", plain(current.access.who), request.path, sentence)
+    raise RequestError(sentence, 403)
 
 
-def _closed(*, has_rule: bool) -> Response:
+def _access_denied(*, has_rule: bool) -> Response:
     if wants_json():
-        return secured(json_answer({"error": "You do not have access to this dashboard."}, 403))
-    return secured(page("closed.html", {"has_rule": has_rule}, status=403))
+        return add_security_headers(json_response({"error": "You do not have access to this dashboard."}, 403))
+    return add_security_headers(page("closed.html", {"has_rule": has_rule}, status=403))
 
 
-def _secure(answer: Response) -> Response:
+def _secure(response: Response) -> Response:
     """Add security headers, except to the application's own responses, such as a login page."""
     if _ACCESS not in request.environ:
-        return answer
-    answer.headers["X-Jobs-Authorized"] = "true"  # its absence tells an open tab that the login has expired
-    return secured(answer)
+        return response
+    response.headers["X-Jobs-Authorized"] = "true"  # its absence tells an open tab that the login has expired
+    return add_security_headers(response)
 
 
-def _explain_error(error: JobsError) -> Response:
+def _handle_error(error: JobsError) -> Response:
     """Render the error's message with a matching HTTP status."""
-    if isinstance(error, Refusal):
+    if isinstance(error, RequestError):
         status = error.status
     elif isinstance(error, InvalidArgument):
         status = 400
     else:
         status = 503 if isinstance(error, StoreError) else 500
     if wants_json():
-        return secured(json_answer({"error": str(error)}, status))
-    return secured(page("error.html", {"sentence": str(error), "code": status}, status=status))
+        return add_security_headers(json_response({"error": str(error)}, status))
+    return add_security_headers(page("error.html", {"sentence": str(error), "code": status}, status=status))

@@ -15,13 +15,13 @@ from ..operations.notes.stats import MINUTE, Stats
 _MINUTES = 60
 
 # Heights in SVG units: a chart above and below its baseline, and a sparkline.
-_ABOVE, _BENEATH, _SPARK = 48.0, 16.0, 16.0
+_ABOVE, _BELOW, _SPARK = 48.0, 16.0, 16.0
 
 # Heights in pixels: the row of version labels, and the whole chart.
 _LABELS, _CHART = 16, 80
 
 # The minimum spacing of version labels in minutes, and their maximum length in characters.
-_BETWEEN_LABELS, _LABEL = 10, 12
+_LABEL_SPACING, _LABEL = 10, 12
 
 _ROWS = 12
 """The number of rows in a chart's data table."""
@@ -61,19 +61,19 @@ class Hour:
                 self.begins + at * MINUTE,
                 sum(self.done[at : at + step]),
                 sum(self.failed[at : at + step]),
-                [deploy.version for place, deploy in self._marks() if at <= place < at + step],
+                [deploy.version for offset, deploy in self._marks() if at <= offset < at + step],
             )
             for at in range(0, _MINUTES, step)
         ]
 
     @property
-    def most(self) -> int:
+    def peak(self) -> int:
         """The highest per-minute count of done or of failed jobs."""
         return max(*self.done, *self.failed)
 
     def chart(self) -> Markup:
         """Draw per-minute bars on one scale, done above the baseline and failed below, with a line at each deploy."""
-        scale = min(_ABOVE / max(1, *self.done), _BENEATH / max(1, *self.failed))
+        scale = min(_ABOVE / max(1, *self.done), _BELOW / max(1, *self.failed))
         top = _LABELS if (marks := self._marks()) else 0
         return Markup(
             '<svg class="chart" aria-hidden="true"><svg y="{}" width="100%" height="{}" viewBox="0 0 {} {:g}" '
@@ -82,7 +82,7 @@ class Hour:
             top,
             _CHART - top,
             _MINUTES,
-            _ABOVE + _BENEATH,
+            _ABOVE + _BELOW,
             _bars("done", [(_ABOVE - count * scale, count * scale) for count in self.done]),
             _bars("failed", [(_ABOVE + 1, count * scale) for count in self.failed]),
             _lines(marks),
@@ -94,8 +94,8 @@ class Hour:
 
     def _marks(self) -> list[tuple[float, Deploy]]:
         """Return this hour's deploys with their offsets in minutes, oldest first."""
-        places = [((deploy.at - self.begins) / MINUTE, deploy) for deploy in self.deploys]
-        return sorted(((at, deploy) for at, deploy in places if 0 <= at < _MINUTES), key=lambda mark: mark[0])
+        offsets = [((deploy.at - self.begins) / MINUTE, deploy) for deploy in self.deploys]
+        return sorted(((at, deploy) for at, deploy in offsets if 0 <= at < _MINUTES), key=lambda mark: mark[0])
 
 
 def sparkline(counts: Sequence[int], kind: str = "ended") -> Markup:
@@ -115,7 +115,7 @@ def _lines(marks: Sequence[tuple[float, Deploy]]) -> Markup:
         x = f"{at / _MINUTES:.2%}"
         drawn += Markup('<line x1="{}" x2="{}" y2="100%"/>').format(x, x)
         if at >= free_from:
-            is_late, free_from = at > _MINUTES - _BETWEEN_LABELS, at + _BETWEEN_LABELS
+            is_late, free_from = at > _MINUTES - _LABEL_SPACING, at + _LABEL_SPACING
             version = deploy.version if len(deploy.version) <= _LABEL else f"{deploy.version[: _LABEL - 1]}…"
             drawn += Markup('<text x="{}" y="11" dx="{}" class="{}">{}</text>').format(
                 x, -5 if is_late else 5, "before" if is_late else "after", plain(version)

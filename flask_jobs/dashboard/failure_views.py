@@ -24,7 +24,7 @@ from ..operations.notes.queue_sizes import count_failed
 from ..operations.notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 from .charts import sparkline
 from .rendering import PAGE_ROWS, browser_zone
-from .responses import Visit, wants_json
+from .responses import DashboardRequest, wants_json
 
 _CAUSES = 50
 """The maximum number of causes listed."""
@@ -32,22 +32,22 @@ _CAUSES = 50
 _DAY = 24 * HOUR
 
 
-def failures(visit: Visit) -> Response:
+def failures(current: DashboardRequest) -> Response:
     """Show the failure causes, or the matching failed jobs, newest first."""
-    store = visit.bound.require(StoresFailedJobs)
+    store = current.bound.require(StoresFailedJobs)
     by = request.args.get("by") or ("job" if wants_json() or {"q", "cause", "before"} & {*request.args} else "cause")
-    return _causes(visit, store) if by == "cause" and isinstance(store, GroupsFailedJobs) else _jobs(visit, store)
+    return _causes(current, store) if by == "cause" and isinstance(store, GroupsFailedJobs) else _jobs(current, store)
 
 
-def _causes(visit: Visit, store: StoresFailedJobs) -> Response:
+def _causes(current: DashboardRequest, store: StoresFailedJobs) -> Response:
     causes = read_causes(store, limit=_CAUSES)
     rows = [documents.failure_cause(cause) for cause in causes]
     if wants_json():
-        return visit.show("causes.html", {"causes": rows})
+        return current.show("causes.html", {"causes": rows})
     now, upto = store_time(store), store.newest_failed()
     minutes, hours = read_stats(store, since=now - HOUR), read_stats(store, since=now - _DAY, span=HOUR)
     deploys = read_deploys(store)
-    return visit.show(
+    return current.show(
         "causes.html",
         {"causes": rows},
         causes=[
@@ -73,27 +73,27 @@ def _trend(
 
     Returns None if there were no failures.
     """
-    for figures, span, count, words in ((minutes, MINUTE, 60, "last hour"), (hours, HOUR, 24, "last day")):
+    for stats, span, count, label in ((minutes, MINUTE, 60, "last hour"), (hours, HOUR, 24, "last day")):
         begins = now // span * span
         counts = [
-            figures[at].causes[cause] if at in figures else 0
+            stats[at].causes[cause] if at in stats else 0
             for at in (begins - number * span for number in reversed(range(count)))
         ]
         if any(counts):
-            return sparkline(counts, "failed"), words
+            return sparkline(counts, "failed"), label
     return None
 
 
-def _jobs(visit: Visit, store: StoresFailedJobs) -> Response:
+def _jobs(current: DashboardRequest, store: StoresFailedJobs) -> Response:
     text, cause = request.args.get("q", "").strip(), request.args.get("cause") or None
-    search, before = visit.search(text), request.args.get("before", type=int)
+    search, before = current.search(text), request.args.get("before", type=int)
     cause = resolve_cause(store, cause)
     # Positions fit into 63 bits in every store.
     before = before if before is not None and 0 < before < 2**63 else None
     # Read one extra row to detect a next page.
     limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
-    found = first_wanted(failed_rows(visit, search, limit=limit, cause=cause, before=before), limit=PAGE_ROWS)
-    search = search if found.rows else visit.with_hint(search)
+    found = first_wanted(failed_rows(current, search, limit=limit, cause=cause, before=before), limit=PAGE_ROWS)
+    search = search if found.rows else current.with_hint(search)
     document = {
         "failed": [row["document"] for row in found.rows],
         "before": found.last and found.last["position"],
@@ -111,26 +111,26 @@ def _jobs(visit: Visit, store: StoresFailedJobs) -> Response:
     )
     shown = {"text": text, "search": search, "cause": cause, "total": total, "selection": selection}
     can_spread = isinstance(store, SpreadsRetries) and not search.reads_jobs and total > 1
-    return visit.show("failures.html", document, found=found, can_spread=can_spread, **shown)
+    return current.show("failures.html", document, found=found, can_spread=can_spread, **shown)
 
 
 def failed_rows(
-    visit: Visit, search: Search, *, limit: int, cause: str | None = None, before: int | None = None
+    current: DashboardRequest, search: Search, *, limit: int, cause: str | None = None, before: int | None = None
 ) -> Iterator[dict[str, Any]]:
     """Scan up to `limit` failed jobs, newest first, and yield a row for each, as `first_wanted` expects."""
-    store = visit.bound.require(StoresFailedJobs)
-    read_fields = visit.state.serializer.open_fields
+    store = current.bound.require(StoresFailedJobs)
+    read_fields = current.state.serializer.open_fields
 
     def row(job: FailedJob) -> dict[str, Any]:
-        place = {"position": job.position, "failed_at": job.failed_at}
+        cursor = {"position": job.position, "failed_at": job.failed_at}
         if not search.matches(job.envelope, error_text(job.error), at=job.failed_at, read_fields=read_fields):
-            return {**place, "is_wanted": False}
+            return {**cursor, "is_wanted": False}
         return {
-            **place,
+            **cursor,
             "is_wanted": True,
             "error": documents.shortened(error_text(job.error)),
-            "about": visit.summary(job.envelope),
-            "document": visit.permitted(documents.failed_job(job)),
+            "about": current.summary(job.envelope),
+            "document": current.redact(documents.failed_job(job)),
         }
 
     rows = failed_jobs(store, queue=search.queue, name=None, cause=cause, before=before, limit=limit, convert=row)

@@ -13,12 +13,12 @@ from ..serializer.codec import JSON
 from ..serializer.describing import readable
 
 # The maximum length of a summary, in characters.
-_LINE = 200
+_MAX_SUMMARY_LENGTH = 200
 
 _ROW = re.compile(r"([\w.:/-]+)#(\S+)")
 
 
-def as_given(text: str) -> str | None:
+def as_field_text(text: str) -> str | None:
     """Convert a value from `Serializer.describe` to ``--field`` syntax, or return None if that is not possible."""
     if text == HIDDEN or text.startswith(("[unreadable", "<")) or " more characters]" in text or "…" in text:
         return None
@@ -41,18 +41,18 @@ def as_text(text: str) -> str:
     """Format a described value for display. Strings lose their quotes unless they look like another type."""
     if not text.startswith(("'", '"')):
         return text
-    return as_given(text) or text
+    return as_field_text(text) or text
 
 
 def summary(fields: Mapping[str, str]) -> str:
     """Format a job's fields as one line, to distinguish it from other jobs in a list."""
     text = ", ".join(f"{field}={as_text(text)}" for field, text in fields.items() if text != HIDDEN)
-    return text if len(text) <= _LINE else f"{text[:_LINE]}…"
+    return text if len(text) <= _MAX_SUMMARY_LENGTH else f"{text[:_MAX_SUMMARY_LENGTH]}…"
 
 
 def editable(stored: Mapping[str, JSON]) -> dict[str, str]:
     """Return the text of each field that a form can show losslessly. `stored` comes from `Serializer.open_fields`."""
-    texts = {field: raw if isinstance(raw, str) else as_given(readable(raw)) for field, raw in stored.items()}
+    texts = {field: raw if isinstance(raw, str) else as_field_text(readable(raw)) for field, raw in stored.items()}
     return {field: text for field, text in texts.items() if text is not None and plain(text, keep="\n\t") == text}
 
 

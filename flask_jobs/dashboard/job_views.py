@@ -23,7 +23,7 @@ from ..operations import documents
 from ..operations.formatting import iso
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_wanted, listed_jobs
 from ..operations.jobs.checkpoints import summarize_record
-from ..operations.jobs.edit import place_lost_by_editing
+from ..operations.jobs.edit import position_lost_by_editing
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
 from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
 from ..operations.jobs.retries import latest_error
@@ -38,31 +38,31 @@ from ..serializer.metadata import display_name
 from .dispatch_command import dispatch_command
 from .fields import editable
 from .rendering import PAGE_ROWS, browser_zone, link
-from .responses import Refusal, Visit, wants_json
+from .responses import DashboardRequest, RequestError, wants_json
 
-_KEEPS_NO_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
+_NEEDS_KEEP_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
 
 # Operator actions that remove a job from the store, with their past tense.
-_REMOVED = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
+_REMOVING_ACTIONS = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
 
 _STATES = {name: state for state, name in documents.STATES.items()}
 
 
-def jobs(visit: Visit) -> Response:
+def jobs(current: DashboardRequest) -> Response:
     """List waiting and running jobs. A search for a full id redirects to its job, chain or batch."""
-    driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
-    if (place := page_of_id(visit, driver, text)) is not None:
-        return Response(status=303, headers={"Location": place})
+    driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
+    if (url := url_for_id(current, driver, text)) is not None:
+        return Response(status=303, headers={"Location": url})
     if request.args.get("state") == documents.FINISHED:
-        return _finished(visit, text)
-    search, state = visit.search(text), _STATES.get(request.args.get("state", ""))
+        return _finished(current, text)
+    search, state = current.search(text), _STATES.get(request.args.get("state", ""))
     queues = driver.queues() if search.queue is None else [search.queue]
     now = clock.now()
 
     def page(after: str | None) -> Page:
         # Read one extra row to detect a next page.
         limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
-        rows = queued_rows(visit, search, limit=limit, state=state, after=after, from_end=from_end, queues=queues)
+        rows = queued_rows(current, search, limit=limit, state=state, after=after, from_end=from_end, queues=queues)
         return first_wanted(rows, limit=PAGE_ROWS)
 
     from_end, after = search.queue is not None and request.args.get("from") == "end", request.args.get("after", "")
@@ -70,11 +70,11 @@ def jobs(visit: Visit) -> Response:
         found = page(after if ":" in after else normalized_id(after))
     except InvalidArgument:
         found = page(None)
-    search = search if found.rows else visit.with_hint(search)
-    noted = recent_queue_sizes(driver, now=now)
+    search = search if found.rows else current.with_hint(search)
+    recorded = recent_queue_sizes(driver, now=now)
     sizes = [
         driver.size(queue) if levels is None else levels.sizes
-        for queue, levels in measure_queues(driver, queues, noted).items()
+        for queue, levels in measure_queues(driver, queues, recorded).items()
     ]
     counts = {
         "ready": sum(size.ready for size in sizes),
@@ -95,29 +95,29 @@ def jobs(visit: Visit) -> Response:
         selection = Selection(store_time(driver), text, search.queue, total=total, zone=str(browser_zone()))
     shown = {"text": text, "search": search, "state": documents.STATES.get(state) if state else None}
     shown |= {"from_end": from_end, "has_ends": search.queue is not None and isinstance(driver, ListsInOrder)}
-    failed = count_failed(driver, noted, queue=search.queue) if isinstance(driver, StoresFailedJobs) else None
-    return visit.show("jobs.html", document, **shown, counts=counts, failed=failed, found=found, selection=selection)
+    failed = count_failed(driver, recorded, queue=search.queue) if isinstance(driver, StoresFailedJobs) else None
+    return current.show("jobs.html", document, **shown, counts=counts, failed=failed, found=found, selection=selection)
 
 
-def _finished(visit: Visit, text: str) -> Response:
+def _finished(current: DashboardRequest, text: str) -> Response:
     """List the retained finished jobs, newest first."""
-    search, driver = visit.search(text), visit.driver
-    if search.reads_bodies and not visit.settings.keep_fields:
-        search = replace(search, problem=_KEEPS_NO_FIELDS)
+    search, driver = current.search(text), current.driver
+    if search.reads_bodies and not current.settings.keep_fields:
+        search = replace(search, problem=_NEEDS_KEEP_FIELDS)
     after = normalized_id(request.args.get("after", ""))
     last = None if after is None else find_finished(driver, after)
-    found = first_wanted(finished_rows(visit, search, after=last), limit=PAGE_ROWS)
-    search = search if found.rows else visit.with_hint(search)
+    found = first_wanted(finished_rows(current, search, after=last), limit=PAGE_ROWS)
+    search = search if found.rows else current.with_hint(search)
     document = {
         "jobs": [row["document"] for row in found.rows],
         "after": found.last and found.last["id"],
         "problem": search.problem or None,
     }
-    return visit.show("finished.html", document, text=text, search=search, found=found)
+    return current.show("finished.html", document, text=text, search=search, found=found)
 
 
 def queued_rows(
-    visit: Visit,
+    current: DashboardRequest,
     search: Search,
     *,
     limit: int,
@@ -127,7 +127,7 @@ def queued_rows(
     queues: Sequence[str] | None = None,
 ) -> Iterator[dict[str, Any]]:
     """Scan up to `limit` queued and running jobs lazily, and yield a row for each, as `first_wanted` expects."""
-    driver, now, read_fields = visit.bound.require(Inspectable), clock.now(), visit.state.serializer.open_fields
+    driver, now, read_fields = current.bound.require(Inspectable), clock.now(), current.state.serializer.open_fields
     commands = cache(lambda: read_commands(driver))
 
     def row(job: StoredJob) -> dict[str, Any]:
@@ -137,8 +137,8 @@ def queued_rows(
         return {
             "id": job.envelope.id,
             "is_wanted": True,
-            "about": visit.summary(job.envelope),
-            "document": visit.permitted(documents.stored_job(job)),
+            "about": current.summary(job.envelope),
+            "document": current.redact(documents.stored_job(job)),
             "state": documents.state_text(job, now, commands().stop_of(job) if is_running else None),
             "is_running": is_running,
             "error": error,
@@ -149,52 +149,56 @@ def queued_rows(
     )
 
 
-def finished_rows(visit: Visit, search: Search, *, after: EndedJob | None = None) -> Iterator[dict[str, Any]]:
+def finished_rows(
+    current: DashboardRequest, search: Search, *, after: EndedJob | None = None
+) -> Iterator[dict[str, Any]]:
     """Like `queued_rows`, for finished jobs, newest first."""
     # Without a search every job that is read is also shown.
-    reads_bodies = visit.settings.keep_fields and (search.reads_bodies or not search.reads_jobs)
-    bodies = FinishedBodies(visit.driver)
+    reads_bodies = current.settings.keep_fields and (search.reads_bodies or not search.reads_jobs)
+    bodies = FinishedBodies(current.driver)
 
     def row(job: EndedJob) -> dict[str, Any]:
         envelope = Envelope(job.id, job.name, job.queue, bodies.of(job) if reads_bodies else "")
-        if not search.matches(envelope, at=job.ended_at, read_fields=visit.state.serializer.open_fields):
+        if not search.matches(envelope, at=job.ended_at, read_fields=current.state.serializer.open_fields):
             return {"id": job.id, "is_wanted": False}
-        about = visit.summary(envelope) if envelope.body else ""
+        about = current.summary(envelope) if envelope.body else ""
         return {"id": job.id, "is_wanted": True, "job": job, "about": about, "document": documents.finished_job(job)}
 
-    jobs = finished_jobs(visit.driver, queue=search.queue, after=after)
+    jobs = finished_jobs(current.driver, queue=search.queue, after=after)
     return map(row, takewhile(lambda job: not search.is_over(job.ended_at), jobs))
 
 
-def job(visit: Visit, job_id: str) -> Response:
+def job(current: DashboardRequest, job_id: str) -> Response:
     """Show a job's state, history, error, arguments, chain and batch."""
-    driver, id_ = visit.bound.require(Inspectable), normalized_id(job_id)
+    driver, id_ = current.bound.require(Inspectable), normalized_id(job_id)
     found = None if id_ is None else find_stored_job(driver, id_)
     if found is None:
-        return _gone_job(visit, driver, job_id, id_)
-    found = found if visit.access.may_act else _hide_partition_key(found)
+        return _missing_job(current, driver, job_id, id_)
+    found = found if current.access.may_act else _hide_partition_key(found)
     report = report_on(driver, found)
-    details = documents.job_details(found, visit.state.serializer.describe(found.envelope))
+    details = documents.job_details(found, current.state.serializer.describe(found.envelope))
     if found.envelope.partition is not None and isinstance(driver, FindsStoppedPartitions):
         details["waiting_behind"] = driver.waiting_behind(found.envelope)
-    record = summarize_record(visit.bound, found, hide_values=not visit.access.may_act)
-    document = visit.permitted({**details, **documents.job_report(report), **record.document()})
-    return visit.show(
+    record = summarize_record(current.bound, found, hide_values=not current.access.may_act)
+    document = current.redact({**details, **documents.job_report(report), **record.document()})
+    return current.show(
         "job.html",
         document,
         job=document,
         record=record,
         title=display_name(found.envelope),
         explanation=report.explanation,
-        history=sorted([*_folded(found.history), *(_done(action, found) for action in report.actions)]),
-        instants=documents.instants(found),
+        history=sorted(
+            [*_format_history(found.history), *(_format_action(action, found) for action in report.actions)]
+        ),
+        timestamps=documents.timestamps(found),
         has_failed=isinstance(found, FailedJob),
         cause=cause_of(found.name, found.error) if isinstance(found, FailedJob) else None,
         where=place_of(found.error) if isinstance(found, FailedJob) else "",
-        can_edit=place_lost_by_editing(driver, found.envelope) is None,
-        editable=editable(visit.state.serializer.open_fields(found.envelope)) if visit.access.may_act else {},
-        command=dispatch_command(visit.bound, found.envelope) if visit.access.may_act else None,
-        trace_url=visit.state.config.address_of_trace(details["trace"]) if details["trace"] else None,
+        can_edit=position_lost_by_editing(driver, found.envelope) is None,
+        editable=editable(current.state.serializer.open_fields(found.envelope)) if current.access.may_act else {},
+        command=dispatch_command(current.bound, found.envelope) if current.access.may_act else None,
+        trace_url=current.state.config.address_of_trace(details["trace"]) if details["trace"] else None,
         is_running=isinstance(found, StoredJob) and found.state is State.RESERVED,
         is_stopping=report.stop_request is not None,
         can_promote=isinstance(found, StoredJob) and found.state is State.DELAYED and isinstance(driver, Promotable),
@@ -211,29 +215,31 @@ def _hide_partition_key(job: AnyJob) -> AnyJob:
     return replace(job, envelope=replace(job.envelope, ties=hidden))
 
 
-def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) -> Response:
+def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id_: str | None) -> Response:
     """Show what is known about a job that is no longer stored. A retried job redirects to the new job."""
-    unknown = f"Job {given} was not found on connection {visit.connection}. Its record may have expired."
-    if id_ is None and split_short_id(given) and not wants_json():
-        return Response(status=303, headers={"Location": link("search", q=given)})
+    unknown = f"Job {raw_id} was not found on connection {current.connection}. Its record may have expired."
+    if id_ is None and split_short_id(raw_id) and not wants_json():
+        return Response(status=303, headers={"Location": link("search", q=raw_id)})
     if id_ is None:
-        raise Refusal(unknown, 404)
+        raise RequestError(unknown, 404)
     match trace_job(driver, id_):
         case EndedJob() as ended:
-            return _finished_job(visit, ended)
+            return _finished_job(current, ended)
         case str(new_id):
             return Response(status=303, headers={"Location": link("job", job_id=new_id, json=request.args.get("json"))})
-    done = next((action for action in actions_on(driver, id_) if action.what in _REMOVED and not action.refused), None)
+    done = next(
+        (action for action in actions_on(driver, id_) if action.what in _REMOVING_ACTIONS and not action.refused), None
+    )
     # Supervisors record finished jobs in chunks, so a job that has just finished may not be recorded yet.
     ended_at = driver.ended_at(id_) if isinstance(driver, RemembersEnds) else None
-    record = summarize_record(visit.bound, id_, hide_values=not visit.access.may_act)
+    record = summarize_record(current.bound, id_, hide_values=not current.access.may_act)
     if done is None and ended_at is None and not record.document():
-        raise Refusal(unknown, 404)
-    sentence = None if done is None else f"{done.who} {_REMOVED[done.what]} it"
+        raise RequestError(unknown, 404)
+    sentence = None if done is None else f"{done.who} {_REMOVING_ACTIONS[done.what]} it"
     if done is None and ended_at is not None and driver.was_cancelled(id_):
         sentence = "It was cancelled"
     at = ended_at if done is None else done.at
-    return visit.show(
+    return current.show(
         "ended_job.html",
         {"id": id_, "ended_at": iso(ended_at), "explanation": sentence, **record.document()},
         id=id_,
@@ -243,51 +249,51 @@ def _gone_job(visit: Visit, driver: Inspectable, given: str, id_: str | None) ->
     )
 
 
-def _finished_job(visit: Visit, job: EndedJob) -> Response:
+def _finished_job(current: DashboardRequest, job: EndedJob) -> Response:
     """Show the retained details of a job that finished without an error."""
-    body = finished_body(visit.driver, job.id)
-    description = visit.state.serializer.describe(Envelope(job.id, job.name, job.queue, body)) if body else None
+    body = finished_body(current.driver, job.id)
+    description = current.state.serializer.describe(Envelope(job.id, job.name, job.queue, body)) if body else None
     fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
     sentence = explain_finished(job, clock.now())
-    record = summarize_record(visit.bound, job.id, hide_values=not visit.access.may_act)
-    document = visit.permitted({**documents.finished_job(job), "explanation": sentence, **fields, **record.document()})
-    return visit.show(
+    record = summarize_record(current.bound, job.id, hide_values=not current.access.may_act)
+    document = current.redact({**documents.finished_job(job), "explanation": sentence, **fields, **record.document()})
+    return current.show(
         "finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"), record=record
     )
 
 
-def batches(visit: Visit) -> Response:
+def batches(current: DashboardRequest) -> Response:
     """List the batches, newest first."""
-    driver = visit.bound.require(RunsBatches)
+    driver = current.bound.require(RunsBatches)
     found = driver.batches(before=normalized_id(request.args.get("before", "")), limit=PAGE_ROWS)
     document = {"batches": [documents.batch(batch) for batch in found]}
     now = clock.now()
     rows = [(batch, batch_state(batch, now)) for batch in found]
-    return visit.show("batches.html", document, batches=rows, last=found[-1].id if len(found) == PAGE_ROWS else None)
+    return current.show("batches.html", document, batches=rows, last=found[-1].id if len(found) == PAGE_ROWS else None)
 
 
-def batch(visit: Visit, batch_id: str) -> Response:
+def batch(current: DashboardRequest, batch_id: str) -> Response:
     """Show a batch's progress."""
-    driver, id_ = visit.driver, normalized_id(batch_id)
+    driver, id_ = current.driver, normalized_id(batch_id)
     found = driver.batch(id_) if isinstance(driver, RunsBatches) and id_ is not None else None
     if found is None:
-        raise Refusal(f"Batch {batch_id} was not found on connection {visit.connection}.", 404)
+        raise RequestError(f"Batch {batch_id} was not found on connection {current.connection}.", 404)
     now = clock.now()
     sentence = explain_batch_state(found, now)
     is_open, ended = found.finished_at is None and found.cancelled_at is None, found.total - found.pending
     has_failed = bool(found.failed) and isinstance(driver, StoresFailedJobs)
-    return visit.show(
+    return current.show(
         "batch.html",
         {**documents.batch(found), "explanation": sentence},
         batch=found,
         sentence=sentence,
         is_open=is_open,
         left=found.pending * (now - found.created_at) / ended if is_open and ended and found.pending else None,
-        selection=select_failed_of_batch(visit.bound.require(StoresFailedJobs), found.id) if has_failed else None,
+        selection=select_failed_of_batch(current.bound.require(StoresFailedJobs), found.id) if has_failed else None,
     )
 
 
-def _folded(history: Sequence[Entry]) -> list[tuple[float, str]]:
+def _format_history(history: Sequence[Entry]) -> list[tuple[float, str]]:
     """Format the history as pairs of timestamp and text, collapsing runs of identical releases."""
     lines = []
     for (event, reason), group in groupby(history, key=lambda entry: (entry.event, entry.reason)):
@@ -300,7 +306,7 @@ def _folded(history: Sequence[Entry]) -> list[tuple[float, str]]:
     return lines
 
 
-def _done(action: Action, job: AnyJob) -> tuple[float, str]:
+def _format_action(action: Action, job: AnyJob) -> tuple[float, str]:
     """Format an operator's action on the job as a pair of timestamp and text."""
     # A retry is recorded after it completes, by which time a worker may already have run the new job.
     at = min(action.at, job.pushed_at) if job.envelope.id in action.new_ids else action.at
@@ -308,7 +314,7 @@ def _done(action: Action, job: AnyJob) -> tuple[float, str]:
     return at, f"{action.what} by {action.who}{why}{refused}"
 
 
-def page_of_id(visit: Visit, driver: Inspectable, text: str) -> str | None:
+def url_for_id(current: DashboardRequest, driver: Inspectable, text: str) -> str | None:
     """Return the URL of the job, chain or batch with this id, or None if the text is not an id."""
     if (id_ := normalized_id(text)) is None:
         return None

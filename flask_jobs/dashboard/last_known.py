@@ -16,37 +16,37 @@ RETRY_AFTER = 5
 
 # After a failed read, pages skip the store for this multiple of the time it took, so that they do not starve the
 # application's other requests.
-_SPARED = 2.0
+_BACKOFF_FACTOR = 2.0
 
-_MOST_QUEUES = 200
+_MAX_QUEUES = 200
 
 
 @dataclass(slots=True)
 class LastKnown:
     """When a store last responded, and the queue sizes last read from it. Timestamps are None until then."""
 
-    answered: float | None = None
+    responded_at: float | None = None
     queues: Sequence[QueueStatus] = ()
     queues_read: float | None = None
     _error: ConnectionLost | None = None
-    _spared_until: float = 0.0
+    _backoff_until: float = 0.0
 
     def keep(self, queues: Sequence[QueueStatus]) -> None:
         """Cache the queues' status. If there are too many, keep those with the highest latency."""
-        latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MOST_QUEUES]
+        latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MAX_QUEUES]
         self.queues, self.queues_read = sorted(latest, key=lambda queue: queue.name), clock.now()
 
-    def ask(self, read: Callable[[], Response]) -> Response | StoreError:
+    def fetch(self, read: Callable[[], Response]) -> Response | StoreError:
         """Return the response from `read`, or the store's error. Backs off after a lost connection."""
         began = clock.monotonic()
-        if self._error is not None and began < self._spared_until:
+        if self._error is not None and began < self._backoff_until:
             return self._error
         try:
-            answer = read()
+            response = read()
         except StoreError as error:
             self._error = error if isinstance(error, ConnectionLost) else None
             now = clock.monotonic()
-            self._spared_until = now + _SPARED * (now - began)
+            self._backoff_until = now + _BACKOFF_FACTOR * (now - began)
             return error
-        self.answered, self._error = clock.now(), None
-        return answer
+        self.responded_at, self._error = clock.now(), None
+        return response

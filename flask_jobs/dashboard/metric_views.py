@@ -16,7 +16,7 @@ from ..operations.notes.deploys import Deploy, read_deploys
 from ..operations.notes.kinds import NoteStore, store_time
 from ..operations.notes.stats import HOUR, MINUTE
 from .rendering import browser_zone
-from .responses import Visit
+from .responses import DashboardRequest
 
 _DEPLOYS = 200
 
@@ -51,12 +51,12 @@ _COLUMNS = {
 }
 
 
-def job_metrics(visit: Visit) -> Response:
+def job_metrics(current: DashboardRequest) -> Response:
     """Show throughput, failure rate, wait time and run time, over time and by job name."""
     key, sort = _choice("period", [*PERIODS]), _choice("sort", ["per_minute", "name", *_COLUMNS])
     order = _choice("order", ["asc", "desc"] if sort == "name" else ["desc", "asc"])
-    period, name, notes = PERIODS[key], request.args.get("name") or None, NoteStore(visit.driver)
-    totals, series = read_job_metrics(notes, period, now=store_time(visit.driver), name=name)
+    period, name, notes = PERIODS[key], request.args.get("name") or None, NoteStore(current.driver)
+    totals, series = read_job_metrics(notes, period, now=store_time(current.driver), name=name)
     jobs, start = _sort(totals, sort, reverse=order == "desc"), min(series)
     deploys = [deploy for deploy in read_deploys(notes, limit=_DEPLOYS) if deploy.at >= start]
     document = {
@@ -66,7 +66,7 @@ def job_metrics(visit: Visit) -> Response:
         "series": [{"at": iso(at), **measures} for at, measures in series.items()],
         "deploys": [{"version": deploy.version, "at": iso(deploy.at)} for deploy in deploys],
     }
-    return visit.show(
+    return current.show(
         "job_metrics.html",
         document,
         periods=PERIODS,
@@ -84,8 +84,8 @@ def job_metrics(visit: Visit) -> Response:
 
 
 def _choice(parameter: str, choices: Sequence[str]) -> str:
-    given = request.args.get(parameter, "")
-    return given if given in choices else choices[0]
+    value = request.args.get(parameter, "")
+    return value if value in choices else choices[0]
 
 
 def _sort(totals: Mapping[str, Measures], column: str, *, reverse: bool) -> list[Measures]:

@@ -41,8 +41,8 @@ def render(template: str, context: Mapping[str, object]) -> str:
 
 def chosen_colours() -> str:
     """Return the colour scheme selected in this browser."""
-    given = request.cookies.get(COLOURS_COOKIE, "")
-    return given if given in COLOURS else COLOURS[0]
+    cookie = request.cookies.get(COLOURS_COOKIE, "")
+    return cookie if cookie in COLOURS else COLOURS[0]
 
 
 def link(endpoint: str, **values: str | int | None) -> str:
@@ -52,13 +52,13 @@ def link(endpoint: str, **values: str | int | None) -> str:
     """
     if endpoint != "static":
         values.setdefault("connection", request.args.get("connection"))
-    path, mark, query = url_for(f".{endpoint}", **values).partition("?")  # type: ignore[arg-type]  # for url_for's own options
+    path, separator, query = url_for(f".{endpoint}", **values).partition("?")  # type: ignore[arg-type]  # for url_for's own options
     here = url_for(request.endpoint or "", **(request.view_args or {})).partition("?")[0]
     # With strict_slashes=False the browser's URL may differ from the canonical one.
     here = here.rstrip("/") + ("/" if request.path.endswith("/") else "")
     folder, _, name = path.rpartition("/")
-    way = posixpath.relpath(folder or "/", here.rpartition("/")[0] or "/")
-    return f"{way}/{name}{mark}{query}"
+    relative_path = posixpath.relpath(folder or "/", here.rpartition("/")[0] or "/")
+    return f"{relative_path}/{name}{separator}{query}"
 
 
 @cache

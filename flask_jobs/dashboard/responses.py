@@ -22,7 +22,7 @@ from ..driver.envelope import Envelope
 from ..errors import InvalidArgument, JobsError, StoreError
 from ..operations import documents
 from ..operations.formatting import iso
-from ..operations.jobs.search import Search, misspelt_queues, misspelt_words, no_jobs_in
+from ..operations.jobs.search import Search, misspelt_queues, misspelt_words, queue_typo_hint
 from ..operations.notes.queue_sizes import last_counted
 from .access import BROWSER_COOKIE, TOKEN_FIELD, Access, browser_id, form_token, signer
 from .fields import summary
@@ -34,12 +34,12 @@ BACK_URL = "flask_jobs.back_url"
 
 _MESSAGE_COOKIE = "flask_jobs_message"
 
-_A_YEAR = 31_536_000
+_ONE_YEAR = 31_536_000
 
 # Lists do not parse bodies longer than this, because fifty of them would slow the page down.
-_LARGE = 20_000
+_MAX_SUMMARIZED_BODY = 20_000
 
-_NO_NEWS = re.compile(r'(?<=">)[^<]*</time>|<input type="hidden"[^>]*>')
+_IGNORED_BY_ETAG = re.compile(r'(?<=">)[^<]*</time>|<input type="hidden"[^>]*>')
 
 _HEADERS = {
     "Content-Security-Policy": (
@@ -52,7 +52,7 @@ _HEADERS = {
 }
 
 
-class Refusal(JobsError):
+class RequestError(JobsError):
     """Rejects a request with this message and HTTP `status`."""
 
     def __init__(self, message: str, status: int) -> None:
@@ -61,12 +61,12 @@ class Refusal(JobsError):
 
 
 class _PageConnection(BoundConnection):
-    def _unsupported(self, message: str) -> Refusal:
-        return Refusal(message, 404)
+    def _unsupported(self, message: str) -> RequestError:
+        return RequestError(message, 404)
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class DashboardRequest:
     """An authorized request, and the connection that it refers to."""
 
     access: Access
@@ -75,13 +75,13 @@ class Visit:
     last_known: LastKnown
 
     @classmethod
-    def begin(cls, access: Access, state: AppState, last_known: dict[str, LastKnown]) -> Visit:
+    def from_request(cls, access: Access, state: AppState, last_known: dict[str, LastKnown]) -> DashboardRequest:
         """Use the connection named in the URL, or else the first one that stores jobs."""
         name = request.args.get("connection") or next(iter(state.stored_connections()), None)
         try:
             settings = state.connections.settings(name)
         except InvalidArgument as error:
-            raise Refusal(str(error), 404) from None
+            raise RequestError(str(error), 404) from None
         return cls(access, state, settings, last_known.setdefault(settings.name, LastKnown()))
 
     @property
@@ -91,7 +91,7 @@ class Visit:
 
     @property
     def driver(self) -> Driver:
-        """The connection's driver. Except in a POST, this is a read-only driver with short timeouts."""
+        """The connection's driver. Except in a POST, this is the reader, whose queries have a short timeout."""
         connections = self.state.connections
         return connections.driver(self.connection) if request.method == "POST" else connections.reader(self.connection)
 
@@ -113,10 +113,10 @@ class Visit:
         """Add a "did you mean" hint to a search that found nothing."""
         queues = [] if search.queue is None else [search.queue]
         of_queues = misspelt_queues(self.bound, queues).items()
-        hints = [*misspelt_words(search), *starmap(no_jobs_in, of_queues)]
+        hints = [*misspelt_words(search), *starmap(queue_typo_hint, of_queues)]
         return search if search.problem or not hints else replace(search, problem=hints[0])
 
-    def permitted(self, document: dict[str, Any]) -> dict[str, Any]:
+    def redact(self, document: dict[str, Any]) -> dict[str, Any]:
         """Return a job's document with its field values and keys hidden, unless the user may see them."""
         if self.access.may_act:
             return document
@@ -127,42 +127,42 @@ class Visit:
 
     def summary(self, envelope: Envelope) -> str:
         """Format a job's fields as one line for lists. Empty if the user may not see them, or the body is large."""
-        if not self.access.may_act or len(envelope.body) > _LARGE:
+        if not self.access.may_act or len(envelope.body) > _MAX_SUMMARIZED_BODY:
             return ""
         return summary(self.state.serializer.describe(envelope)["fields"])
 
     def show(self, template: str, document: Mapping[str, Any], **context: object) -> Response:
         """Respond with the document if the client prefers JSON, otherwise with the page."""
         if wants_json():
-            return json_answer({"connection": self.connection, **document})
-        return page(template, context, visit=self)
+            return json_response({"connection": self.connection, **document})
+        return page(template, context, current=self)
 
-    def done(self, document: Mapping[str, Any], message: str, endpoint: str, **values: str | None) -> Response:
+    def finish(self, document: Mapping[str, Any], message: str, endpoint: str, **values: str | None) -> Response:
         """Respond to an action with its JSON document, or with a redirect that flashes `message`."""
         if wants_json():
-            return json_answer({"connection": self.connection, **document})
-        answer = Response(status=303, headers={"Location": link(endpoint, **values)})
+            return json_response({"connection": self.connection, **document})
+        response = Response(status=303, headers={"Location": link(endpoint, **values)})
         if (found := signer("message")) is not None:
-            _set_cookie(answer, _MESSAGE_COOKIE, str(found.dumps(message)), seconds=60)
-        return answer
+            _set_cookie(response, _MESSAGE_COOKIE, str(found.dumps(message)), seconds=60)
+        return response
 
 
-def without_store(visit: Visit, error: StoreError) -> Response:
+def unavailable_response(current: DashboardRequest, error: StoreError) -> Response:
     """Respond with a 503 and the last known state, because the store is unavailable or too slow."""
-    last_known = visit.last_known
+    last_known = current.last_known
     if wants_json():
         levels = {
             "queues": [documents.queue(queue) for queue in last_known.queues],
             "queues_read": iso(last_known.queues_read),
-            "answered": iso(last_known.answered),
+            "answered": iso(last_known.responded_at),
         }
-        answer = json_answer({"connection": visit.connection, "error": str(error), **levels}, 503)
+        response = json_response({"connection": current.connection, "error": str(error), **levels}, 503)
     else:
         context = {"sentence": str(error), "last_known": last_known, "retry_after": RETRY_AFTER}
         context |= {"late": (), "rates": {}, "hours": {}}
-        answer = page("away.html", context, visit=visit, status=503)
-    answer.headers["Retry-After"] = str(RETRY_AFTER)
-    return answer
+        response = page("away.html", context, current=current, status=503)
+    response.headers["Retry-After"] = str(RETRY_AFTER)
+    return response
 
 
 def wants_json() -> bool:
@@ -171,103 +171,105 @@ def wants_json() -> bool:
     return "json" in request.args or request.accept_mimetypes.best_match(kinds) == "application/json"
 
 
-def json_answer(document: Mapping[str, Any], status: int = 200) -> Response:
+def json_response(document: Mapping[str, Any], status: int = 200) -> Response:
     """Return a JSON response."""
     return Response(f"{json.dumps(document, indent=2)}\n", status, mimetype="application/json")
 
 
-def page(template: str, context: Mapping[str, object], *, visit: Visit | None = None, status: int = 200) -> Response:
-    """Return an HTML response. It includes CSRF tokens if `visit` has the ``act`` role.
+def page(
+    template: str, context: Mapping[str, object], *, current: DashboardRequest | None = None, status: int = 200
+) -> Response:
+    """Return an HTML response. It includes CSRF tokens if `current` has the ``act`` role.
 
     Pass the result of `last_counted` as `counted` in the context if it is already loaded.
     """
-    may_act = visit is not None and visit.access.may_act
+    may_act = current is not None and current.access.may_act
     browser = browser_id()
     html = render(
         template,
         {
             "app_name": current_app.name,
             "back_url": request.environ.get(BACK_URL),
-            "visit": visit,
+            "current": current,
             "may_act": may_act,
-            "tokens": {TOKEN_FIELD: form_token(browser), **_token_of_app()} if may_act else {},
+            "tokens": {TOKEN_FIELD: form_token(browser), **_app_csrf_token()} if may_act else {},
             "message": _message(),
             "chosen": request.args.get("connection"),
             "now": clock.now(),
             **context,
         },
     )
-    answer = Response(html, status, mimetype="text/html")
+    response = Response(html, status, mimetype="text/html")
     if may_act and request.cookies.get(BROWSER_COOKIE) != browser:
-        _set_cookie(answer, BROWSER_COOKIE, browser)
+        _set_cookie(response, BROWSER_COOKIE, browser)
     if _MESSAGE_COOKIE in request.cookies:
-        answer.delete_cookie(_MESSAGE_COOKIE)
-    elif visit is not None and status == 200 and request.method == "GET":
-        news = _news(html)
-        if _known_news()[0] == news:
-            answer = Response(status=304)
-        counted = context["counted"] if "counted" in context else last_counted(visit.driver)
-        answer.set_etag(f"{news}/{counted}")
-    return answer
+        response.delete_cookie(_MESSAGE_COOKIE)
+    elif current is not None and status == 200 and request.method == "GET":
+        page_hash = _etag(html)
+        if _client_etag()[0] == page_hash:
+            response = Response(status=304)
+        counted = context["counted"] if "counted" in context else last_counted(current.driver)
+        response.set_etag(f"{page_hash}/{counted}")
+    return response
 
 
-def is_unchanged(visit: Visit) -> bool:
+def is_unchanged(current: DashboardRequest) -> bool:
     """Whether the browser's copy is from the latest snapshot of queue sizes. This reads one row.
 
     Without a supervisor taking snapshots, only rendering the page can tell whether it has changed.
     """
-    counted = last_counted(visit.driver) if request.if_none_match else None
-    return counted is not None and _known_news()[1] == str(counted)
+    counted = last_counted(current.driver) if request.if_none_match else None
+    return counted is not None and _client_etag()[1] == str(counted)
 
 
-def colours_chosen() -> Response | None:
+def save_colour_choice() -> Response | None:
     """Save the colour scheme from the query string in a cookie, and redirect to the URL without it."""
-    wanted = request.args.get("colours")
-    if wanted is None or request.method != "GET":
+    choice = request.args.get("colours")
+    if choice is None or request.method != "GET":
         return None
-    answer = Response(status=303, headers={"Location": here(colours=None)})
-    if wanted in COLOURS:
-        _set_cookie(answer, COLOURS_COOKIE, wanted, seconds=_A_YEAR)
-    return answer
+    response = Response(status=303, headers={"Location": here(colours=None)})
+    if choice in COLOURS:
+        _set_cookie(response, COLOURS_COOKIE, choice, seconds=_ONE_YEAR)
+    return response
 
 
-def secured(answer: Response) -> Response:
+def add_security_headers(response: Response) -> Response:
     """Add caching headers, and security headers against clickjacking and injected markup."""
-    answer.headers.update(_HEADERS)
+    response.headers.update(_HEADERS)
     # Pages contain application data. Static files have a content hash in their URLs.
-    is_static = (request.endpoint or "").endswith(".static") and answer.status_code == 200
-    answer.headers["Cache-Control"] = "private, max-age=31536000, immutable" if is_static else "no-store"
-    return answer
+    is_static = (request.endpoint or "").endswith(".static") and response.status_code == 200
+    response.headers["Cache-Control"] = "private, max-age=31536000, immutable" if is_static else "no-store"
+    return response
 
 
-def _known_news() -> tuple[str, str]:
+def _client_etag() -> tuple[str, str]:
     """Split the client's ETag into the page's hash and the time of the queue size snapshot."""
-    news, _, counted = next(iter(request.if_none_match.as_set()), "").partition("/")
-    return news, counted
+    page_hash, _, counted = next(iter(request.if_none_match.as_set()), "").partition("/")
+    return page_hash, counted
 
 
-def _news(html: str) -> str:
+def _etag(html: str) -> str:
     """Hash the page, ignoring relative times and CSRF tokens."""
-    return hashlib.sha256(_NO_NEWS.sub("", html).encode("utf-8", "replace")).hexdigest()[:32]
+    return hashlib.sha256(_IGNORED_BY_ETAG.sub("", html).encode("utf-8", "replace")).hexdigest()[:32]
 
 
-def _set_cookie(answer: Response, name: str, value: str, *, seconds: int | None = None) -> None:
+def _set_cookie(response: Response, name: str, value: str, *, seconds: int | None = None) -> None:
     # Valid for all paths, because a proxy may serve the dashboard under a different one.
-    answer.set_cookie(name, value, max_age=seconds, secure=request.is_secure, httponly=True, samesite="Lax")
+    response.set_cookie(name, value, max_age=seconds, secure=request.is_secure, httponly=True, samesite="Lax")
 
 
 def _message() -> str:
     """Return the last action's flash message, if this app signed it."""
-    found, given = signer("message"), request.cookies.get(_MESSAGE_COOKIE)
-    if found is None or given is None:
+    found, cookie = signer("message"), request.cookies.get(_MESSAGE_COOKIE)
+    if found is None or cookie is None:
         return ""
     try:
-        return str(found.loads(given))
+        return str(found.loads(cookie))
     except BadData:
         return ""
 
 
-def _token_of_app() -> dict[str, str]:
+def _app_csrf_token() -> dict[str, str]:
     """Return the CSRF token that an extension such as Flask-WTF requires in every form."""
-    make = current_app.jinja_env.globals.get("csrf_token")
-    return {current_app.config.get("WTF_CSRF_FIELD_NAME", "csrf_token"): str(make())} if callable(make) else {}
+    generate = current_app.jinja_env.globals.get("csrf_token")
+    return {current_app.config.get("WTF_CSRF_FIELD_NAME", "csrf_token"): str(generate())} if callable(generate) else {}

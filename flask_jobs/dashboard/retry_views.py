@@ -18,25 +18,25 @@ from ..operations.notes.heartbeats import read_heartbeats
 from ..operations.notes.queue_sizes import count_failed, measure_queues, recent_queue_sizes
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from .rendering import PAGE_ROWS
-from .responses import Visit, json_answer
+from .responses import DashboardRequest, json_response
 
 _JOBS_PER_CAUSE = 5
 
 
-def retries(visit: Visit) -> Response:
+def retries(current: DashboardRequest) -> Response:
     """Show the jobs that are waiting to retry, grouped by cause, or list those of one cause."""
-    driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
-    cause = validation.cause(given) if (given := request.args.get("cause")) else None
-    search, after = visit.search(text), request.args.get("after") or None
+    driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
+    cause = validation.cause(cause_key) if (cause_key := request.args.get("cause")) else None
+    search, after = current.search(text), request.args.get("after") or None
     listed: dict[str, list[tuple[Retry, str]]] = defaultdict(list)
 
     def summarize(row: dict[str, Any]) -> dict[str, Any]:
         envelope, retry = row.pop("envelope"), row["retry"]
         if row["is_wanted"] and len(listed[retry.cause]) < (PAGE_ROWS if cause else _JOBS_PER_CAUSE):
-            listed[retry.cause].append((retry, visit.summary(envelope)))
+            listed[retry.cause].append((retry, current.summary(envelope)))
         return row
 
-    read_fields = visit.state.serializer.open_fields
+    read_fields = current.state.serializer.open_fields
     rows = scan_retries(driver, search, read_fields=read_fields, limit=SEARCHED_JOBS, cause=cause, after=after)
     found = first_wanted(map(summarize, rows), limit=PAGE_ROWS if cause else PORTION)
     causes = group_retries(row["retry"] for row in found.rows)
@@ -46,7 +46,7 @@ def retries(visit: Visit) -> Response:
         "after": found.last and found.last["after"],
         "problem": search.problem or None,
     }
-    return visit.show(
+    return current.show(
         "retries.html",
         document,
         text=text,
@@ -61,9 +61,9 @@ def retries(visit: Visit) -> Response:
     )
 
 
-def counts(visit: Visit) -> Response:
+def counts(current: DashboardRequest) -> Response:
     """Return the navigation badges. The script loads them separately, so that they do not delay the page."""
-    driver, now = visit.driver, clock.now()
+    driver, now = current.driver, clock.now()
     recorded = recent_queue_sizes(driver, now=now)
     numbers = {"workers": sum(len(report.workers) for report in read_heartbeats(driver) if not report.is_silent)}
     is_capped = False
@@ -73,11 +73,11 @@ def counts(visit: Visit) -> Response:
         levels = measure_queues(driver, driver.queues(), recorded)
         sizes = [driver.size(queue) if level is None else level.sizes for queue, level in levels.items()]
         numbers["jobs"] = sum(size.ready + size.delayed + size.reserved + size.waiting for size in sizes)
-        rows = scan_retries(driver, Search(), read_fields=visit.state.serializer.open_fields, limit=PORTION)
+        rows = scan_retries(driver, Search(), read_fields=current.state.serializer.open_fields, limit=PORTION)
         scanned = Counter(row["is_wanted"] for row in rows)
         numbers["retries"], is_capped = scanned[True], scanned.total() == PORTION
     suffixes = {"retries": "+"} if is_capped else {}
-    return json_answer({page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number})
+    return json_response({page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number})
 
 
 def _queues_with_retries(driver: Inspectable) -> list[str]:

@@ -15,8 +15,8 @@ from ..driver.validation import split_short_id
 from ..operations.jobs.browsing import first_wanted
 from ..operations.jobs.lookup import find_stored_job, trace_job
 from .failure_views import failed_rows
-from .job_views import finished_rows, page_of_id, queued_rows
-from .responses import Visit
+from .job_views import finished_rows, queued_rows, url_for_id
+from .responses import DashboardRequest
 
 # Limits for each of the three sections. Together they cost about as much as searching one list.
 _ROWS, _SECONDS = 20, 0.05
@@ -25,35 +25,35 @@ _ROWS, _SECONDS = 20, 0.05
 _ID_PREFIX = 8
 
 
-def search(visit: Visit) -> Response:
+def search(current: DashboardRequest) -> Response:
     """Show the first matches in each state. A full id opens its job, chain or batch."""
-    driver, text = visit.bound.require(Inspectable), request.args.get("q", "").strip()
-    address = page_of_id(visit, driver, text)
+    driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
+    address = url_for_id(current, driver, text)
     if address is not None and not _is_foreign_id(driver, text):
         return Response(status=303, headers={"Location": address})
-    query = visit.search(text)
+    query = current.search(text)
     prefix, _ = split_short_id(text) or ("", "")
-    sources: dict[str, Iterator[dict[str, Any]]] = {"jobs": queued_rows(visit, query, limit=PORTION)}
+    sources: dict[str, Iterator[dict[str, Any]]] = {"jobs": queued_rows(current, query, limit=PORTION)}
     if len(prefix) >= _ID_PREFIX and isinstance(driver, ListsAllJobs):
         first = driver.all_jobs(after=prefix, limit=1)
         if first and first[0].envelope.id.startswith(prefix):
-            by_id = queued_rows(visit, query, limit=PORTION, after=prefix)
+            by_id = queued_rows(current, query, limit=PORTION, after=prefix)
             sources["jobs"] = takewhile(lambda row: row["id"].startswith(prefix), by_id)
     if isinstance(driver, StoresFailedJobs):
-        sources["failed"] = failed_rows(visit, query, limit=PORTION)
-    if visit.settings.keep_fields or not query.reads_bodies:
-        sources["finished"] = finished_rows(visit, query)
+        sources["failed"] = failed_rows(current, query, limit=PORTION)
+    if current.settings.keep_fields or not query.reads_bodies:
+        sources["finished"] = finished_rows(current, query)
     found = {state: first_wanted(rows, limit=_ROWS, scan=PORTION, seconds=_SECONDS) for state, rows in sources.items()}
-    query = query if any(page.rows for page in found.values()) else visit.with_hint(query)
+    query = query if any(page.rows for page in found.values()) else current.with_hint(query)
     document = {
         **{state: [row["document"] for row in page.rows] for state, page in found.items()},
         "incomplete": [state for state, page in found.items() if page.last],
         "problem": query.problem or None,
     }
-    return visit.show("search.html", document, text=text, search=query, found=found)
+    return current.show("search.html", document, text=text, search=query, found=found)
 
 
 def _is_foreign_id(driver: Inspectable, text: str) -> bool:
     """Whether a UUID is one of the app's own, such as a partition key. Generated job ids have version 7."""
-    given = uuid.UUID(text)
-    return given.version != 7 and not (find_stored_job(driver, str(given)) or trace_job(driver, str(given)))
+    parsed = uuid.UUID(text)
+    return parsed.version != 7 and not (find_stored_job(driver, str(parsed)) or trace_job(driver, str(parsed)))

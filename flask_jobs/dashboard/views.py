@@ -34,7 +34,7 @@ from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, check_queues, read_queue, read_queues
 from ..operations.schedules import read_outcomes, read_schedules
 from .charts import Hour
-from .responses import Visit
+from .responses import DashboardRequest
 
 _TICKS = 3
 """The number of past ticks shown per schedule."""
@@ -49,55 +49,55 @@ _ACTIONS = 50
 """The page size of the audit log."""
 
 
-def overview(visit: Visit) -> Response:
+def overview(current: DashboardRequest) -> Response:
     """Show what needs attention, then the queues."""
-    driver = visit.bound.require(Inspectable)
-    of_store = check_server(visit.connection, driver)
+    driver = current.bound.require(Inspectable)
+    store_findings = check_server(current.connection, driver)
     notes = NoteStore(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
-    status = read_status(visit.bound, of_store, notes=notes)
-    visit.last_known.keep(status.queues)
+    status = read_status(current.bound, store_findings, notes=notes)
+    current.last_known.keep(status.queues)
     now, supervisors, minutes = clock.now(), status.supervisors, status.minutes
     is_empty = not (minutes or status.findings or status.failed or supervisors or any(map(_has_jobs, status.queues)))
-    return visit.show(
+    return current.show(
         "overview.html",
-        status.document(visit.settings),
+        status.document(current.settings),
         counted=last_counted(notes),
         status=status,
         figures=None if status.last_hour is None else documents.stats(status.last_hour),
         hour=Hour.of(minutes, now, deploys=read_deploys(notes)) if minutes else None,
         hours={queue.name: Hour.of(minutes, now, queue=queue.name) for queue in status.queues} if minutes else {},
-        late=_late(visit, status.queues),
+        late=_late_queues(current, status.queues),
         rates=status.rates,
-        at_work=_at_work(supervisors),
+        worker_summary=_describe_workers(supervisors),
         workers=_workers(supervisors),
         is_empty=is_empty,
     )
 
 
-def queues(visit: Visit) -> Response:
+def queues(current: DashboardRequest) -> Response:
     """Show the queues, with buttons that pause and resume them."""
-    driver = visit.bound.require(Inspectable)
+    driver = current.bound.require(Inspectable)
     supervisors = read_heartbeats(driver)
     now = clock.now()
     minutes = read_stats(driver, since=now - HOUR)
-    found = read_queues(driver, also=[visit.settings.queue, *active_queues(minutes)], supervisors=supervisors)
-    visit.last_known.keep(found)
+    found = read_queues(driver, also=[current.settings.queue, *active_queues(minutes)], supervisors=supervisors)
+    current.last_known.keep(found)
     document = {"queues": [documents.queue(queue) for queue in found]}
-    return visit.show(
+    return current.show(
         "queues.html",
         document,
         queues=found,
         workers=_workers(supervisors),
-        late=_late(visit, found),
+        late=_late_queues(current, found),
         rates=read_rates(driver, now=store_time(driver), supervisors=supervisors),
         hours={queue.name: Hour.of(minutes, now, queue=queue.name) for queue in found} if minutes else {},
         can_pause=isinstance(driver, Pausable),
     )
 
 
-def queue(visit: Visit, queue: str) -> Response:
+def queue(current: DashboardRequest, queue: str) -> Response:
     """Show a queue's running jobs, upcoming jobs and workers."""
-    driver, name = visit.bound.require(Inspectable), validation.queue_name(queue)
+    driver, name = current.bound.require(Inspectable), validation.queue_name(queue)
     supervisors = read_heartbeats(driver)
     status = read_queue(driver, name, supervisors)
     now, upto = clock.now(), store_time(driver)
@@ -107,9 +107,9 @@ def queue(visit: Visit, queue: str) -> Response:
     def row(job: StoredJob) -> dict[str, Any]:
         return {
             "id": job.envelope.id,
-            "document": visit.permitted(documents.stored_job(job)),
+            "document": current.redact(documents.stored_job(job)),
             "state": documents.state_text(job, now),
-            "about": visit.summary(job.envelope),
+            "about": current.summary(job.envelope),
         }
 
     ready = [*listed_jobs(driver, queue=name, state=State.READY, after=None, limit=_NEXT, convert=row)]
@@ -123,16 +123,16 @@ def queue(visit: Visit, queue: str) -> Response:
     ]
     rates = read_rates(driver, now=upto, supervisors=supervisors)
     findings = [
-        *check_queues([status], late_after=visit.state.config.queue_is_late_after, rates=rates),
+        *check_queues([status], late_after=current.state.config.queue_is_late_after, rates=rates),
         *check_attempts(driver, [status], minutes, now=upto),
         *check_queue_partitions(driver, status, now=upto),
     ]
-    return visit.show(
+    return current.show(
         "queue.html",
         {**documents.queue(status), "next": [{**row["document"], "state_text": row["state"]} for row in ready]},
         queue=status,
         findings=worst_first(findings),
-        is_late=bool(_late(visit, [status])),
+        is_late=bool(_late_queues(current, [status])),
         rate=rates.get(name),
         figures=documents.stats(sum_stats(minutes.values()).total(queue=name)) if minutes else None,
         hour=Hour.of(minutes, now, queue=name, deploys=read_deploys(driver)) if minutes else None,
@@ -145,57 +145,59 @@ def queue(visit: Visit, queue: str) -> Response:
     )
 
 
-def workers(visit: Visit) -> Response:
+def workers(current: DashboardRequest) -> Response:
     """Show the workers by host, with the jobs that they run."""
-    supervisors = read_heartbeats(visit.driver)
+    supervisors = read_heartbeats(current.driver)
     hosts = [(host, list(group)) for host, group in groupby(supervisors, key=lambda supervisor: supervisor.host)]
     document = {"supervisors": [asdict(supervisor) for supervisor in supervisors]}
-    can_order = isinstance(visit.driver, KeepsNotes)
-    return visit.show("workers.html", document, hosts=hosts, at_work=_at_work(supervisors), can_order=can_order)
+    can_control = isinstance(current.driver, KeepsNotes)
+    return current.show(
+        "workers.html", document, hosts=hosts, worker_summary=_describe_workers(supervisors), can_control=can_control
+    )
 
 
-def schedules(visit: Visit) -> Response:
+def schedules(current: DashboardRequest) -> Response:
     """List the schedules, with their upcoming runs and recent outcomes."""
-    driver = visit.driver
-    found = read_schedules(visit.bound, now=store_time(driver))
+    driver = current.driver
+    found = read_schedules(current.bound, now=store_time(driver))
     outcomes = read_outcomes(driver, found, last=_TICKS)
     document = {"schedules": [documents.schedule(status, outcomes) for status in found]}
     rows = [(status, [(tick, outcomes[tick]) for tick in status.last[:_TICKS]]) for status in found]
-    return visit.show("schedules.html", document, schedules=rows)
+    return current.show("schedules.html", document, schedules=rows)
 
 
-def locks(visit: Visit) -> Response:
+def locks(current: DashboardRequest) -> Response:
     """Show the locks and rate limits that block jobs."""
-    held = read_locks(visit.bound, limit=_LOCKS)
-    waiting = read_turns(visit.bound, limit=_LOCKS)
+    held = read_locks(current.bound, limit=_LOCKS)
+    waiting = read_turns(current.bound, limit=_LOCKS)
     document = {
         "locks": [_held(lock.key, lock.hold, lock.job) for lock in held],
         "waiting": [_held(turn.key, turn.turn, turn.job) for turn in waiting],
     }
-    return visit.show("locks.html", document, locks=held, turns=waiting)
+    return current.show("locks.html", document, locks=held, turns=waiting)
 
 
-def log(visit: Visit) -> Response:
+def log(current: DashboardRequest) -> Response:
     """Show the audit log, newest first."""
-    found = read_actions(visit.driver, before=request.args.get("before"), limit=_ACTIONS)
+    found = read_actions(current.driver, before=request.args.get("before"), limit=_ACTIONS)
     document = {"actions": [documents.action(action) for action in found]}
     last = found[-1].key if len(found) == _ACTIONS else None
-    return visit.show("log.html", document, actions=found, last=last)
+    return current.show("log.html", document, actions=found, last=last)
 
 
-def metrics(visit: Visit) -> Response:
+def metrics(current: DashboardRequest) -> Response:
     """Serve the Prometheus metrics of all hosts."""
-    answer = metrics_of_all_hosts(visit.bound)
-    return Response(answer.text, answer.status, content_type=answer.content_type)
+    response = metrics_of_all_hosts(current.bound)
+    return Response(response.text, response.status, content_type=response.content_type)
 
 
 def _held(key: str, by: Hold | BookedTurn, job: StoredJob | None) -> dict[str, str | None]:
     return {"key": key, "job": by.job_id, "name": None if job is None else job.name, "until": iso(by.until)}
 
 
-def _late(visit: Visit, queues: Sequence[QueueStatus]) -> set[str]:
+def _late_queues(current: DashboardRequest, queues: Sequence[QueueStatus]) -> set[str]:
     """Return the names of the queues whose latency exceeds their threshold."""
-    late_after = visit.state.config.queue_is_late_after
+    late_after = current.state.config.queue_is_late_after
     return {queue.name for queue in queues if queue.waiting > late_after(queue.name)}
 
 
@@ -209,7 +211,7 @@ def _has_jobs(queue: QueueStatus) -> bool:
     return bool(queue.size.ready or queue.size.delayed or queue.size.reserved or queue.size.waiting)
 
 
-def _at_work(supervisors: Sequence[SupervisorReport]) -> str:
+def _describe_workers(supervisors: Sequence[SupervisorReport]) -> str:
     """Summarize the live workers, such as ``4 workers on 2 hosts``."""
     live = [supervisor for supervisor in supervisors if not supervisor.is_silent]
     if not live:

@@ -34,7 +34,7 @@ def stored_job(job: StoredJob) -> dict[str, Any]:
     """A stored job without its fields and history."""
     return {
         **_summary(job),
-        **{name: iso(instant) for name, instant in instants(job).items()},
+        **{name: iso(timestamp) for name, timestamp in timestamps(job).items()},
         "retried_from": job.envelope.retried_from,
         **ties(job.envelope.ties),
         "progress": _progress(job.progress),
@@ -45,7 +45,7 @@ def failed_job(job: FailedJob) -> dict[str, Any]:
     """A failed job without its fields, traceback and history, and with a shortened error message."""
     return {
         **_summary(job),
-        **{name: iso(instant) for name, instant in instants(job).items()},
+        **{name: iso(timestamp) for name, timestamp in timestamps(job).items()},
         "position": job.position,
         "retried_from": job.envelope.retried_from,
         **ties(job.envelope.ties),
@@ -235,7 +235,7 @@ def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int 
         "timing": str(status.timing),
         "declared": status.schedule is not None,
         "due_since": iso(status.due_since),
-        "next": [iso(tick) for tick in status.coming],
+        "next": [iso(tick) for tick in status.upcoming],
         "paused_since": None if stored is None else iso(stored.paused_since),
         "problem": None if stored is None else stored.problem or None,
         "last": [_tick(tick, outcomes[tick]) for tick in status.last[:last]],
@@ -263,7 +263,7 @@ def counters(counted: Counters) -> dict[str, int]:
     }
 
 
-def instants(job: StoredJob | FailedJob) -> dict[str, float | None]:
+def timestamps(job: StoredJob | FailedJob) -> dict[str, float | None]:
     """A job's timestamps by name."""
     if isinstance(job, FailedJob):
         return {"pushed_at": job.pushed_at, "failed_at": job.failed_at}
@@ -309,8 +309,8 @@ def _summary(job: StoredJob | FailedJob) -> dict[str, Any]:
     }
 
 
-def _end(instant: float, now: float) -> str:
-    return f"{'ended' if instant <= now else 'ends'} {relative(instant, now)}"
+def _end(timestamp: float, now: float) -> str:
+    return f"{'ended' if timestamp <= now else 'ends'} {relative(timestamp, now)}"
 
 
 def _waiting_link(envelope: Envelope) -> dict[str, str]:

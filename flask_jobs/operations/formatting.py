@@ -15,11 +15,11 @@ def short(seconds: float) -> str:
     return f"{seconds:.2g} s" if seconds < 10 else duration(seconds)
 
 
-def relative(instant: float, now: float) -> str:
+def relative(timestamp: float, now: float) -> str:
     """Format a timestamp relative to `now`: "in 5 min", "2 h ago", "now"."""
-    if abs(instant - now) < 1:
+    if abs(timestamp - now) < 1:
         return "now"
-    return f"in {duration(instant - now)}" if instant > now else f"{duration(now - instant)} ago"
+    return f"in {duration(timestamp - now)}" if timestamp > now else f"{duration(now - timestamp)} ago"
 
 
 def duration(seconds: float) -> str:
@@ -34,11 +34,11 @@ def duration(seconds: float) -> str:
     return f"{round(seconds / 86_400):,} d"
 
 
-def iso(instant: float | None) -> str | None:
+def iso(timestamp: float | None) -> str | None:
     """Format a timestamp as ISO 8601 in UTC, with millisecond precision."""
-    if instant is None:
+    if timestamp is None:
         return None
-    text = clock.as_datetime(min(max(instant, _FIRST), _LAST)).isoformat(timespec="milliseconds")
+    text = clock.as_datetime(min(max(timestamp, _FIRST), _LAST)).isoformat(timespec="milliseconds")
     return text.replace("+00:00", "Z")
 
 

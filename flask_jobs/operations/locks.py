@@ -74,16 +74,16 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
     """Return the held slots of the lock with this key, given in readable or stored form."""
     if HIDDEN in key:
         return list(_find_redacted(bound, key))
-    places: list[LockStatus] = []
+    slots: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
         # The slots of a key are listed consecutively.
         page = inspectable_store(bound).holds(after=(stored, -1), limit=_PAGE)
         holds = [hold for hold in page if hold.key == stored]
         jobs = [_find(bound, hold.job_id) for hold in holds]
-        places += [
+        slots += [
             LockStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
         ]
-    return places
+    return slots
 
 
 def free_locks(

@@ -118,10 +118,10 @@ def read_pauses(driver: Driver) -> Mapping[str, Pause]:
     """Return the paused queues, each with who paused it and why."""
     paused = driver.paused() if isinstance(driver, Pausable) else {}
     actions = latest_pauses(driver) if paused else {}
-    return {queue: Pause(until, _said(actions.get(queue))) for queue, until in paused.items()}
+    return {queue: Pause(until, _paused_by(actions.get(queue))) for queue, until in paused.items()}
 
 
-def _said(pause: Action | None) -> str:
+def _paused_by(pause: Action | None) -> str:
     return "" if pause is None else f"{pause.who} ({pause.why})" if pause.why else pause.who
 
 

@@ -26,7 +26,7 @@ from .notes.audit_log import Action, record_action
 from .notes.kinds import FAILED_RUNS, NoteStore
 
 # The number of upcoming ticks shown.
-_COMING = 3
+_UPCOMING = 3
 
 # Seconds for which missed runs are reported after the schedule has resumed.
 _REPORT_GAPS_FOR = 3_600.0
@@ -64,14 +64,14 @@ class ScheduleStatus:
         return self.stored.next if is_due and self.stored is not None else None
 
     @property
-    def coming(self) -> list[int]:
+    def upcoming(self) -> list[int]:
         """The next ticks that will fire."""
         is_kept = self.schedule is not None and not self.is_paused
         ticks = self.timing.ticks(self.now)
         if (stored := self.stored) is not None and stored.timing == str(self.timing):
             pending = self.timing.ticks(max(self.now, stored.next - 1))
             ticks = (tick for tick in pending if tick not in stored.fired_early)
-        return list(islice(ticks, _COMING)) if is_kept else []
+        return list(islice(ticks, _UPCOMING)) if is_kept else []
 
     @property
     def last(self) -> Sequence[Tick]:
@@ -207,13 +207,13 @@ def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) ->
         known = stored or next_state(None, timing, now=now, started_at=now)[0]
         return known.noting(Tick(int(now), TickResult.RUN_NOW, job_id)), pushes[-1]
 
-    answer = change_schedule(driver, name, push_now)
-    assert isinstance(answer, Pushed)
-    report_tick(bound.events, pushes[-1], answer)
+    pushed = change_schedule(driver, name, push_now)
+    assert isinstance(pushed, Pushed)
+    report_tick(bound.events, pushes[-1], pushed)
     if by is not None:
-        refused = "" if answer.holder is None else f"The job {answer.holder} holds the unique key."
-        record_action(driver, Action(by, "run", f"schedule {name}", int(not refused), (answer.id,), refused=refused))
-    return answer
+        refused = "" if pushed.holder is None else f"The job {pushed.holder} holds the unique key."
+        record_action(driver, Action(by, "run", f"schedule {name}", int(not refused), (pushed.id,), refused=refused))
+    return pushed
 
 
 def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str | None = None, why: str = "") -> bool:

@@ -1,23 +1,23 @@
 // Every page and every action works without this script.
 "use strict";
 
-const all = (selector, inside = document) => [...inside.querySelectorAll(selector)];
+const all = (selector, root = document) => [...root.querySelectorAll(selector)];
 document.documentElement.dataset.scripted = "";
 
-// The server writes instants in the zone of the browser once it knows it.
+// Send the browser's time zone to the server, which formats timestamps in it.
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-const remember = (name, value) => (document.cookie = `flask_jobs_${name}=${value}; path=/; max-age=31536000; samesite=lax`);
-if (zone) remember("zone", zone);
+const setCookie = (name, value) => (document.cookie = `flask_jobs_${name}=${value}; path=/; max-age=31536000; samesite=lax`);
+if (zone) setCookie("zone", zone);
 
-// Buttons: tick all jobs of a list, copy a text, show the keys.
+// Buttons: select all jobs, copy text, show the keyboard shortcuts.
 document.addEventListener("click", (event) => {
   const button = event.target.closest("button");
   if (!button) return;
   if ("tick" in button.dataset) {
     const boxes = all("input[type=checkbox]:enabled", button.form);
-    const ticked = boxes.some((box) => !box.checked);
-    for (const box of boxes) box.checked = ticked;
-    button.textContent = ticked ? "Deselect all" : "Select all";
+    const checked = boxes.some((box) => !box.checked);
+    for (const box of boxes) box.checked = checked;
+    button.textContent = checked ? "Deselect all" : "Select all";
   } else if ("copy" in button.dataset) {
     navigator.clipboard?.writeText(button.dataset.copy).then(() => (button.textContent = "Copied"));
   } else if ("keys" in button.dataset) {
@@ -25,66 +25,66 @@ document.addEventListener("click", (event) => {
   }
 });
 
-// After a portion of many jobs the next one is asked for.
-const portion = document.querySelector("form[data-next]");
-if (portion) setTimeout(() => portion.requestSubmit(), 500);
+// A bulk action submits its next chunk automatically.
+const nextChunk = document.querySelector("form[data-next]");
+if (nextChunk) setTimeout(() => nextChunk.requestSubmit(), 500);
 
-// Keys. The choice to switch them off stays in this browser.
+// Keyboard shortcuts. A cookie records whether they are disabled.
 const keys = document.getElementById("keys");
-const switchKeys = keys?.querySelector("[value=switch]");
-const areOff = () => document.cookie.includes("flask_jobs_keys=off");
-const nameSwitch = () => (switchKeys.textContent = areOff() ? "Enable shortcuts" : "Disable shortcuts");
-if (keys) nameSwitch();
+const shortcutToggle = keys?.querySelector("[value=switch]");
+const shortcutsDisabled = () => document.cookie.includes("flask_jobs_keys=off");
+const updateToggleLabel = () => (shortcutToggle.textContent = shortcutsDisabled() ? "Enable shortcuts" : "Disable shortcuts");
+if (keys) updateToggleLabel();
 keys?.addEventListener("close", () => {
   if (keys.returnValue !== "switch") return;
-  remember("keys", areOff() ? "on" : "off");
+  setCookie("keys", shortcutsDisabled() ? "on" : "off");
   keys.returnValue = "";
-  nameSwitch();
+  updateToggleLabel();
 });
 
-const step = (by) => {
+const moveFocus = (offset) => {
   const rows = all("main tbody tr, main .findings li, main .causes li").filter((row) => row.querySelector("a"));
-  const next = rows.findIndex((row) => row.contains(document.activeElement)) + by;
+  const next = rows.findIndex((row) => row.contains(document.activeElement)) + offset;
   rows[Math.max(0, Math.min(next, rows.length - 1))]?.querySelector("a").focus();
 };
 
 const actions = {
   "/": () => document.querySelector("input[type=search]").select(),
   "?": () => keys.showModal(),
-  j: () => step(1),
-  k: () => step(-1),
+  j: () => moveFocus(1),
+  k: () => moveFocus(-1),
   x: () => document.activeElement.closest("tr")?.querySelector("input[type=checkbox]:enabled")?.click(),
 };
 document.addEventListener("keydown", (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || !keys || keys.open || areOff()) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || !keys || keys.open || shortcutsDisabled()) return;
   if (!(event.key in actions) || event.target.closest("input:not([type=checkbox]), textarea, select")) return;
   event.preventDefault();
   actions[event.key]();
 });
 
-// Parts of a page renew themselves, unless somebody works with them.
+// Live sections refresh automatically, unless the user is interacting with the page.
 const isBusy = () =>
   document.hidden ||
   !getSelection().isCollapsed ||
   document.querySelector("details[open], dialog[open], main input:checked, main :is(a, button, summary):hover, main :is(input, textarea, select):focus, main :is(button, summary):focus-visible");
 
-// The words for an instant, as the server writes them.
-const spoken = (seconds) => {
+// Formats a duration the same way as the server.
+const formatDuration = (seconds) => {
   const units = [[100, 1, "s"], [100, 60, "min"], [48, 3600, "h"], [Infinity, 86400, "d"]];
-  const [, size, unit] = units.find(([most, size]) => Math.round(seconds / size) < most);
+  const [, size, unit] = units.find(([limit, size]) => Math.round(seconds / size) < limit);
   return `${Math.round(seconds / size).toLocaleString("en")} ${unit}`;
 };
-const tellTime = () => {
+const updateTimes = () => {
   for (const time of all("time")) {
     const ahead = (new Date(time.dateTime) - Date.now()) / 1000;
-    time.textContent = Math.abs(ahead) < 1 ? "now" : ahead > 0 ? `in ${spoken(ahead)}` : `${spoken(-ahead)} ago`;
+    time.textContent = Math.abs(ahead) < 1 ? "now" : ahead > 0 ? `in ${formatDuration(ahead)}` : `${formatDuration(-ahead)} ago`;
   }
 };
 
-// Shown while there is no answer, with the time of the last one.
+// Shown while refreshes fail, with the time of the last response.
 const stale = document.getElementById("stale");
-const noteAnswer = () => (stale.querySelector("time").dateTime = new Date().toISOString());
-if (stale) noteAnswer();
+const recordResponse = () => (stale.querySelector("time").dateTime = new Date().toISOString());
+if (stale) recordResponse();
 
 // The previous page's counts are shown first, so that the navigation does not shift.
 const countsUrl = document.querySelector("[data-counts]")?.dataset.counts;
@@ -104,41 +104,41 @@ const loadCounts = async () => {
 loadCounts();
 
 const expired = document.getElementById("expired");
-let known = "";
-const renew = async () => {
-  let pause = 5000;
+let etag = "";
+const refresh = async () => {
+  let delay = 5000;
   if (!isBusy()) {
-    const began = performance.now();
+    const started = performance.now();
     try {
       // Only a job's page redirects, to its retry. Any other redirect leads to a login page, possibly on another site.
       const redirect = document.getElementById("job") ? "follow" : "manual";
-      const answer = await fetch(location.href, { redirect, headers: { "If-None-Match": known, Accept: "text/html" } });
-      if (answer.status !== 503) pause = Math.max(pause, 20 * (performance.now() - began));
-      expired.hidden = answer.headers.has("X-Jobs-Authorized") || [304, 429].includes(answer.status) || answer.status >= 500;
-      if (!expired.hidden) [known, document.title] = ["", "Session expired"];
-      stale.hidden = answer.status < 400 || !expired.hidden || document.getElementById("unavailable") !== null;
-      if (answer.status < 400 && expired.hidden) noteAnswer();
-      if (answer.status === 304) known = answer.headers.get("ETag") ?? known;
-      const page = answer.status === 200 && new DOMParser().parseFromString(await answer.text(), "text/html");
+      const response = await fetch(location.href, { redirect, headers: { "If-None-Match": etag, Accept: "text/html" } });
+      if (response.status !== 503) delay = Math.max(delay, 20 * (performance.now() - started));
+      expired.hidden = response.headers.has("X-Jobs-Authorized") || [304, 429].includes(response.status) || response.status >= 500;
+      if (!expired.hidden) [etag, document.title] = ["", "Session expired"];
+      stale.hidden = response.status < 400 || !expired.hidden || document.getElementById("unavailable") !== null;
+      if (response.status < 400 && expired.hidden) recordResponse();
+      if (response.status === 304) etag = response.headers.get("ETag") ?? etag;
+      const page = response.status === 200 && new DOMParser().parseFromString(await response.text(), "text/html");
       if (page && expired.hidden && !isBusy()) {
-        if (answer.redirected) history.replaceState(null, "", answer.url);
-        known = answer.headers.get("ETag") ?? "";
+        if (response.redirected) history.replaceState(null, "", response.url);
+        etag = response.headers.get("ETag") ?? "";
         document.title = page.title;
         loadCounts();
         for (const part of all("[data-live]")) {
-          const news = page.getElementById(part.id);
-          if (!news) return location.reload(); // the store answers again, and this was the page that said it does not
-          if (news.innerHTML === part.innerHTML) continue;
+          const updated = page.getElementById(part.id);
+          if (!updated) return location.reload(); // the store has recovered, and this is the outage page
+          if (updated.innerHTML === part.innerHTML) continue;
           const focused = part.contains(document.activeElement) && document.activeElement.getAttribute("href");
-          part.replaceWith(news);
-          if (focused) all("a", news).find((link) => link.getAttribute("href") === focused)?.focus({ preventScroll: true });
+          part.replaceWith(updated);
+          if (focused) all("a", updated).find((link) => link.getAttribute("href") === focused)?.focus({ preventScroll: true });
         }
       }
     } catch {
       stale.hidden = false;
     }
-    tellTime();
+    updateTimes();
   }
-  setTimeout(renew, pause);
+  setTimeout(refresh, delay);
 };
-if (document.querySelector("[data-live]")) setTimeout(renew, 5000);
+if (document.querySelector("[data-live]")) setTimeout(refresh, 5000);

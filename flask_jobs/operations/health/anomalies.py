@@ -23,7 +23,7 @@ TIMES_P95 = 10
 """A job is unusually long once it exceeds both `LONG_RUN` and this multiple of its p95 run time."""
 
 # The minimum sample size for a job's p95.
-_ENOUGH_RUNS = 20
+_MIN_RUNS = 20
 
 RECENT = 10 * MINUTE
 """The window that is compared with the last day, in seconds."""
@@ -76,7 +76,7 @@ def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at
     runs_p95 = {}
     for name in {name for _, name, _ in day}:
         runs = day.total(name=name).runs
-        if runs.total >= _ENOUGH_RUNS and (p95 := runs.quantile(0.95)) is not None:
+        if runs.total >= _MIN_RUNS and (p95 := runs.quantile(0.95)) is not None:
             runs_p95[name] = p95
     return Baseline(day.causes, recent.causes, runs_p95, frozenset(before))
 
@@ -131,7 +131,7 @@ def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> I
             )
 
 
-def _failure(kind: str, cause: FailureCause, often: str) -> Finding:
+def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
     place = place_of(cause.error)
     error = f"{cause.error.type.rpartition('.')[2]}{f' in {place}' if place else ''}"
     advice = (
@@ -139,5 +139,5 @@ def _failure(kind: str, cause: FailureCause, often: str) -> Finding:
         f"{cause.key}` once the cause is fixed."
     )
     title = f"New failure in {cause.name}" if kind == "new-failure" else f"Failure spike in {cause.name}"
-    problem = f"{cause.name} has failed {often} with {error}."
+    problem = f"{cause.name} has failed {frequency} with {error}."
     return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count)

@@ -30,7 +30,7 @@ def exposition(
 ) -> str:
     """Render all metrics as text. Store metrics are omitted without a `status`."""
     registry = CollectorRegistry()
-    registry.register(_Collector([*_of_stats(stats, expected), *_of_pools(processes), *_of_store(status)]))
+    registry.register(_Collector([*_job_metrics(stats, expected), *_pool_metrics(processes), *_store_metrics(status)]))
     return generate_latest(registry).decode()
 
 
@@ -42,7 +42,7 @@ class _Collector(Collector):
         return self._metrics
 
 
-def _of_stats(stats: Stats, expected: Sequence[tuple[str, str]]) -> Iterator[Metric]:
+def _job_metrics(stats: Stats, expected: Sequence[tuple[str, str]]) -> Iterator[Metric]:
     ended = CounterMetricFamily(
         "flask_jobs_ended", "Attempts that have ended, by outcome", labels=("queue", "name", "outcome")
     )
@@ -67,14 +67,14 @@ def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
     return buckets
 
 
-def _of_pools(processes: Mapping[str, int]) -> Iterator[Metric]:
-    wanted = GaugeMetricFamily("flask_jobs_wanted_processes", "Target number of worker processes", labels=("pool",))
+def _pool_metrics(processes: Mapping[str, int]) -> Iterator[Metric]:
+    target = GaugeMetricFamily("flask_jobs_wanted_processes", "Target number of worker processes", labels=("pool",))
     for pool, count in processes.items():
-        wanted.add_metric((pool,), count)
-    yield wanted
+        target.add_metric((pool,), count)
+    yield target
 
 
-def _of_store(status: StoreStatus | None) -> Iterator[Metric]:
+def _store_metrics(status: StoreStatus | None) -> Iterator[Metric]:
     if status is None:
         return
     jobs = GaugeMetricFamily("flask_jobs_queue_jobs", "Jobs in a queue, by state", labels=("queue", "state"))

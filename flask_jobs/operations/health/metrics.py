@@ -59,9 +59,9 @@ def metrics(
 def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
     """Render the metrics of all hosts. Counters reset at midnight UTC, which Prometheus treats as a restart."""
     today = clock.now() // _DAY * _DAY
-    of_store = check_server(bound.name, bound.driver)
+    store_findings = check_server(bound.name, bound.driver)
     notes = NoteStore(bound.driver, {**STATUS_NOTES, **prefetch_limits(HOUR, 25)})
-    status = read_status(bound, of_store, notes=notes)
+    status = read_status(bound, store_findings, notes=notes)
     processes: Counter[str] = Counter()
     for report in status.supervisors:
         if not report.is_silent:

@@ -21,7 +21,7 @@ SCANNED = 1_000
 """If more jobs than this wait in partitions, pages and commands use the result of the leader's latest scan."""
 
 # As many findings as fit into a note.
-_MOST_QUEUES = 50
+_MAX_QUEUES = 50
 
 
 def check_partitions(
@@ -36,7 +36,7 @@ def check_partitions(
             with suppress(ValueError, TypeError):  # written by another release
                 return [Finding(**fields) for fields in json.loads(note.text)]
     stopped = sorted(driver.stopped_partitions(), key=attrgetter("queue", "failed_at", "job_id"))
-    findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue"))][:_MOST_QUEUES]
+    findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue"))][:_MAX_QUEUES]
     if waiting > SCANNED and is_leader:
         notes.write_if_possible(STOPPED_PARTITIONS, {"latest": json.dumps([asdict(finding) for finding in findings])})
     return findings

@@ -53,11 +53,11 @@ class StoreStatus:
 
         Omits names that already have an alert. Empty if all failed jobs have been retried or deleted.
         """
-        told = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
+        alerted = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
         counts = Counter[str]()
         for _, name, stats in sum_stats(self.minutes.values()) if self.failed else ():
             counts[name] += stats.outcomes[FAILED]
-        return {name: count for name, count in counts.most_common() if count and name not in told}
+        return {name: count for name, count in counts.most_common() if count and name not in alerted}
 
     def document(self, settings: ConnectionSettings) -> dict[str, Any]:
         """Return the snapshot as JSON."""
@@ -74,11 +74,13 @@ class StoreStatus:
         }
 
 
-def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: NoteStore | None = None) -> StoreStatus:
-    """Read the full status. `of_store` comes from `check_server`; `notes` should have prefetched `STATUS_NOTES`."""
+def read_status(
+    bound: BoundConnection, store_findings: Sequence[Finding], *, notes: NoteStore | None = None
+) -> StoreStatus:
+    """Read the full status. `store_findings` come from `check_server`; `notes` should prefetch `STATUS_NOTES`."""
     driver = bound.driver
     notes = notes or NoteStore(driver, STATUS_NOTES)
-    status = read_findings(bound, of_store, notes=notes, last_hour=True)
+    status = read_findings(bound, store_findings, notes=notes, last_hour=True)
     failed = count_failed(driver, status.levels) if isinstance(driver, StoresFailedJobs) else None
     last_hour = sum_stats(status.minutes.values()).total() if isinstance(driver, KeepsNotes) else None
     return replace(status, failed=failed, last_hour=last_hour)
@@ -86,7 +88,7 @@ def read_status(bound: BoundConnection, of_store: Sequence[Finding], *, notes: N
 
 def read_findings(
     bound: BoundConnection,
-    of_store: Sequence[Finding],
+    store_findings: Sequence[Finding],
     *,
     notes: NoteStore | None = None,
     last_hour: bool = False,
@@ -98,7 +100,7 @@ def read_findings(
     """
     driver = bound.require(Inspectable)
     notes = notes or NoteStore(driver, FINDING_NOTES)
-    now, host_time = notes.present or store_time(driver), clock.now()
+    now, host_time = notes.store_now or store_time(driver), clock.now()
     supervisors = read_heartbeats(notes)
     levels = recent_queue_sizes(notes, now=now) if last_hour else None
     minutes = read_stats(notes, since=now - (HOUR if last_hour else RECENT))
@@ -122,7 +124,7 @@ def read_findings(
             *read_anomalies(driver, supervisors, recent, notes, now=now),
             *check_attempts(driver, queues, minutes, now=now),
             *check_partitions(driver, queues, notes, now=now, is_leader=is_leader),
-            *of_store,
+            *store_findings,
             *compare_clocks(bound.name, store=now, host=host_time),
         ]
     )

@@ -219,11 +219,11 @@ def _stored(driver: Inspectable, ids: Iterable[str], result: ActionResult) -> It
 def _valid(ids: Iterable[str], result: ActionResult) -> Iterator[str]:
     """Yield each valid id once. Invalid ids are reported as unknown."""
     seen: set[str] = set()
-    for given in ids:
-        if given in seen:
+    for raw_id in ids:
+        if raw_id in seen:
             continue
-        seen.add(given)
+        seen.add(raw_id)
         try:
-            yield validation.job_id(given)
+            yield validation.job_id(raw_id)
         except InvalidArgument:
-            result.unknown.append(given)
+            result.unknown.append(raw_id)

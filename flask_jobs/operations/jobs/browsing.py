@@ -84,10 +84,10 @@ def listed_jobs(
         rows = stored_jobs(driver, queues, state=state, after=after, limit=limit, convert=convert)
         return ({**row, "after": row["id"]} for row in rows)
 
-    def read(place: str, size: int) -> list[tuple[str, StoredJob]]:
-        return driver.jobs_in_order(queue=queue, state=state, after=place, limit=size, backwards=from_end)
+    def read(cursor: str, size: int) -> list[tuple[str, StoredJob]]:
+        return driver.jobs_in_order(queue=queue, state=state, after=cursor, limit=size, backwards=from_end)
 
-    return _read_growing(read, after or "", limit, lambda place, job: {**convert(job), "after": place})
+    return _read_growing(read, after or "", limit, lambda cursor, job: {**convert(job), "after": cursor})
 
 
 def failed_jobs(
@@ -192,19 +192,19 @@ def first_wanted(
     `scan` and `seconds` replace these limits. The first row may take longer, because some drivers need a page of every
     queue.
     """
-    wanted: list[dict[str, Any]] = []
-    read, last, ends = 0, None, float("inf")
+    matches: list[dict[str, Any]] = []
+    read, last, deadline = 0, None, float("inf")
     for row in rows:
-        if len(wanted) == limit or (len(wanted) < read and clock.monotonic() > ends):
-            return Page(wanted, last, read)
+        if len(matches) == limit or (len(matches) < read and clock.monotonic() > deadline):
+            return Page(matches, last, read)
         if not read:
-            ends = clock.monotonic() + (seconds or _SEARCH_SECONDS)
+            deadline = clock.monotonic() + (seconds or _SEARCH_SECONDS)
         read, last = read + 1, row
         if row["is_wanted"]:
-            wanted.append(row)
+            matches.append(row)
         if read == (scan or SEARCHED_JOBS):
-            return Page(wanted, last, read)
-    return Page(wanted, None, read)
+            return Page(matches, last, read)
+    return Page(matches, None, read)
 
 
 def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) -> list[FailureCause]:
@@ -222,10 +222,10 @@ def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) ->
 
 def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> int:
     """Assign causes to ungrouped failed jobs for about `seconds`, and return how many were grouped."""
-    ends, total = clock.monotonic() + seconds, 0
+    deadline, total = clock.monotonic() + seconds, 0
     while isinstance(driver, GroupsFailedJobs) and (grouped := driver.group_failed()):
         total += grouped
-        if clock.monotonic() >= ends:
+        if clock.monotonic() >= deadline:
             break
     return total
 

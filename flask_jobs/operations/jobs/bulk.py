@@ -28,10 +28,10 @@ from .search import ReadFields
 from .selection import Selection, selected_queues
 
 # The minimum number of jobs scanned per chunk, and the maximum bytes per page.
-_READ, _READ_BYTES = 100, 20_000_000
+_MIN_SCANNED, _MAX_PAGE_BYTES = 100, 20_000_000
 
 # Bodies longer than this are dropped from memory before the job is cancelled and reported.
-_LARGE = 100_000
+_MAX_RETAINED_BODY = 100_000
 
 # A job moves only to a state that is read later, so that none is missed.
 _IN_ORDER = (State.WAITING, State.DELAYED, State.READY)
@@ -43,8 +43,8 @@ ShouldContinue = Callable[[int], bool]
 
 def for_a_second() -> ShouldContinue:
     """Return a callback that continues for one second, the time budget of a dashboard request."""
-    ends = clock.monotonic() + 1.0
-    return lambda done: clock.monotonic() < ends
+    deadline = clock.monotonic() + 1.0
+    return lambda done: clock.monotonic() < deadline
 
 
 def once(done: int) -> bool:
@@ -67,18 +67,18 @@ def retry_selected(
     driver = bound.require(StoresFailedJobs)
     events, pairs = bound.events.of_connection, list[tuple[str, str]]()
 
-    def step(now: Selection) -> Selection:
-        if now.search.reads_jobs:
-            now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
+    def step(current: Selection) -> Selection:
+        if current.search.reads_jobs:
+            current, ids = _next_failed(driver, current, bound.state.serializer.open_fields)
             result = retry_jobs(bound, ids)
             chunk = list(zip(result.done, result.new_ids, strict=True))
         else:
-            now, chunk = _retry_chunk(driver, now)
+            current, chunk = _retry_chunk(driver, current)
             for old, new in chunk:
                 events.retried(new, retried_from=old)
         pairs.extend(chunk)
         record_retries(driver, chunk)
-        return replace(now, done=now.done + len(chunk))
+        return replace(current, done=current.done + len(chunk))
 
     rest = _run(
         driver, selection, step, should_continue, Action(by or "", "retry", selection.in_words("failed"), why=why)
@@ -98,19 +98,23 @@ def forget_selected(
     driver = bound.require(StoresFailedJobs)
     action = Action(by or "", "forget", selection.in_words("failed"), why=why)
 
-    def flush(now: Selection) -> Selection:
-        age = (now.older_than or 0.0) + max(0.0, store_time(driver) - now.asked_at)
-        limit = now.chunk_size
-        count = with_cause(driver.flush, now.cause)(older_than=age, queue=now.queue, limit=limit) if limit else 0
-        if count or now.is_by_age:
-            return replace(now, is_over=not count).after_deleting(count)
+    def flush(current: Selection) -> Selection:
+        age = (current.older_than or 0.0) + max(0.0, store_time(driver) - current.asked_at)
+        limit = current.chunk_size
+        count = (
+            with_cause(driver.flush, current.cause)(older_than=age, queue=current.queue, limit=limit) if limit else 0
+        )
+        if count or current.is_by_age:
+            return replace(current, is_over=not count).after_deleting(count)
         # Flushing by age skips jobs that stop a partition, so delete those individually.
-        now, ids = _next_failed(driver, now, bound.state.serializer.open_fields)
-        return now.after_deleting(sum(map(driver.flush_job, ids[:limit])))
+        current, ids = _next_failed(driver, current, bound.state.serializer.open_fields)
+        return current.after_deleting(sum(map(driver.flush_job, ids[:limit])))
 
-    def forget(now: Selection) -> Selection:
-        now, ids = _next_failed(driver, now, bound.state.serializer.open_fields, skip_stopping=now.is_by_age)
-        return now.after_deleting(len(forget_jobs(bound, ids[: now.chunk_size], in_bulk=True).done))
+    def forget(current: Selection) -> Selection:
+        current, ids = _next_failed(
+            driver, current, bound.state.serializer.open_fields, skip_stopping=current.is_by_age
+        )
+        return current.after_deleting(len(forget_jobs(bound, ids[: current.chunk_size], in_bulk=True).done))
 
     def report(count: int) -> None:
         bound.events.of_connection.discarded(count, reason="flushed", queue=selection.queue)
@@ -135,19 +139,19 @@ def cancel_selected(
     driver = bound.driver
     action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), bound.events
 
-    def clear(now: Selection) -> Selection:
+    def clear(current: Selection) -> Selection:
         assert isinstance(driver, Clearable)
-        left = (now.total or 0) - now.done
-        count = driver.clear(now.queue or "", limit=min(left, PORTION)) if left > 0 else 0
-        return replace(now, done=now.done + count, is_over=not count or count >= left)
+        left = (current.total or 0) - current.done
+        count = driver.clear(current.queue or "", limit=min(left, PORTION)) if left > 0 else 0
+        return replace(current, done=current.done + count, is_over=not count or count >= left)
 
-    def cancel(now: Selection) -> Selection:
+    def cancel(current: Selection) -> Selection:
         assert isinstance(driver, Inspectable)
-        now, jobs = _next_waiting(driver, now, bound.state.serializer.open_fields)
-        cancelled = driver.cancel_many([job.envelope.id for job in jobs[: now.chunk_size]])
+        current, jobs = _next_waiting(driver, current, bound.state.serializer.open_fields)
+        cancelled = driver.cancel_many([job.envelope.id for job in jobs[: current.chunk_size]])
         for job in compress(jobs, cancelled):
             events.removed(job, reason="cancelled")
-        return now.after_deleting(sum(cancelled))
+        return current.after_deleting(sum(cancelled))
 
     def report(count: int) -> None:
         bound.events.of_connection.discarded(count, reason="cleared", queue=selection.queue)
@@ -164,20 +168,26 @@ def promote_selected(
     driver, promotable = bound.require(Inspectable), bound.require(Promotable, "run delayed jobs at once")
     search, read_fields = replace(selection.search, queue=selection.queue), bound.state.serializer.open_fields
 
-    def step(now: Selection) -> Selection:
-        after, ids, read = now.after, list[str](), 0
+    def step(current: Selection) -> Selection:
+        after, ids, read = current.after, list[str](), 0
         for row in scan_retries(
-            driver, search, read_fields=read_fields, limit=_READ, name=now.name, cause=now.cause, after=after or None
+            driver,
+            search,
+            read_fields=read_fields,
+            limit=_MIN_SCANNED,
+            name=current.name,
+            cause=current.cause,
+            after=after or None,
         ):
             read += 1
-            if row["is_wanted"] and row["retry"].failed_at <= now.asked_at:
+            if row["is_wanted"] and row["retry"].failed_at <= current.asked_at:
                 ids.append(row["id"])
             else:
                 after = row["after"]  # a promoted job moves, so it cannot serve as the cursor
         for job_id in filter(promotable.promote, ids):
             bound.events.of_connection.promoted(job_id)
-            now = replace(now, done=now.done + 1)
-        return replace(now, after=after, is_over=read < _READ)
+            current = replace(current, done=current.done + 1)
+        return replace(current, after=after, is_over=read < _MIN_SCANNED)
 
     return _run(driver, selection, step, should_continue, Action(by, "run-now", selection.in_words("retrying")))
 
@@ -193,18 +203,18 @@ def _run(
     """Process chunks until none remain or the callback stops it. Progress is reported even after an error."""
     if selection.search.problem:  # a partly parsed query would match unintended jobs
         raise InvalidArgument(selection.search.problem)
-    proceed, now = should_continue or for_a_second(), selection
+    proceed, current = should_continue or for_a_second(), selection
     try:
-        while not now.is_over:
-            now = step(now)
-            if now.is_over or not proceed(now.done):
+        while not current.is_over:
+            current = step(current)
+            if current.is_over or not proceed(current.done):
                 break
-        return now
+        return current
     finally:
-        if now.done > selection.done:
-            report(now.done - selection.done)
+        if current.done > selection.done:
+            report(current.done - selection.done)
             if action.who:
-                record_action(driver, replace(action, count=now.done, key=selection.key))
+                record_action(driver, replace(action, count=current.done, key=selection.key))
 
 
 def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Selection, list[tuple[str, str]]]:
@@ -215,9 +225,9 @@ def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Select
         chunk = retry_many(new_id, upto=upto, queue=queue, name=name)
         return replace(selection, is_over=not chunk), chunk
     # After an interruption, keep the same pace instead of catching up.
-    present, every = store_time(driver), selection.spread / max(selection.total or 0, 1)
-    due = max(selection.due, present)
-    chunk = retry_many(new_id, upto=upto, queue=queue, name=name, delay=due - present, every=every)
+    now, every = store_time(driver), selection.spread / max(selection.total or 0, 1)
+    due = max(selection.due, now)
+    chunk = retry_many(new_id, upto=upto, queue=queue, name=name, delay=due - now, every=every)
     return replace(selection, is_over=not chunk, due=due + every * len(chunk)), chunk
 
 
@@ -233,7 +243,7 @@ def _next_failed(
         name=selection.name,
         cause=selection.cause,
         before=before,
-        limit=_READ,
+        limit=_MIN_SCANNED,
         convert=lambda job: (
             job.position,
             job.envelope.id,
@@ -245,7 +255,7 @@ def _next_failed(
     )
     read = list(rows)
     after = str(read[-1][0]) if read else selection.after
-    is_over = len(read) < _READ or search.is_over(read[-1][2])
+    is_over = len(read) < _MIN_SCANNED or search.is_over(read[-1][2])
     return replace(selection, after=after, is_over=is_over), [id_ for _, id_, _, matches in read if matches]
 
 
@@ -259,7 +269,7 @@ def _next_waiting(
         is_old = job.state is not State.RESERVED and job.pushed_at <= selection.asked_at
         matches = is_old and search.matches(job.envelope, latest_error(job), at=job.pushed_at, read_fields=read_fields)
         size = len(job.envelope.body)
-        if matches and size > _LARGE:  # a hundred of them would take too much memory
+        if matches and size > _MAX_RETAINED_BODY:  # a hundred of them would take too much memory
             job = replace(job, envelope=replace(job.envelope, body=""))
         return {"id": job.envelope.id, "job": job if matches else None, "size": size}
 
@@ -267,7 +277,7 @@ def _next_waiting(
         return _next_in_order(driver, selection, row)
     queues = selected_queues(driver, selection.queue)
     page, after = selection.page if len(queues) == 1 else PAGE, selection.after or None
-    limit = max(page, _READ)
+    limit = max(page, _MIN_SCANNED)
     read = list(stored_jobs(driver, queues, state=None, after=after, limit=limit, convert=row, page=page))
     if not read:
         return replace(selection, is_over=True), []
@@ -279,17 +289,17 @@ def _next_in_order(
     driver: ListsInOrder, selection: Selection, row: Callable[[StoredJob], dict[str, Any]]
 ) -> tuple[Selection, list[StoredJob]]:
     """Like `_next_waiting`, for stores without an id index, which would scan whole queues for each page."""
-    step, _, place = selection.after.partition("/")
+    step, _, cursor = selection.after.partition("/")
     number = int(step) if step in _STEPS else 0
-    found = driver.jobs_in_order(queue=selection.queue, state=_IN_ORDER[number], after=place, limit=selection.page)
-    read = [{**row(job), "place": at} for at, job in found]
+    found = driver.jobs_in_order(queue=selection.queue, state=_IN_ORDER[number], after=cursor, limit=selection.page)
+    read = [{**row(job), "cursor": at} for at, job in found]
     if len(read) < selection.page:
         after = f"{number + 1}/"
     else:
         # A cursor refers to a job, and the store restarts from the first page if the caller has deleted that job. So
         # use the last job that does not match, if there is one.
-        kept = [each["place"] for each in read if each["job"] is None]
-        after = f"{number}/{kept[-1] if kept else place}"
+        kept = [each["cursor"] for each in read if each["job"] is None]
+        after = f"{number}/{kept[-1] if kept else cursor}"
     is_over = after == f"{len(_IN_ORDER)}/"
     rest = replace(selection, after=after, page=_next_page(read), is_over=is_over)
     return rest, [each["job"] for each in read if each["job"] is not None]
@@ -297,5 +307,5 @@ def _next_in_order(
 
 def _next_page(read: Sequence[dict[str, Any]]) -> int:
     """Return the next page size, based on the size of these jobs."""
-    fitting = _READ_BYTES // max(1, max((each["size"] for each in read), default=1))
+    fitting = _MAX_PAGE_BYTES // max(1, max((each["size"] for each in read), default=1))
     return min(max(fitting, PAGE), PORTION)

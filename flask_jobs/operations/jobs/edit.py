@@ -45,7 +45,7 @@ def retry_edited(
     """
     driver = bound.require(StoresFailedJobs)
     old = job.envelope
-    if (whole := place_lost_by_editing(driver, old)) is not None:
+    if (whole := position_lost_by_editing(driver, old)) is not None:
         raise InvalidArgument(
             f"The job {old.id} belongs to a {whole}, and would lose its place there. Retry it without changes."
         )
@@ -99,7 +99,7 @@ def _already_handled(old: Envelope) -> InvalidArgument:
     return InvalidArgument(f"The job {old.id} was retried or deleted in the meantime, so it was not retried again.")
 
 
-def place_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
+def position_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
     """Return "chain", "batch" or "partition" if an edited job would lose its place there, else None."""
     ties = envelope.ties
     if ties is None:
@@ -114,24 +114,24 @@ def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object
         # Restore the carried values, so that the new job inherits them.
         found = bound.state.serializer_for(bound.driver).decode(job.envelope, restores=True)
         named = builder.connection_for(None, Options(connection=bound.name))
-        return builder.build_changed(_with(found, job.name, fields), named, job.envelope)
+        return builder.build_changed(_with_fields(found, job.name, fields), named, job.envelope)
 
 
-def _with(job: Job, name: str, fields: Mapping[str, object]) -> Job:
+def _with_fields(job: Job, name: str, fields: Mapping[str, object]) -> Job:
     known = fields_of(job)
     # A task's argument can be set even if it was omitted at dispatch.
     allowed = job.signature.parameters if isinstance(job, TaskJob) else known
     if unknown := [field for field in fields if field not in allowed]:
         message = f"The stored job {name} has no field {unknown[0]!r}. It has {', '.join(allowed) or 'none'}."
         raise InvalidArgument(f"{message} {advice_on_missing_field(type(job), name, unknown[0])}".rstrip())
-    changed = {field: _new_value(type(job), name, field, known.get(field), given) for field, given in fields.items()}
+    changed = {field: _new_value(type(job), name, field, known.get(field), raw) for field, raw in fields.items()}
     return rebuild(type(job), {**known, **changed})
 
 
-def _new_value(cls: type[Job], name: str, field: str, old: object, given: object) -> object:
-    if isinstance(given, EditedText):
-        text = given.text
-        given = text if type(old) is str else given.load(text) if text.startswith("@") else FieldText(text)
-    elif is_annotated_as(cls, field, value := converted(cls, name, {field: given})[field]):
+def _new_value(cls: type[Job], name: str, field: str, old: object, raw: object) -> object:
+    if isinstance(raw, EditedText):
+        text = raw.text
+        raw = text if type(old) is str else raw.load(text) if text.startswith("@") else FieldText(text)
+    elif is_annotated_as(cls, field, value := converted(cls, name, {field: raw})[field]):
         return value  # this also repairs a job that was dispatched with the wrong type
-    return converted_like(cls, name, field, old, given)
+    return converted_like(cls, name, field, old, raw)

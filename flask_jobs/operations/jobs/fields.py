@@ -136,19 +136,19 @@ def converted(cls: type[Job], name: str, fields: Mapping[str, object]) -> dict[s
     return values
 
 
-def converted_like(cls: type[Job], name: str, field: str, old: object, given: object) -> object:
+def converted_like(cls: type[Job], name: str, field: str, old: object, raw: object) -> object:
     """Convert the new value of a field to the type of the old one, and likewise the values nested in it.
 
-    `given` is `FieldText`, a value from JSON, or a row. Raises `InvalidArgument` if the value cannot have that type.
+    `raw` is `FieldText`, a value from JSON, or a row. Raises `InvalidArgument` if the value cannot have that type.
     """
     if old is None:
-        return converted(cls, name, {field: given})[field]
+        return converted(cls, name, {field: raw})[field]
     if isinstance(old, dict) or type(old) in _COLLECTIONS:
         # Only the annotation knows the type of items that are added to an empty collection.
         with suppress(_ConversionError):
-            return _keep_type(old, _convert(_annotation(_function_of(cls), field), given))
+            return _keep_type(old, _convert(_annotation(_function_of(cls), field), raw))
     try:
-        return _keep_type(old, given)
+        return _keep_type(old, raw)
     except _ConversionError as expected:
         raise InvalidArgument(f"The field {field!r} of {name} takes {expected}.") from None
 
@@ -163,21 +163,21 @@ def is_annotated_as(cls: type[Job], field: str, value: object) -> bool:
     return is_scalar and [each for each in kinds if each is not types.NoneType] == [type(value)]
 
 
-def _keep_type(old: Any, given: object) -> object:
-    kind, value = type(old), given.value if isinstance(given, FieldText) else given
-    if old is None or given is None:
+def _keep_type(old: Any, raw: object) -> object:
+    kind, value = type(old), raw.value if isinstance(raw, FieldText) else raw
+    if old is None or raw is None:
         return value
     if kind is dict and isinstance(value, dict):
         return _keep_entry_types(old, value)
     if kind in _COLLECTIONS and isinstance(value, list | tuple | set | frozenset):
         is_aligned = isinstance(old, list | tuple) and len(old) == len(value)
         return kind(map(_keep_type, old if is_aligned else repeat(_typical(old)), value))
-    if kind is decimal.Decimal and isinstance(given, float) and given == float(old):
+    if kind is decimal.Decimal and isinstance(raw, float) and raw == float(old):
         return old  # unchanged, but JSON has dropped digits
     if is_dataclass(kind) and isinstance(value, dict):
         new = _convert(kind, value)
         return rebuild(kind, _keep_entry_types(attributes_of(old), attributes_of(new)))
-    value = _convert(kind, given)
+    value = _convert(kind, raw)
     if not isinstance(value, kind):
         raise _ConversionError(f"a value of the type {kind.__name__}, as before")
     if isinstance(value, dt.datetime) and (value.tzinfo is None) != (old.tzinfo is None):
@@ -232,15 +232,15 @@ def _annotation(function: Callable[..., object], field: str) -> object:
         return Any
 
 
-def _convert(kind: Any, given: object) -> object:
+def _convert(kind: Any, raw: object) -> object:
     """Convert the value to this type. A value from JSON that is not a string stays as it is if the type allows it."""
     kind = getattr(kind, "__supertype__", getattr(kind, "__value__", kind))
     origin, parts = typing.get_origin(kind), typing.get_args(kind)
     if origin in (typing.Union, types.UnionType):
-        return _convert_to_union(parts, given)
+        return _convert_to_union(parts, raw)
     if origin is typing.Literal:
-        return _choose([(part, part) for part in parts], given)
-    value = given.value if isinstance(given, FieldText) else given
+        return _choose([(part, part) for part in parts], raw)
+    value = raw.value if isinstance(raw, FieldText) else raw
     if (collection := _COLLECTIONS.get(origin or kind)) is not None:
         if not isinstance(value, list):
             raise _ConversionError('a JSON array, such as ["a", "b"]')
@@ -254,14 +254,14 @@ def _convert(kind: Any, given: object) -> object:
     if issubclass(kind, Enum):
         if isinstance(value, kind):
             return value
-        return _choose([(member.value, member) for member in kind], given, kind.__members__)
+        return _choose([(member.value, member) for member in kind], raw, kind.__members__)
     if isinstance(value, dict) and is_dataclass(kind):
         return kind(**{name: _convert(_annotation(kind.__init__, name), item) for name, item in value.items()})
     if pydantic_models.is_supported(kind):
         return _validate(kind, value)
     if kind is str:
-        return given.text if isinstance(given, FieldText) and not isinstance(value, str) else value
-    return _parse(kind, given, value) if kind in _PARSERS else value
+        return raw.text if isinstance(raw, FieldText) and not isinstance(value, str) else value
+    return _parse(kind, raw, value) if kind in _PARSERS else value
 
 
 def _validate(kind: Any, value: object) -> object:
@@ -271,26 +271,26 @@ def _validate(kind: Any, value: object) -> object:
         raise _ConversionError(f"a valid {kind.__name__}") from None
 
 
-def _convert_to_union(kinds: tuple[Any, ...], given: object) -> object:
-    value = given.value if isinstance(given, FieldText) else given
+def _convert_to_union(kinds: tuple[Any, ...], raw: object) -> object:
+    value = raw.value if isinstance(raw, FieldText) else raw
     if value is None and type(None) in kinds:
         return None
     expected: list[str] = []
     # Every text is a valid str, so str is tried last.
     for kind in sorted((kind for kind in kinds if kind is not type(None)), key=lambda kind: kind is str):
         try:
-            return _convert(kind, given)
+            return _convert(kind, raw)
         except _ConversionError as error:
             expected.append(str(error))
     raise _ConversionError(" or ".join(expected))
 
 
 def _choose(
-    choices: Sequence[tuple[object, object]], given: object, names: Mapping[str, object] = types.MappingProxyType({})
+    choices: Sequence[tuple[object, object]], raw: object, names: Mapping[str, object] = types.MappingProxyType({})
 ) -> object:
     """The choice whose key equals the value, whose key looks like the text, or whose name is the text."""
-    value = given.value if isinstance(given, FieldText) else given
-    text = given.text if isinstance(given, FieldText) else value
+    value = raw.value if isinstance(raw, FieldText) else raw
+    text = raw.text if isinstance(raw, FieldText) else value
     for key, choice in choices:
         if (key == value and type(key) is type(value)) or str(key) == text:
             return choice
@@ -307,11 +307,11 @@ def _convert_items(kind: type, parts: tuple[Any, ...], values: list[object]) -> 
     return kind(_convert(parts[0] if parts else Any, value) for value in values)
 
 
-def _parse(kind: type, given: object, value: object) -> object:
+def _parse(kind: type, raw: object, value: object) -> object:
     if isinstance(value, kind) and type(value) is not bool:
         return value
     # A number with a decimal point is parsed from the text, because the float in `value` may have been rounded.
-    text = given.text if isinstance(given, FieldText) and not isinstance(value, str) else value
+    text = raw.text if isinstance(raw, FieldText) and not isinstance(value, str) else value
     parse, expected = _PARSERS[kind]
     if isinstance(text, bool | list | dict) or text is None:
         if kind is bool and isinstance(text, bool):

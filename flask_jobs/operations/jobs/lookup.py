@@ -103,14 +103,14 @@ def id_of_retry(driver: Inspectable, old_id: str) -> str | None:
     """
     if (record := find_record(driver, old_id)) is not None and record.job_id != old_id:
         return record.job_id
-    return first_newer(driver, old_id, lambda job: _repeats(job, old_id)) or _recorded_retry(driver, old_id)
+    return first_newer(driver, old_id, lambda job: _is_retry_of(job, old_id)) or _recorded_retry(driver, old_id)
 
 
-def first_newer(driver: Inspectable, old_id: str, is_wanted: Callable[[AnyJob], bool]) -> str | None:
+def first_newer(driver: Inspectable, old_id: str, predicate: Callable[[AnyJob], bool]) -> str | None:
     """Return the id of the first matching job created after `old_id`. Ids sort by creation time."""
 
     def summary(job: AnyJob) -> dict[str, Any]:
-        return {"id": job.envelope.id, "is_wanted": is_wanted(job)}
+        return {"id": job.envelope.id, "is_wanted": predicate(job)}
 
     newer = stored_jobs(driver, driver.queues(), state=None, after=old_id, limit=_SEARCHED_JOBS, convert=summary)
     failed: Iterator[dict[str, Any]] = iter(())
@@ -130,7 +130,7 @@ def _recorded_retry(driver: Inspectable, old_id: str) -> str | None:
     return None
 
 
-def _repeats(job: AnyJob, old_id: str) -> bool:
+def _is_retry_of(job: AnyJob, old_id: str) -> bool:
     """Whether the job is a direct or indirect retry of `old_id`."""
     return job.envelope.retried_from == old_id or any(
         entry.event is Event.RETRIED and entry.reason.endswith(old_id) for entry in job.history

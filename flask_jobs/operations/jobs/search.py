@@ -25,7 +25,7 @@ ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 QUALIFIERS = ("name", "queue", "error", "tag", "partition", "batch", "since", "until")
 """The prefixes that may precede a colon."""
 
-_LONGEST = 200
+_MAX_QUERY_LENGTH = 200
 
 # A quoted part may contain spaces.
 _WORD = re.compile(r'(?:"[^"]*"|\S)+')
@@ -40,7 +40,7 @@ _TIME_ADVICE = (
     "Enter a duration, a time or a date after since: and until:, such as since:2h, since:14:30 or since:2026-12-01."
 )
 _FIELD_ADVICE = "Enter a field with its full value, such as order=4711 or address.city=Rome."
-_LENGTH_ADVICE = f"Only the first {_LONGEST} characters of a search are read."
+_LENGTH_ADVICE = f"Only the first {_MAX_QUERY_LENGTH} characters of a search are read."
 
 # Minimum similarity of a suggestion, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
@@ -76,8 +76,8 @@ class Search:
     @classmethod
     def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
         """Parse any input without raising. Durations count back from `now`; times and dates are in `zone`."""
-        search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _LONGEST else "")
-        for quoted in _WORD.findall(text.strip()[:_LONGEST]):
+        search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _MAX_QUERY_LENGTH else "")
+        for quoted in _WORD.findall(text.strip()[:_MAX_QUERY_LENGTH]):
             if word := quoted.replace('"', ""):
                 search = search._with(word, now, zone)
         return search
@@ -121,7 +121,7 @@ class Search:
             )
         shown = f"{self.shown} {word}".strip()
         if colon and kind in ("since", "until"):
-            at = _instant(value, now, zone, is_end=kind == "until")
+            at = _parse_time(value, now, zone, is_end=kind == "until")
             if at is None:
                 return replace(self, problem=_TIME_ADVICE)
             return replace(self, since=at, shown=shown) if kind == "since" else replace(self, until=at, shown=shown)
@@ -157,7 +157,7 @@ def _is_in(word: str, envelope: Envelope, *, error: str, partition: str) -> bool
     return any(id_.startswith(start) and id_.endswith(end) for id_ in ids) or any(word in text for text in texts)
 
 
-def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float | None:
+def _parse_time(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float | None:
     """Parse ``2h``, ``14:30`` or ``2026-12-01`` into a timestamp, or return None.
 
     A time means its most recent occurrence. A date means the start of the day, or its end if `is_end`.
@@ -167,9 +167,9 @@ def _instant(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float |
         return now - span
     try:
         if _CLOCK.fullmatch(text):
-            present = dt.datetime.fromtimestamp(now, zone)
-            at = dt.datetime.combine(present, dt.time.fromisoformat(text.zfill(5)), zone)
-            return (at if at <= present else at - dt.timedelta(days=1)).timestamp()
+            current = dt.datetime.fromtimestamp(now, zone)
+            at = dt.datetime.combine(current, dt.time.fromisoformat(text.zfill(5)), zone)
+            return (at if at <= current else at - dt.timedelta(days=1)).timestamp()
         at = dt.datetime.fromisoformat(text)
         if is_end and ":" not in text:
             at += dt.timedelta(days=1)
@@ -191,14 +191,14 @@ def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str
         if queue in known or (failed is not None and failed.count_failed(queue=queue)):
             continue
         of_failed = () if failed is None else (job.envelope.queue for job in failed.failed(limit=_FAILED_JOBS))
-        if (meant := similar_queue(queue, known.union(of_failed))) is not None:
-            found[queue] = meant
+        if (suggestion := similar_queue(queue, known.union(of_failed))) is not None:
+            found[queue] = suggestion
     return found
 
 
-def no_jobs_in(queue: str, meant: str) -> str:
+def queue_typo_hint(queue: str, suggestion: str) -> str:
     """Return the sentence about a queue that is probably misspelt."""
-    return f"There are no jobs in queue {queue!r}. Did you mean {meant!r}?"
+    return f"There are no jobs in queue {queue!r}. Did you mean {suggestion!r}?"
 
 
 def misspelt_words(search: Search) -> Iterator[str]:
@@ -207,13 +207,13 @@ def misspelt_words(search: Search) -> Iterator[str]:
         kind, colon, value = word.partition(":")
         if not colon or kind in QUALIFIERS:
             continue
-        match _nearest(kind, (*QUALIFIERS, "state")):
+        match _closest_match(kind, (*QUALIFIERS, "state")):
             case "state":
-                state = _nearest(value, _STATES) or "one"
+                state = _closest_match(value, _STATES) or "one"
                 yield f"Unknown search filter {kind!r}: choose the state above the list, such as {state!r}."
-            case str(meant):
-                yield f"Unknown search filter {kind!r}. Did you mean '{meant}:{value}'?"
+            case str(suggestion):
+                yield f"Unknown search filter {kind!r}. Did you mean '{suggestion}:{value}'?"
 
 
-def _nearest(text: str, known: Collection[str]) -> str | None:
+def _closest_match(text: str, known: Collection[str]) -> str | None:
     return next(iter(get_close_matches(text, known, n=1, cutoff=_MIN_SIMILARITY)), None)

@@ -20,10 +20,10 @@ logger = logging.getLogger(__name__)
 
 
 # Maximum number of job ids per entry.
-_LISTED = 20
+_MAX_LISTED_IDS = 20
 
 # Maximum lengths, in characters.
-_LONGEST_NAME, _LONGEST_REASON = 200, 500
+_MAX_NAME_LENGTH, _MAX_REASON_LENGTH = 200, 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +51,12 @@ def record_action(driver: Driver, action: Action) -> None:
     """Write an entry, replacing any with the same `key`. Store errors are only logged: the action already happened."""
     short = replace(
         action,
-        who=action.who[:_LONGEST_NAME],
-        subject=action.subject[:_LONGEST_NAME],
-        ids=tuple(action.ids[:_LISTED]),
-        new_ids=tuple(action.new_ids[:_LISTED]),
-        why=action.why[:_LONGEST_REASON],
-        refused=action.refused[:_LONGEST_REASON],
+        who=action.who[:_MAX_NAME_LENGTH],
+        subject=action.subject[:_MAX_NAME_LENGTH],
+        ids=tuple(action.ids[:_MAX_LISTED_IDS]),
+        new_ids=tuple(action.new_ids[:_MAX_LISTED_IDS]),
+        why=action.why[:_MAX_REASON_LENGTH],
+        refused=action.refused[:_MAX_REASON_LENGTH],
     )
     text = json.dumps({name: value for name, value in asdict(short).items() if name not in ("at", "key")})
     try:

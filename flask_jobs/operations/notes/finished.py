@@ -25,7 +25,7 @@ MAX_FINISHED = 10_000
 _JOBS_PER_NOTE, _SECONDS_PER_NOTE = 150, 60.0
 
 # Page sizes, in notes.
-_READ_AT_ONCE, _BODIES_AT_ONCE = 20, 100
+_PAGE_SIZE, _BODY_PAGE_SIZE = 20, 100
 
 # Tolerance between the timestamps of a job and its body, in seconds.
 _ROUNDING = 0.001
@@ -76,7 +76,7 @@ class FinishedNotes:
         self._size = 0
         self._first = self._last = 0.0
         self.most = MAX_FINISHED
-        self._room = self.most / 2
+        self._tokens = self.most / 2
         self._refilled_at = clock.monotonic()
         # Jobs per name in the current note.
         self._names: Counter[str] = Counter()
@@ -85,12 +85,12 @@ class FinishedNotes:
         """Return the notes to write for those attempts that finished their jobs."""
         now = clock.monotonic()
         refill = (now - self._refilled_at) * self.most / 2 / self._keep
-        self._room, self._refilled_at = min(self._room + refill, self.most / 2), now
-        if self._room < 1:
+        self._tokens, self._refilled_at = min(self._tokens + refill, self.most / 2), now
+        if self._tokens < 1:
             return []
         finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]
-        chosen = sample_jobs(finished, int(self._room), self._names)
-        self._room -= len(chosen)
+        chosen = sample_jobs(finished, int(self._tokens), self._names)
+        self._tokens -= len(chosen)
         notes: list[Note] = []
         while chosen:
             count = self._add(chosen)
@@ -141,9 +141,9 @@ def _ended_at(attempt: EndedAttempt) -> float:
     return attempt.started + attempt.seconds
 
 
-def sample_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]) -> Sequence[EndedAttempt]:
-    """Return up to `room` jobs, preferring the slowest of each name, and names that are rare in `known`."""
-    if len(finished) <= room:
+def sample_jobs(finished: Sequence[EndedAttempt], limit: int, known: Counter[str]) -> Sequence[EndedAttempt]:
+    """Return up to `limit` jobs, preferring the slowest of each name, and names that are rare in `known`."""
+    if len(finished) <= limit:
         return finished
     by_name: defaultdict[str, list[EndedAttempt]] = defaultdict(list)
     for attempt in finished:
@@ -151,9 +151,9 @@ def sample_jobs(finished: Sequence[EndedAttempt], room: int, known: Counter[str]
     ranked = [
         (known[name] + rank, -attempt.seconds, attempt.id, attempt)
         for name, attempts in by_name.items()
-        for rank, attempt in enumerate(heapq.nlargest(room, attempts, key=_SECONDS))
+        for rank, attempt in enumerate(heapq.nlargest(limit, attempts, key=_SECONDS))
     ]
-    return [attempt for *_, attempt in heapq.nsmallest(room, ranked)]
+    return [attempt for *_, attempt in heapq.nsmallest(limit, ranked)]
 
 
 def finished_jobs(
@@ -163,7 +163,7 @@ def finished_jobs(
     waiting: list[tuple[float, str, EndedJob]] = []
     # A note's timestamp is the end time of its last job.
     before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
-    for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE, before=before):
+    for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before):
         # All jobs of this note and the next ones ended at `note.at` or before.
         while waiting and -waiting[0][0] >= note.at:
             yield heapq.heappop(waiting)[-1]
@@ -181,7 +181,7 @@ def _order(job: EndedJob) -> tuple[float, str]:
 
 def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
     """Return the finished job with this id, if it is retained."""
-    notes = NoteStore(driver).scan(FINISHED_JOBS, page_size=_READ_AT_ONCE)
+    notes = NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE)
     found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
     return next(found, None)
 
@@ -211,7 +211,7 @@ class FinishedBodies:
         """Return the job's body, or an empty string."""
         if self._notes is None:
             before = job.ended_at + _ROUNDING, ""
-            self._notes = NoteStore(self._driver).scan(FINISHED_BODIES, page_size=_BODIES_AT_ONCE, before=before)
+            self._notes = NoteStore(self._driver).scan(FINISHED_BODIES, page_size=_BODY_PAGE_SIZE, before=before)
         while self._read_until >= job.ended_at - _ROUNDING:
             if (note := next(self._notes, None)) is None:
                 break

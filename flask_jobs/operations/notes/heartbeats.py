@@ -34,7 +34,7 @@ LONG_RUN = 60.0
 
 
 # Seconds between heartbeats, and between checks for changed workers.
-_REPORT_EVERY, _LOOK_EVERY = 10.0, 1.0
+_REPORT_EVERY, _POLL_INTERVAL = 10.0, 1.0
 
 
 READ_REPORTS = 1_000
@@ -44,10 +44,10 @@ MARK_SECONDS = 60.0
 """How long a queue counts as served, at most, after its last worker was killed."""
 
 # Seconds between marks.
-_MARK_EVERY = MARK_SECONDS / 4
+_MARK_INTERVAL = MARK_SECONDS / 4
 
 # Tolerance for a counter's expiry, which a store may recompute. Successive counters are `MARK_SECONDS` apart.
-_SAME_END = 1.0
+_EXPIRY_TOLERANCE = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +138,7 @@ class SupervisorHeartbeat(RunsPeriodically):
         self._written_at = float("-inf")
         self._thread = PeriodicThread(
             self._write_if_due,
-            every=_LOOK_EVERY,
+            every=_POLL_INTERVAL,
             name="supervisor-heartbeat",
             problem="Could not write the heartbeat",
             at_once=True,
@@ -304,7 +304,7 @@ class Marks:
         """Remove this command's marks."""
         while self._added:
             key, (ends, added) = self._added.popitem()
-            if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _SAME_END:
+            if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _EXPIRY_TOLERANCE:
                 continue  # our counter has expired; the current one belongs to other commands
             if self._store.tally(key, -added, seconds=MARK_SECONDS).count < 0:
                 self._store.clear(key)  # the counter expired between the two calls
@@ -312,7 +312,7 @@ class Marks:
     def _add(self, key: str) -> Tally:
         tally = self._store.tally(key, seconds=MARK_SECONDS)
         ends, added = self._added.get(key, (0.0, 0))
-        self._added[key] = tally.ends, added + 1 if abs(tally.ends - ends) <= _SAME_END else 1
+        self._added[key] = tally.ends, added + 1 if abs(tally.ends - ends) <= _EXPIRY_TOLERANCE else 1
         return tally
 
 
@@ -349,7 +349,7 @@ class QueueHeartbeat(RunsPeriodically):
             self._mark_at = float("-inf")
             self._unmark()
         elif clock.monotonic() >= self._mark_at:
-            self._mark_at = clock.monotonic() + _MARK_EVERY
+            self._mark_at = clock.monotonic() + _MARK_INTERVAL
             self._mark()
 
     def _mark(self) -> None:

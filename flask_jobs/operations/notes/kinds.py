@@ -69,7 +69,7 @@ class NoteStore:
         return source if isinstance(source, NoteStore) else cls(source)
 
     @property
-    def present(self) -> float | None:
+    def store_now(self) -> float | None:
         """The store's time at the prefetch, or None if it returned no notes."""
         return next((note.at + note.age for notes in self._prefetched.values() for note in notes), None)
 

@@ -18,12 +18,12 @@ from .stats import MINUTE, Stats, read_stats, sum_stats
 COUNTED = 10_000
 """The maximum jobs per state that a command or page counts, across queues. Longer queues use the latest snapshot."""
 
-_FEWEST_COUNTED = 100
+_MIN_COUNTED = 100
 
-_EVERY_JOB = 2**31 - 1
+_NO_LIMIT = 2**31 - 1
 
 # Maximum age of a usable snapshot, in seconds.
-_TRUSTED_FOR = 120.0
+_MAX_SNAPSHOT_AGE = 120.0
 
 
 # The pseudo-queue under which a snapshot stores the number of failed jobs, if it exceeds `COUNTED`.
@@ -31,18 +31,18 @@ _FAILED = ""
 
 
 # The snapshot interval: in seconds, or as a multiple of the counting time if that is longer.
-_COUNT_EVERY, _TIMES_ITS_COST = 28.0, 50.0
+_SNAPSHOT_INTERVAL, _COST_MULTIPLIER = 28.0, 50.0
 
-_MOST_QUEUES = 500
+_MAX_QUEUES = 500
 
 # The minutes over which rates are averaged.
 _RATE_MINUTES = 5
 
 # Statistics are written every ten seconds, so shorter periods are meaningless.
-_SHORTEST = 10.0
+_MIN_PERIOD = 10.0
 
 # Fewer jobs than this are not extrapolated to a full minute.
-_FEWEST_JOBS = 10
+_MIN_JOBS = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +70,9 @@ class QueueSizeRecorder:
         driver, began = self._driver, clock.monotonic()
         if began < self._due or not isinstance(driver, KeepsNotes):
             return
-        snapshots = {queue: astuple(driver.size(queue)) for queue in driver.queues()[:_MOST_QUEUES]}
+        snapshots = {queue: astuple(driver.size(queue)) for queue in driver.queues()[:_MAX_QUEUES]}
         self.failed = failed = driver.count_failed() if isinstance(driver, StoresFailedJobs) else 0
-        self._due = began + max(_COUNT_EVERY, _TIMES_ITS_COST * (clock.monotonic() - began))
+        self._due = began + max(_SNAPSHOT_INTERVAL, _COST_MULTIPLIER * (clock.monotonic() - began))
         text = json.dumps(snapshots if failed <= COUNTED else {**snapshots, _FAILED: [failed]})
         if len(text) <= LONGEST_NOTE:
             # One key per minute, so its last snapshot wins.
@@ -87,7 +87,7 @@ def read_queue_sizes(source: Driver | NoteStore, *, since: float) -> Mapping[flo
 def last_counted(source: Driver | NoteStore) -> float | None:
     """Return the time of the latest snapshot, or None if it is stale."""
     latest = next(iter(NoteStore.of(source).newest(QUEUE_SIZES, limit=1)), None)
-    return None if latest is None or latest.age > 2 * _COUNT_EVERY else latest.at
+    return None if latest is None or latest.age > 2 * _SNAPSHOT_INTERVAL else latest.at
 
 
 def read_rates(
@@ -102,34 +102,34 @@ def read_rates(
 
     `now` is the store's time. Pass `minutes` (statistics) and `snapshots` if they are already loaded.
     """
-    first = _first_of_rates(now)
+    first = _rate_window_start(now)
     minutes = read_stats(driver, since=first) if minutes is None else minutes
     recent = {begins: stats for begins, stats in minutes.items() if begins >= first}
     snapshots = recent_queue_sizes(driver, now=now) if snapshots is None else snapshots
     started = min((now - report.started_ago for report in supervisors), default=first)
     earlier = [begins for begins in recent if begins + MINUTE <= started]
     seconds = now - max(first, min([started, *earlier]))
-    return rates(sum_stats(recent.values()), snapshots, seconds=max(seconds, _SHORTEST))
+    return rates(sum_stats(recent.values()), snapshots, seconds=max(seconds, _MIN_PERIOD))
 
 
 def recent_queue_sizes(source: Driver | NoteStore, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
     """Read the snapshots of the period over which rates are averaged."""
-    return read_queue_sizes(source, since=_first_of_rates(now))
+    return read_queue_sizes(source, since=_rate_window_start(now))
 
 
-def _first_of_rates(now: float) -> float:
+def _rate_window_start(now: float) -> float:
     return (now // MINUTE - _RATE_MINUTES) * MINUTE
 
 
 def rates(stats: Stats, snapshots: Mapping[float, Mapping[str, Sizes]], *, seconds: float) -> dict[str, QueueRates]:
     """Derive each queue's arrival rate from its throughput over `seconds` and its change in size."""
-    instants = sorted(snapshots)
-    first, last = (snapshots[instants[0]], snapshots[instants[-1]]) if instants else ({}, {})
-    minutes = (instants[-1] - instants[0]) / MINUTE if instants else 0.0
+    timestamps = sorted(snapshots)
+    first, last = (snapshots[timestamps[0]], snapshots[timestamps[-1]]) if timestamps else ({}, {})
+    minutes = (timestamps[-1] - timestamps[0]) / MINUTE if timestamps else 0.0
     found = {}
     for queue in sorted({*first, *last, *(queue for queue, _, _ in stats)} - {_FAILED}):
         count = stats.total(queue=queue).ended
-        ended = count * MINUTE / (seconds if count >= _FEWEST_JOBS else max(seconds, MINUTE))
+        ended = count * MINUTE / (seconds if count >= _MIN_JOBS else max(seconds, MINUTE))
         grown = _total(last.get(queue)) - _total(first.get(queue))
         added = max(0.0, ended + grown / minutes) if minutes >= 1.0 else None
         found[queue] = QueueRates(ended, added, _trend(queue, snapshots))
@@ -155,7 +155,7 @@ def measure_queues(
     """
     if not isinstance(driver, MeasuresQueues):
         return dict.fromkeys(queues)
-    upto = max(min(COUNTED, _FEWEST_COUNTED), COUNTED // max(len(queues), 1))
+    upto = max(min(COUNTED, _MIN_COUNTED), COUNTED // max(len(queues), 1))
     found = dict(driver.levels_of(queues, upto=upto))
     long = [] if driver.counts_all else [queue for queue in found if max(astuple(found[queue].sizes)) >= upto]
     if long:
@@ -163,7 +163,7 @@ def measure_queues(
         sizes = {queue: _complete(found[queue].sizes, last.get(queue, Sizes()), upto) for queue in long}
         found |= {queue: Levels(size, found[queue].oldest) for queue, size in sizes.items() if size is not None}
         if unknown := [queue for queue in long if sizes[queue] is None]:
-            found |= driver.levels_of(unknown, upto=_EVERY_JOB)
+            found |= driver.levels_of(unknown, upto=_NO_LIMIT)
     return found
 
 
@@ -188,7 +188,7 @@ def count_failed(
 
 def _last_recorded(driver: Driver, snapshots: Mapping[float, Mapping[str, Sizes]] | None) -> Mapping[str, Sizes]:
     """Return the latest snapshot, unless it is stale."""
-    since = clock.now() - _TRUSTED_FOR
+    since = clock.now() - _MAX_SNAPSHOT_AGE
     found = read_queue_sizes(driver, since=since) if snapshots is None else snapshots
     return next((recorded for at, recorded in found.items() if at >= since), {})
 

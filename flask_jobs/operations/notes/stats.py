@@ -32,7 +32,7 @@ OTHERS = "others"
 
 MOST_JOBS = 200
 
-_MOST_CAUSES = 200
+_MAX_CAUSES = 200
 
 MINUTE, HOUR = 60.0, 3_600.0
 
@@ -181,14 +181,14 @@ class Stats:
         `sources` are the keys of the raw notes included.
         """
         rows = sorted(self, key=lambda row: -row[2].outcomes.total())
-        most = len(rows)
+        max_rows = len(rows)
         more = {
             **({"lost": self.lost} if self.lost else {}),
-            **({"causes": dict(self.causes.most_common(_MOST_CAUSES))} if self.causes else {}),
+            **({"causes": dict(self.causes.most_common(_MAX_CAUSES))} if self.causes else {}),
             **({"sources": sources} if sources else {}),
         }
-        while len(text := json.dumps({"jobs": _rows(rows, most), **more})) > LONGEST_NOTE and most:
-            most //= 2
+        while len(text := json.dumps({"jobs": _rows(rows, max_rows), **more})) > LONGEST_NOTE and max_rows:
+            max_rows //= 2
         return text
 
     def _at(self, queue: str, name: str) -> JobStats:
@@ -200,9 +200,9 @@ class Stats:
         return found
 
 
-def _rows(rows: Sequence[tuple[str, str, JobStats]], most: int) -> list[list[Any]]:
-    kept = [*rows[:most]]
-    if rest := rows[most:]:
+def _rows(rows: Sequence[tuple[str, str, JobStats]], max_rows: int) -> list[list[Any]]:
+    kept = [*rows[:max_rows]]
+    if rest := rows[max_rows:]:
         others = JobStats()
         for _, _, stats in rest:
             others.merge(stats)
@@ -223,7 +223,7 @@ def _rows(rows: Sequence[tuple[str, str, JobStats]], most: int) -> list[list[Any
 
 
 def _trimmed(counts: Sequence[int]) -> Sequence[int]:
-    used = max((place for place, count in enumerate(counts, start=1) if count), default=0)
+    used = max((position for position, count in enumerate(counts, start=1) if count), default=0)
     return counts[:used]
 
 
