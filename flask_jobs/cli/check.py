@@ -1,4 +1,4 @@
-"""The command `check`: what is wrong with the jobs, settings and stores of an app."""
+"""The `check` command, which validates an app's jobs, settings and stores."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..operations.findings import Finding
 from ..operations.health.checks import check_app, check_grace, collect_warnings
 from . import output, parameters
 from .group import jobs_cli
-from .output import end_with, json_option, say, show_json, show_lines
+from .output import exit_with, json_option, say, show_json, show_lines
 from .parameters import is_given
 from .target import CommandTarget, connection_option
 
@@ -44,7 +44,7 @@ def check(
     try:
         state = _load_state(context)
         connections = state.stored_connections() if connection is None else [CommandTarget.of(connection).name]
-    except JobsError as error:  # the app cannot be made with these names or settings
+    except JobsError as error:  # invalid names or settings prevent the app from loading
         findings = [Finding("settings", str(error))]
     else:
         findings = check_app(state, connections, timeout=timeout, with_stores=not no_store)
@@ -63,7 +63,7 @@ def check(
             click.echo(f"Warning: {warning}")  # not wrapped, so that a command in it can be copied
     else:
         say("No problems found.")
-    end_with(output.ERROR if findings else output.OK)
+    exit_with(output.ERROR if findings else output.OK)
 
 
 @runtime_checkable

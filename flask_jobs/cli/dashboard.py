@@ -1,4 +1,4 @@
-"""The command `dashboard`: serves the pages for operators on this machine, without a change of the app."""
+"""The `dashboard` command, which serves the dashboard locally without any change to the app."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ _NO_KEY = "Open the full URL that `flask jobs dashboard` printed, with its ?key=
 
 
 def private_app(state: AppState, key: str) -> Flask:
-    """Create an app that shows the jobs of another one to those who know the key. The key becomes a cookie."""
+    """Create an app that serves another app's dashboard to anyone with the key, which is then stored in a cookie."""
     app = Flask(__name__, static_folder=None)
     app.name = state.app.name
     app.secret_key = secrets.token_hex()
     cookie = f"flask_jobs_{secrets.token_hex(4)}"  # browsers share cookies among all ports of a host
     who = os.environ.get("USER") or os.environ.get("USERNAME", "terminal")
 
-    def is_key(given: str | None) -> bool:
-        return hmac.compare_digest((given or "").encode("utf-8", "replace"), key.encode())
+    def is_key(candidate: str | None) -> bool:
+        return hmac.compare_digest((candidate or "").encode("utf-8", "replace"), key.encode())
 
     def authorize() -> Access | Response | None:
         if not is_local_request():
@@ -53,16 +53,16 @@ def private_app(state: AppState, key: str) -> Flask:
             return Access(who, "act")
         if not is_key(request.args.get("key")):
             return Response(_NO_KEY, 403, mimetype="text/plain")
-        answer = Response(status=303, headers={"Location": "./"})
-        answer.set_cookie(cookie, key, httponly=True, samesite="Lax")
-        return answer
+        response = Response(status=303, headers={"Location": "./"})
+        response.set_cookie(cookie, key, httponly=True, samesite="Lax")
+        return response
 
     app.register_blueprint(create_blueprint(lambda: state, authorize))
     return app
 
 
 class _SilentHandler(WSGIRequestHandler):
-    """Logs no requests: the first one contains the key."""
+    """Suppresses the request log, because the first URL contains the key."""
 
     def log_request(self, code: int | str = "-", size: int | str = "-") -> None:
         """Do nothing."""

@@ -1,4 +1,4 @@
-"""The command `push-again`: push jobs from the log `flask_jobs.recovery`, which could not be stored after a commit."""
+"""The `push-again` command, which recovers jobs from the `flask_jobs.recovery` log after a post-commit push failed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ..errors import ConnectionLost, InvalidArgument, JobsError
 from ..operations.notes.audit_log import Action, record_action
 from . import output
 from .group import jobs_cli
-from .output import Interruption, complain, end_with, json_option, show_json
+from .output import Interruption, exit_with, json_option, print_error, show_json
 from .target import CommandTarget
 
 _OUTCOMES = ("pushed", "stored before", "duplicate", "cancelled", "not waiting")
@@ -50,7 +50,7 @@ def push_again(*, logs: Sequence[str], connection: str | None, allow_repeats: bo
     run.read(logs or ["-"])
     with Interruption() as interruption:
         run.push(interruption)
-    run.note_actions()
+    run.record_actions()
     run.show()
 
 
@@ -85,10 +85,10 @@ class RecoveryRun:
                     for number, text in _records_in(log):
                         self._add(f"{path}, line {number}", text)
             except (OSError, EOFError, zlib.error) as error:
-                self._refuse(path, f"the file cannot be read completely ({error}).")
+                self._reject(path, f"the file cannot be read completely ({error}).")
 
     def push(self, interruption: Interruption) -> None:
-        """Repeat the pushes and cancellations in the order of their records. An error does not stop the rest."""
+        """Replay the pushes and cancellations in log order, continuing after errors."""
         for group in self.groups.values():
             if interruption.requested:
                 self.interrupted = True
@@ -101,21 +101,21 @@ class RecoveryRun:
                 self._repeat(group.records, connection)
                 self.done_on.setdefault(connection, []).append(group.records[0].id)
             except ConnectionLost as error:
-                # Further jobs of this connection are skipped, because each would wait for the same store.
+                # Skip this connection's remaining jobs, because each would wait for the same unavailable store.
                 self.unavailable[connection] = [group.records[0].id]
-                complain(f"{group.location}: {error}")
+                print_error(f"{group.location}: {error}")
             except JobsError as error:
-                self._refuse(group.location, str(error))
+                self._reject(group.location, str(error))
 
-    def note_actions(self) -> None:
-        """Write to the log of each connection what was done there."""
+    def record_actions(self) -> None:
+        """Write an audit log entry for each affected connection."""
         for connection, ids in self.done_on.items():
             target = CommandTarget.of(connection)
             action = Action(target.operator, "push-again", "jobs of a log", len(ids), tuple(ids))
             record_action(target.driver, action)
 
     def show(self) -> None:
-        """Print the results, and end the command."""
+        """Print the results, and exit with an error code if any work is left."""
         left = [job_id for ids in self.unavailable.values() for job_id in ids]
         if self.quiet:
             results: dict[str, Any] = {name.replace(" ", "_"): self.done.get(name, []) for name in _OUTCOMES}
@@ -125,14 +125,14 @@ class RecoveryRun:
             parts = [f"{count:,} {name}" for name, count in [*counts.items(), ("refused", len(self.refused))] if count]
             click.echo(f"{', '.join(parts)}." if parts else "The log has no job to push again.")
         if self.interrupted:
-            end_with(output.INTERRUPTED)
-        end_with(output.ERROR if left or self.refused else output.OK)
+            exit_with(output.INTERRUPTED)
+        exit_with(output.ERROR if left or self.refused else output.OK)
 
     def _add(self, location: str, text: str) -> None:
         try:
             record = read_record(text)
         except InvalidArgument as error:
-            self._refuse(location, str(error))
+            self._reject(location, str(error))
             return
         key = record.whole or (record.id if record.push is not None else f"cancel {record.id}")
         records = self.groups.setdefault(key, _RecordGroup(location, [])).records
@@ -143,19 +143,19 @@ class RecoveryRun:
         first = records[0]
         options = Options(connection=connection, after_commit=False)
         if first.push is None:
-            answer = self.state.dispatcher.cancel(first.id, options)
-            self._note("cancelled" if answer.status is CancelStatus.CANCELLED else "not waiting", first.id)
+            result = self.state.dispatcher.cancel(first.id, options)
+            self._record("cancelled" if result.status is CancelStatus.CANCELLED else "not waiting", first.id)
             return
         package = package_of(records)
         self._check(package, first, connection)
         (item,) = self.state.dispatcher.push_packages([package], options)
         if item.answer.status is Status.DUPLICATE:
-            self._note("duplicate", item.answer.id, f" of {item.answer.holder}, which holds its unique key")
+            self._record("duplicate", item.answer.id, f" of {item.answer.holder}, which holds its unique key")
         else:
-            self._note("pushed" if item.stored else "stored before", item.answer.id)
+            self._record("pushed" if item.stored else "stored before", item.answer.id)
 
     def _check(self, package: Package, first: Record, connection: str) -> None:
-        """Raise `InvalidArgument` if the log has changed a job, or if the job may run twice."""
+        """Raise `InvalidArgument` if a job was corrupted in the log, or might run twice."""
         for push in pushes_in(package):
             description = self.state.serializer.describe(push.envelope)
             if description["version"] is None:
@@ -169,20 +169,20 @@ class RecoveryRun:
                 "whether the job has run; if it has not, add --allow-repeats."
             )
 
-    def _note(self, outcome: str, job_id: str, details: str = "") -> None:
+    def _record(self, outcome: str, job_id: str, details: str = "") -> None:
         self.done.setdefault(outcome, []).append(job_id)
         if not self.quiet:
             click.echo(f"{job_id} {outcome}{details}")
 
-    def _refuse(self, location: str, reason: str) -> None:
+    def _reject(self, location: str, reason: str) -> None:
         self.refused.append({"place": location, "reason": reason})
-        complain(f"{location}: {reason}")
+        print_error(f"{location}: {reason}")
 
 
 _GZIP = b"\x1f\x8b"
 
-# A record follows its message, with any prefix before the message and any separators between its words. A record may
-# also stand alone in its line.
+# A record either follows its message or is alone on its line. The message may have any prefix, and any separators
+# between its words.
 _MESSAGES = "|".join(r"\W+".join(message.split()) for message in (NOT_STORED, NOT_CANCELLED))
 _RECORD_START = re.compile(rf"(?:{_MESSAGES})\s*" + r'|^\W*(?=\{"connection")')
 
@@ -190,7 +190,7 @@ _RECORD_START = re.compile(rf"(?:{_MESSAGES})\s*" + r'|^\W*(?=\{"connection")')
 _IN_CSV = re.compile(r'\{\\*""')
 
 _JSON_LEVELS = 5
-"""How many log tools may each have put the line of the previous one into a JSON string."""
+"""The maximum nesting depth: each tool in a log pipeline may wrap the line in another JSON string."""
 
 _decode = json.JSONDecoder().raw_decode
 

@@ -1,4 +1,4 @@
-"""The connection that a command works on."""
+"""The connection that a command operates on."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import click
 
 from ..app_state import BoundConnection, current_state
 from ..errors import CapabilityMissing, InvalidArgument
-from ..operations.jobs.search import misspelt_queues, no_jobs_in
+from ..operations.jobs.search import misspelt_queues, queue_typo_hint
 from .output import say
 
 connection_option = click.option("--connection", metavar="NAME", help="Use this connection instead of JOBS_DEFAULT.")
@@ -31,7 +31,7 @@ class CommandTarget(BoundConnection):
 
     @property
     def operator(self) -> str:
-        """Who runs the command, for the audit log: the login name and the host."""
+        """The user running the command, as ``login@host``, for the audit log."""
         try:
             user = getpass.getuser()
         except (KeyError, OSError, ImportError):  # a container or Windows service may run as a user without a name
@@ -40,11 +40,11 @@ class CommandTarget(BoundConnection):
 
     def warn_of_misspelling(self, *queues: str | None) -> None:
         """Suggest the right name on stderr for each queue that is probably misspelt."""
-        for queue, meant in self.misspelt(*queues).items():
-            say(no_jobs_in(queue, meant), err=True)
+        for queue, suggestion in self.misspelt(*queues).items():
+            say(queue_typo_hint(queue, suggestion), err=True)
 
     def misspelt(self, *queues: str | None) -> dict[str, str]:
-        """The queues that hold no job, have no worker and are named like a known queue, each with that one."""
+        """Map each queue that has no jobs or workers to a known queue with a similar name, if there is one."""
         return misspelt_queues(self, [*filter(None, queues)])
 
     def _unsupported(self, message: str) -> CapabilityMissing:

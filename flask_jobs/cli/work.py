@@ -37,13 +37,13 @@ from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_tim
 from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
-from .output import end_with, say
+from .output import exit_with, say
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
 
 class WorkCommand(StoppableCommand):
-    """Forks the first worker before the application is loaded, if this process is to be its supervisor."""
+    """Forks the first worker before loading the application, if this process will be its supervisor."""
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
@@ -55,11 +55,11 @@ class WorkCommand(StoppableCommand):
 
 
 def _can_fork_early(context: click.Context) -> bool:
-    """Whether a worker will be needed, and this process has nothing yet that the worker must not share."""
+    """Whether a worker will be needed, and this process has no state yet that is unsafe to fork."""
     options, info = context.params, context.find_object(ScriptInfo)
     if options["preload"] or options["in_process"] or options["processes"][0] == 0 or VARIABLE in os.environ:
         return False
-    # A program of the application's own may have loaded the application already.
+    # A custom script may already have loaded the application.
     is_plain_flask = info is not None and info.create_app is None and getattr(info, "_loaded_app", info) is None
     is_main = threading.current_thread() is threading.main_thread()
     if not can_fork_workers() or not is_plain_flask or not is_main or _own_command_line() is None:
@@ -68,16 +68,16 @@ def _can_fork_early(context: click.Context) -> bool:
 
 
 def _import_driver_early(connection: str | None) -> None:
-    """Let the first worker import the driver at the same time as this process."""
-    with suppress(JobsError):  # the command itself raises it
+    """Have the first worker import the driver in parallel with this process."""
+    with suppress(JobsError):  # the command raises this error later
         import_early(f"{drivers.__name__}.{current_state().connections.settings(connection).driver}.driver")
 
 
-def _check_preload(context: click.Context, parameter: click.Parameter, is_wanted: bool) -> bool:
-    """Return the value of the option. Raises a usage error if this system cannot fork workers safely."""
-    if is_wanted and not can_fork_workers():
+def _check_preload(context: click.Context, parameter: click.Parameter, enabled: bool) -> bool:
+    """Raise a usage error for `--preload` if this system cannot fork workers safely."""
+    if enabled and not can_fork_workers():
         raise click.BadParameter("Workers can be forked on Linux only. Remove --preload.", context, parameter)
-    return is_wanted
+    return enabled
 
 
 @jobs_cli.command(cls=WorkCommand)
@@ -242,14 +242,14 @@ def work(
     """
     handle = SupervisorHandle.take()
     reload = current_state().app.debug if reload is None else reload
-    pool = _pool_rules(processes, clear_in, jobs_each, total, must_begin=once or stop_when_empty or reload)
-    _refuse_unavailable_options(click.get_current_context().params)
+    pool = _pool_rules(processes, clear_in, jobs_each, total, needs_worker=once or stop_when_empty or reload)
+    _reject_unavailable_options(click.get_current_context().params)
     refuse_green_threads()
     _import_driver_early(connection)
     target = CommandTarget.of(connection)
     is_renewed = target.settings.renew and isinstance(target.driver, Renewable)
     retry_after = target.settings.retry_after
-    # If leases are not renewed, a job must have ended a little before its lease.
+    # Without lease renewal, a job must finish shortly before its lease expires.
     lease = None if is_renewed else retry_after - safety_margin(retry_after)
     settings = WorkSettings(
         WorkerSettings(
@@ -289,7 +289,7 @@ def work(
                 raise click.UsageError(str(error)) from None
         elif handle is not None:
             handle = renew_fork_server(handle)
-        # A forked process has drivers of its own, and its jobs use the same one as its worker.
+        # A forked process gets new drivers. Look this one up again, so that the worker and its jobs share it.
         target = CommandTarget.of(connection)
     watch_outputs(click.get_current_context())
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
@@ -299,13 +299,13 @@ def work(
         if as_json:
             stack.enter_context(json_events(target.state.app, process_name))
         if handle is not None:
-            gc.freeze()  # the app stays as long as the process, so the collector need not look through it again
-            end_with(worker_main.run(target, replace(settings, name=process_name), handle))
+            gc.freeze()  # the app lives as long as the process, so the garbage collector can skip it
+            exit_with(worker_main.run(target, replace(settings, name=process_name), handle))
         else:
-            end_with(_supervise(target, settings, command, fork_server))
+            exit_with(_supervise(target, settings, command, fork_server))
 
 
-def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
+def _reject_unavailable_options(options: Mapping[str, Any]) -> None:
     """Raise a usage error for options that this system cannot honor."""
     names = ["--memory"] if options["memory"] and read_peak_memory() is None else []
     if not can_supervise():
@@ -319,11 +319,11 @@ def _refuse_unavailable_options(options: Mapping[str, Any]) -> None:
 
 
 def _pool_rules(
-    processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, must_begin: bool
+    processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, needs_worker: bool
 ) -> PoolRules | None:
-    """Return the rules for a range of processes; None for a fixed number. `must_begin`: a worker starts in any case."""
-    least, most = processes
-    if least == most:
+    """Return the autoscaling rules, or None for a fixed size. `needs_worker` raises the minimum to one process."""
+    minimum, maximum = processes
+    if minimum == maximum:
         if any(option is not None for option in (clear_in, jobs_each, total)):
             raise click.UsageError(
                 "--clear-in, --jobs-each and --total need a range of processes, such as --processes 1-10."
@@ -331,12 +331,12 @@ def _pool_rules(
         return None
     if clear_in is not None and jobs_each is not None:
         raise click.UsageError("Pass either --clear-in or --jobs-each.")
-    rules = PoolRules(max(least, 1) if must_begin else least, most, jobs_each=jobs_each, total=total)
+    rules = PoolRules(max(minimum, 1) if needs_worker else minimum, maximum, jobs_each=jobs_each, total=total)
     return rules if clear_in is None else replace(rules, clear_in=clear_in)
 
 
 def _check(target: CommandTarget, settings: WorkSettings) -> None:
-    """Raise if workers of this connection would get no jobs, or could run a job twice at a time."""
+    """Raise if this connection's workers would get no jobs, or could run the same job concurrently."""
     if target.driver.runs_inline:
         raise ConfigurationError(
             f"The connection {target.name!r} runs each job where it is dispatched, so it needs no worker. Choose "
@@ -379,11 +379,11 @@ def _supervise(
     target: CommandTarget, settings: WorkSettings, command: Sequence[str] | None, fork_server: ForkServer | None
 ) -> int:
     """Run the supervisor, or a standalone worker if there is no `command`, and return the exit code."""
-    from ..supervisor import main  # not at the top: worker processes start faster without it
+    from ..supervisor import main  # deferred, so that worker processes start faster
 
     options = click.get_current_context().params
     if command is None:
-        _refuse_supervisor_options(options)
+        _reject_supervisor_options(options)
 
     def on_ready() -> None:
         _announce(target, settings)
@@ -408,7 +408,7 @@ def _supervise(
     )
 
 
-def _refuse_supervisor_options(options: Mapping[str, Any]) -> None:
+def _reject_supervisor_options(options: Mapping[str, Any]) -> None:
     """Raise a usage error for options that a standalone worker cannot honor."""
     if options["health_port"] or options["heartbeat"]:
         raise click.UsageError("--health-port and --heartbeat need a supervisor: remove --in-process.")

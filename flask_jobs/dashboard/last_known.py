@@ -1,4 +1,4 @@
-"""What this process has last had from the store of a connection, for the time when the store is away or too slow."""
+"""Caches each connection's last known state in this process, for when its store is unavailable or too slow."""
 
 from __future__ import annotations
 
@@ -12,41 +12,41 @@ from ..errors import ConnectionLost, StoreError
 from ..operations.queues import QueueStatus
 
 RETRY_AFTER = 5
-"""Seconds after which a page tries again."""
+"""Seconds until the client should retry."""
 
-# After a store has kept a page waiting in vain, pages do not ask it for so many times as long: other requests of the
-# application need the process, too.
-_SPARED = 2.0
+# After a failed read, pages skip the store for this multiple of the time it took, so that they do not starve the
+# application's other requests.
+_BACKOFF_FACTOR = 2.0
 
-_MOST_QUEUES = 200
+_MAX_QUEUES = 200
 
 
 @dataclass(slots=True)
 class LastKnown:
-    """The last answer of a store, and the last levels of its queues; None as long as there were none."""
+    """When a store last responded, and the queue sizes last read from it. Timestamps are None until then."""
 
-    answered: float | None = None
+    responded_at: float | None = None
     queues: Sequence[QueueStatus] = ()
     queues_read: float | None = None
     _error: ConnectionLost | None = None
-    _spared_until: float = 0.0
+    _backoff_until: float = 0.0
 
     def keep(self, queues: Sequence[QueueStatus]) -> None:
-        """Remember the levels of the queues, or of those that are latest."""
-        latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MOST_QUEUES]
+        """Cache the queues' status. If there are too many, keep those with the highest latency."""
+        latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MAX_QUEUES]
         self.queues, self.queues_read = sorted(latest, key=lambda queue: queue.name), clock.now()
 
-    def ask(self, read: Callable[[], Response]) -> Response | StoreError:
-        """Return the page that `read` makes, or the error of the store."""
+    def fetch(self, read: Callable[[], Response]) -> Response | StoreError:
+        """Return the response from `read`, or the store's error. Backs off after a lost connection."""
         began = clock.monotonic()
-        if self._error is not None and began < self._spared_until:
+        if self._error is not None and began < self._backoff_until:
             return self._error
         try:
-            answer = read()
+            response = read()
         except StoreError as error:
             self._error = error if isinstance(error, ConnectionLost) else None
             now = clock.monotonic()
-            self._spared_until = now + _SPARED * (now - began)
+            self._backoff_until = now + _BACKOFF_FACTOR * (now - began)
             return error
-        self.answered, self._error = clock.now(), None
-        return answer
+        self.responded_at, self._error = clock.now(), None
+        return response

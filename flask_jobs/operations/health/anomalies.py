@@ -23,7 +23,7 @@ TIMES_P95 = 10
 """A job is unusually long once it exceeds both `LONG_RUN` and this multiple of its p95 run time."""
 
 # The minimum sample size for a job's p95.
-_ENOUGH_RUNS = 20
+_MIN_RUNS = 20
 
 RECENT = 10 * MINUTE
 """The window that is compared with the last day, in seconds."""
@@ -62,7 +62,7 @@ def read_anomalies(
     hours = read_stats(notes, since=now - _DAY, span=HOUR)
     deployed = deployed_ago(supervisors)
     baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
-    # The leader has grouped failed jobs just before it looks for findings.
+    # The leader groups failed jobs just before it checks for findings.
     causes = read_causes(driver, with_latest=False) if recent.causes else []
     return [*check_failures(causes, baseline, deployed=deployed, now=now), *check_runs(supervisors, baseline)]
 
@@ -76,7 +76,7 @@ def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at
     runs_p95 = {}
     for name in {name for _, name, _ in day}:
         runs = day.total(name=name).runs
-        if runs.total >= _ENOUGH_RUNS and (p95 := runs.quantile(0.95)) is not None:
+        if runs.total >= _MIN_RUNS and (p95 := runs.quantile(0.95)) is not None:
             runs_p95[name] = p95
     return Baseline(day.causes, recent.causes, runs_p95, frozenset(before))
 
@@ -96,7 +96,7 @@ def check_failures(
     """Yield alerts for spikes and for failures new since the deploy `deployed` seconds ago, most frequent first."""
     for cause in sorted(causes, key=lambda cause: -baseline.recent.get(cause.key, 0)):
         recent = baseline.recent.get(cause.key, 0)
-        # The ten minutes are part of the day.
+        # Exclude the recent window, which the day's count includes.
         usual = max(0, baseline.failures.get(cause.key, 0) - recent) * RECENT / (_DAY - RECENT)
         is_new = deployed is not None and cause.first_at >= now - deployed and cause.key not in baseline.known_before
         if recent and is_new:
@@ -131,7 +131,7 @@ def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> I
             )
 
 
-def _failure(kind: str, cause: FailureCause, often: str) -> Finding:
+def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
     place = place_of(cause.error)
     error = f"{cause.error.type.rpartition('.')[2]}{f' in {place}' if place else ''}"
     advice = (
@@ -139,5 +139,5 @@ def _failure(kind: str, cause: FailureCause, often: str) -> Finding:
         f"{cause.key}` once the cause is fixed."
     )
     title = f"New failure in {cause.name}" if kind == "new-failure" else f"Failure spike in {cause.name}"
-    problem = f"{cause.name} has failed {often} with {error}."
+    problem = f"{cause.name} has failed {frequency} with {error}."
     return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count)

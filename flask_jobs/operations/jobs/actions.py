@@ -22,10 +22,10 @@ from ..notes.audit_log import Action, record_action, subject_of
 from ..notes.control_commands import request_stops
 
 RUNS = "The job is running."
-"""The reason why `cancel_jobs` or `promote_jobs` keeps a job."""
+"""The reason why `cancel_jobs` or `promote_jobs` skips a job."""
 
 IN_PARTITION = "The job is waiting for another one in its partition."
-"""The reason why `promote_jobs` keeps a job that is not running."""
+"""The reason why `promote_jobs` skips a job that is not running."""
 
 
 @dataclass(slots=True)
@@ -219,11 +219,11 @@ def _stored(driver: Inspectable, ids: Iterable[str], result: ActionResult) -> It
 def _valid(ids: Iterable[str], result: ActionResult) -> Iterator[str]:
     """Yield each valid id once. Invalid ids are reported as unknown."""
     seen: set[str] = set()
-    for given in ids:
-        if given in seen:
+    for raw_id in ids:
+        if raw_id in seen:
             continue
-        seen.add(given)
+        seen.add(raw_id)
         try:
-            yield validation.job_id(given)
+            yield validation.job_id(raw_id)
         except InvalidArgument:
-            result.unknown.append(given)
+            result.unknown.append(raw_id)

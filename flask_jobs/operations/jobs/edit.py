@@ -33,20 +33,19 @@ def retry_edited(
 ) -> str:
     """Dispatch a failed job with these fields changed, delete the failed one, and return the new id.
 
-    The values are those of `flask jobs dispatch --field`: rows, values from JSON, and `FieldText`. Each takes the type
-    of the old value, unless its annotation names one scalar type; an `EditedText` always does. The other fields,
-    including hidden ones, keep their values.
+    Values are as for `flask jobs dispatch --field`: rows, JSON values and `FieldText`. Each takes the type of the old
+    value, unless its annotation names one scalar type; an `EditedText` always does. The other fields, including hidden
+    ones, keep their values.
 
     A crash between the two steps leaves both jobs. Repeating the call then deletes the failed one, and stores no second
     job as long as the store remembers its id. A job that stops its partition is replaced atomically, in place.
 
-    Raises `InvalidArgument` for an unknown field, for a job whose place in a chain, a batch or a stopped partition a
-    new job cannot take, and for one that was retried or deleted meanwhile, and `KeyHeld` if another job holds the
-    unique key.
+    Raises `InvalidArgument` if a field is unknown, if the job would lose its position in a chain, batch or stopped
+    partition, or if it was retried or deleted concurrently. Raises `KeyHeld` if another job holds the unique key.
     """
     driver = bound.require(StoresFailedJobs)
     old = job.envelope
-    if (whole := place_lost_by_editing(driver, old)) is not None:
+    if (whole := position_lost_by_editing(driver, old)) is not None:
         raise InvalidArgument(
             f"The job {old.id} belongs to a {whole}, and would lose its place there. Retry it without changes."
         )
@@ -75,7 +74,7 @@ def _push_and_forget(driver: StoresFailedJobs, old: Envelope, push: Push) -> boo
     if not pushed.stored:
         return False
     if not is_first and isinstance(driver, Inspectable) and driver.cancel(pushed.id):
-        if isinstance(driver, KeepsRecords):  # the other retry looks for it under the old id
+        if isinstance(driver, KeepsRecords):  # the concurrent retry expects the record under the old id
             driver.move_record(pushed.id, old.id)
         raise _already_handled(old)
     return True
@@ -100,7 +99,7 @@ def _already_handled(old: Envelope) -> InvalidArgument:
     return InvalidArgument(f"The job {old.id} was retried or deleted in the meantime, so it was not retried again.")
 
 
-def place_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
+def position_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
     """Return "chain", "batch" or "partition" if an edited job would lose its place there, else None."""
     ties = envelope.ties
     if ties is None:
@@ -115,24 +114,24 @@ def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object
         # Restore the carried values, so that the new job inherits them.
         found = bound.state.serializer_for(bound.driver).decode(job.envelope, restores=True)
         named = builder.connection_for(None, Options(connection=bound.name))
-        return builder.build_changed(_with(found, job.name, fields), named, job.envelope)
+        return builder.build_changed(_with_fields(found, job.name, fields), named, job.envelope)
 
 
-def _with(job: Job, name: str, fields: Mapping[str, object]) -> Job:
+def _with_fields(job: Job, name: str, fields: Mapping[str, object]) -> Job:
     known = fields_of(job)
-    # An argument of a task that was left out at dispatch can be given now.
+    # A task's argument can be set even if it was omitted at dispatch.
     allowed = job.signature.parameters if isinstance(job, TaskJob) else known
     if unknown := [field for field in fields if field not in allowed]:
         message = f"The stored job {name} has no field {unknown[0]!r}. It has {', '.join(allowed) or 'none'}."
         raise InvalidArgument(f"{message} {advice_on_missing_field(type(job), name, unknown[0])}".rstrip())
-    changed = {field: _new_value(type(job), name, field, known.get(field), given) for field, given in fields.items()}
+    changed = {field: _new_value(type(job), name, field, known.get(field), raw) for field, raw in fields.items()}
     return rebuild(type(job), {**known, **changed})
 
 
-def _new_value(cls: type[Job], name: str, field: str, old: object, given: object) -> object:
-    if isinstance(given, EditedText):
-        text = given.text
-        given = text if type(old) is str else given.load(text) if text.startswith("@") else FieldText(text)
-    elif is_annotated_as(cls, field, value := converted(cls, name, {field: given})[field]):
+def _new_value(cls: type[Job], name: str, field: str, old: object, raw: object) -> object:
+    if isinstance(raw, EditedText):
+        text = raw.text
+        raw = text if type(old) is str else raw.load(text) if text.startswith("@") else FieldText(text)
+    elif is_annotated_as(cls, field, value := converted(cls, name, {field: raw})[field]):
         return value  # this also repairs a job that was dispatched with the wrong type
-    return converted_like(cls, name, field, old, given)
+    return converted_like(cls, name, field, old, raw)
