@@ -1,4 +1,4 @@
-"""The fake queue: shows the jobs that fake drivers have recorded, offers assertions about them, and can run them."""
+"""The fake queue: inspect, assert on and run the jobs that fake drivers have recorded."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from .pushed import (
 )
 from .run import Result, run_attempt
 
-__tracebackhide__ = True  # pytest shows the failed assertion in the test, and not the code here
+__tracebackhide__ = True  # make pytest show the failing line of the test instead of this module
 
 JobKind = type[Job] | Task[Any, Any] | str
 
@@ -86,9 +86,9 @@ class FakeQueue:
     def installed(
         cls, state: AppState, *, only: Iterable[JobKind] | None = None, connection: str | Iterable[str] | None = None
     ) -> Iterator[FakeQueue]:
-        """Replace connections within the block: see `Jobs.fake`. Blocks can be nested."""
+        """Replace connections with fakes inside the block; see `Jobs.fake`. Blocks can be nested."""
         queue = cls(state)
-        queue._replacement = queue._replacing(only, connection)
+        queue._replacement = queue._build_replacement(only, connection)
         cls._active.append(queue)
         try:
             with state.connections.diverted(queue._replacement):
@@ -98,7 +98,7 @@ class FakeQueue:
 
     @classmethod
     def _find_active(cls) -> FakeQueue:
-        """Return the innermost fake (of the current app, if there is one), or a fake default connection."""
+        """Return the innermost active fake (of the current app, if any), or else the default connection's fake."""
         state = current_app.extensions.get(EXTENSION) if has_app_context() else None
         for queue in reversed(cls._active):
             if state is None or queue._state is state:
@@ -111,12 +111,12 @@ class FakeQueue:
 
     @_hybrid
     def pushed(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
-        """The pushed jobs in order: all, or those of one kind."""
+        """The pushed jobs in order, optionally filtered by `job` and `where`."""
         return self._matching(self._recorded(self._recording.pushed), job, where)
 
     @_hybrid
     def duplicates(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
-        """The jobs that were dropped because another job, their `holder`, held their unique key, in order."""
+        """The jobs that were dropped because another job (their `holder`) held their unique key, in order."""
         return self._matching(self._recorded(self._recording.duplicates), job, where)
 
     @_hybrid
@@ -170,14 +170,14 @@ class FakeQueue:
         self, job: JobKind, seconds: float | timedelta, delta: float | timedelta = 1.0, where: Condition | None = None
     ) -> None:
         """Assert that at least one matching job was pushed with this delay, with a tolerance of `delta` seconds."""
-        wanted, tolerance = as_seconds(seconds, what="seconds"), as_seconds(delta, what="delta")
-        if not any(abs(p.delay - wanted) <= tolerance for p in self.pushed(job, where)):
+        delay, tolerance = as_seconds(seconds, what="seconds"), as_seconds(delta, what="delta")
+        if not any(abs(p.delay - delay) <= tolerance for p in self.pushed(job, where)):
             self._fail(
-                f"{_title(job)} was not pushed with a delay of {wanted:g} s{_condition_text(where)}",
+                f"{_title(job)} was not pushed with a delay of {delay:g} s{_condition_text(where)}",
                 job,
                 where,
-                differs=lambda push: f"its delay is {push.delay:g} s, not {wanted:g} s",
-                distance=lambda push: abs(push.delay - wanted),
+                differs=lambda push: f"its delay is {push.delay:g} s, not {delay:g} s",
+                distance=lambda push: abs(push.delay - delay),
             )
 
     @_hybrid
@@ -202,17 +202,17 @@ class FakeQueue:
     def assert_cancelled(self, job: JobKind, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed and then cancelled."""
         if not self.cancelled(job, where):
-            gone = pushed_text(self.cancelled(), nothing="No job was cancelled.")
-            raise AssertionError(f"{_title(job)} was not cancelled{_condition_text(where)}.\n{gone}")
+            cancelled = pushed_text(self.cancelled(), nothing="No job was cancelled.")
+            raise AssertionError(f"{_title(job)} was not cancelled{_condition_text(where)}.\n{cancelled}")
 
     @_hybrid
     def assert_chained(self, jobs: Sequence[JobKind], where: Condition | None = None) -> None:
         """Assert that a chain of exactly these jobs was dispatched, in this order. `where` gets its first job."""
         names = list(map(self._name, jobs))
         if not any(chain.is_of(names) and (where is None or chain.links[0].satisfies(where)) for chain in self.chains):
-            wanted = " → ".join(map(_title, jobs))
+            expected = " → ".join(map(_title, jobs))
             raise AssertionError(
-                f"The chain {wanted} was not dispatched{_condition_text(where)}.\n{chains_text(self.chains)}"
+                f"The chain {expected} was not dispatched{_condition_text(where)}.\n{chains_text(self.chains)}"
             )
 
     @_hybrid
@@ -220,9 +220,9 @@ class FakeQueue:
         """Assert that a batch of exactly these jobs was dispatched, in any order. `where` gets the batch."""
         names = list(map(self._name, jobs))
         if not any(batch.is_of(names) and (where is None or where(batch)) for batch in self.batches):
-            wanted = ", ".join(map(_title, jobs))
+            expected = ", ".join(map(_title, jobs))
             raise AssertionError(
-                f"A batch of {wanted} was not dispatched{_condition_text(where)}.\n{batches_text(self.batches)}"
+                f"A batch of {expected} was not dispatched{_condition_text(where)}.\n{batches_text(self.batches)}"
             )
 
     @property
@@ -260,8 +260,8 @@ class FakeQueue:
     @property
     def failed(self) -> list[FailedJob]:
         """The jobs that failed permanently in `drain()`, oldest first."""
-        kept = [job for driver in self._drivers.values() for job in driver.failed(limit=driver.count_failed())]
-        return sorted(kept, key=lambda job: job.failed_at)
+        failed = [job for driver in self._drivers.values() for job in driver.failed(limit=driver.count_failed())]
+        return sorted(failed, key=lambda job: job.failed_at)
 
     def drain(self, *, travel: bool = False, limit: int = 1_000) -> list[Result]:
         """Run all due jobs and their retries as a worker does, and return the results.
@@ -271,7 +271,7 @@ class FakeQueue:
         """
         results: list[Result] = []
         connections, replacement = self._state.connections, self._replacement
-        # Also after the block of the fake, what the jobs dispatch must not reach a store.
+        # Jobs dispatched by these jobs must not reach a real store, even after the `jobs.fake()` block has exited.
         with nullcontext() if replacement is None else connections.diverted(replacement):
             while (reserved := self._reserve_next(token := new_id(), travel)) is not None:
                 connection, job = reserved
@@ -293,7 +293,7 @@ class FakeQueue:
         target, now = when(to, what="to"), self._recording.now()
         replacement = self._replacement
         with nullcontext() if replacement is None else self._state.connections.diverted(replacement):
-            # The schedules count from the time before.
+            # Fire before the jump too, so that the schedules start from the old time.
             _fire(self._schedule_keepers())
             self._recording.seconds_ahead += instant(target, now) - now
             if instant(target, now) < now:
@@ -302,7 +302,7 @@ class FakeQueue:
             _fire(self._schedule_keepers())
 
     def reset(self) -> None:
-        """Delete all records and all waiting jobs."""
+        """Delete all recorded and waiting jobs."""
         self._recording.reset()
 
     @property
@@ -311,20 +311,20 @@ class FakeQueue:
 
     def _reserve_next(self, token: str, travel: bool) -> tuple[str, HeldJob] | None:
         """Reserve the next due job, and return it with the name of its connection."""
-        instants = []
+        due_times = []
         for connection, driver in list(self._drivers.items()):
             popped = driver.pop(driver.queues(), token, Room())
             if popped.reservations:
                 return connection, HeldJob(popped.reservations[0])
             if popped.next_due is not None:
-                instants.append(popped.next_due)
-        if not travel or not instants:
+                due_times.append(popped.next_due)
+        if not travel or not due_times:
             return None
-        self._recording.seconds_ahead += max(0.0, min(instants) - self._recording.now())
+        self._recording.seconds_ahead += max(0.0, min(due_times) - self._recording.now())
         return self._reserve_next(token, travel)
 
     def _schedule_keepers(self) -> Iterator[ScheduleKeeper]:
-        """Yield what fires the schedules whose jobs this fake records."""
+        """Yield a `ScheduleKeeper` for each connection that has schedules whose jobs this fake records."""
         state = self._state
         for settings in state.config.connections.values():
             driver = self._drivers.get(settings.name) if self._replacement is None else self._recording.driver(settings)
@@ -336,24 +336,24 @@ class FakeQueue:
     def _replaces(self, settings: ConnectionSettings, kind: type[Job]) -> bool:
         return self._replacement is None or self._replacement(settings, [kind]) is not None
 
-    def _replacing(self, only: Iterable[JobKind] | None, connection: str | Iterable[str] | None) -> Replacement:
+    def _build_replacement(self, only: Iterable[JobKind] | None, connection: str | Iterable[str] | None) -> Replacement:
         """Return the function that replaces these connections (None: all) for these jobs (None: all)."""
         if isinstance(only, str | type | Task):
             raise InvalidArgument(f"only= takes a list of jobs: only=[{_title(only)}].")
         names = None if only is None else set(map(self._name, only))
-        wanted = [connection] if isinstance(connection, str) else connection
-        connections = None if wanted is None else {self._state.connections.settings(each).name for each in wanted}
+        selected = [connection] if isinstance(connection, str) else connection
+        connections = None if selected is None else {self._state.connections.settings(each).name for each in selected}
 
         def replacement(settings: ConnectionSettings, subject: Subject) -> Driver | None:
             if connections is not None and settings.name not in connections:
                 return None
-            if names is not None and not self._is_about(names, subject):
+            if names is not None and not self._matches_subject(names, subject):
                 return None
             return self._recording.driver(settings)
 
         return replacement
 
-    def _is_about(self, names: Collection[str], subject: Subject) -> bool:
+    def _matches_subject(self, names: Collection[str], subject: Subject) -> bool:
         if isinstance(subject, str):
             return self._recording.has(subject)
         return any(self._state.registry.name_of(cls) in names for cls in subject)
@@ -397,7 +397,7 @@ class FakeQueue:
         raise AssertionError(f"{message}.\n{nearest_text(self.pushed(), expected)}{self._deferred_text()}")
 
     def _deferred_text(self) -> str:
-        """The jobs that wait for a commit of the test's own session, which the test may have forgotten."""
+        """List the jobs that are waiting for the test's session to commit, in case the test forgot to."""
         queued = queued_for(self._state.sessions.existing(), self._state.dispatcher)
         deferred = [
             PushedJob(push, item.connection.settings.name, self._recording.now(), self._state)
@@ -414,12 +414,12 @@ class FakeQueue:
 
 def _fire(keepers: Iterable[ScheduleKeeper]) -> None:
     for keeper in keepers:
-        while not keeper.fire():  # a dropped job changes what the next tick expects
+        while not keeper.fire():  # a dropped job changes the state that the next tick expects
             pass
 
 
 def queue_of(state: AppState, connection: str | None) -> FakeQueue:
-    """Return the queue of a connection that is a fake, or is replaced by one now."""
+    """Return the `FakeQueue` of a connection that is a fake or is currently replaced by one."""
     driver = state.connections.driver(connection)
     if isinstance(driver, FakeDriver):
         return FakeQueue(state, driver.recording)
@@ -434,8 +434,8 @@ def _class_named(registry: Registry, name: str) -> type[Job]:
     try:
         return registry.job_class(name)
     except UnknownJob:
-        question = did_you_mean(name, registry.jobs()) or " Is its module imported when the app is created?"
-        raise UnknownJob(f"No job is registered under {name!r}.{question}") from None
+        hint = did_you_mean(name, registry.jobs()) or " Is its module imported when the app is created?"
+        raise UnknownJob(f"No job is registered under {name!r}.{hint}") from None
 
 
 def _title(job: JobKind) -> str:

@@ -1,4 +1,4 @@
-"""Recorded pushes, and the texts about them in failed assertions."""
+"""Recorded pushes, and their descriptions in assertion messages."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 Condition = Callable[[Any], bool]
 
-_ROW_IS_GONE = "its row is gone"
+_ROW_DELETED = "its row is gone"
 
 
 @dataclass(frozen=True, repr=False)
@@ -54,7 +54,7 @@ class PushedJob:
 
     @property
     def queue(self) -> str:
-        """The queue of the job."""
+        """The name of the job's queue."""
         return self.push.envelope.queue
 
     @property
@@ -70,14 +70,14 @@ class PushedJob:
 
     @cached_property
     def job(self) -> AnyJob:
-        """The rebuilt job, with the values of the dispatch. Its models are loaded now, in the app context's session."""
+        """The job, rebuilt with the dispatched values. Its models are loaded now, in the app context's session."""
         return cast("AnyJob", self.state.serializer.decode(self.push.envelope))
 
     @cached_property
     def fields(self) -> Mapping[str, object]:
-        """The stored fields. A row is a reference to it, such as ``("order", (7,))``, and is not loaded."""
+        """The stored fields. Models appear as references, such as ``("order", (7,))``, and are not loaded."""
         return fields_of(
-            self.state.serializer.decode(self.push.envelope, lambda wanted: {each: each for each in wanted})
+            self.state.serializer.decode(self.push.envelope, lambda references: {ref: ref for ref in references})
         )
 
     def satisfies(self, where: Condition) -> bool:
@@ -85,21 +85,21 @@ class PushedJob:
         return not self.why_not(where)
 
     def why_not(self, where: Condition) -> str:
-        """Why the condition is not true for the job; empty if it is."""
+        """Explain why the job does not satisfy the condition, or return an empty string if it does."""
         with self.state.isolated_context():
             serializer = self.state.serializer
             try:
-                job, is_gone = serializer.decode(self.push.envelope), False
+                job, is_deleted = serializer.decode(self.push.envelope), False
             except ModelNotFound:
-                # The condition may compare the keys of the rows, or look at other fields only.
+                # The condition may need only primary keys or other fields.
                 load = partial(serializer.references.load, stand_ins=True)
-                job, is_gone = serializer.decode(self.push.envelope, load), True
+                job, is_deleted = serializer.decode(self.push.envelope, load), True
             try:
                 return "" if where(job) else "the condition is false for it"
             except ObjectDeletedError:
-                if not is_gone:  # an object of the test itself
+                if not is_deleted:  # the deleted object belongs to the test, not to the job
                     raise
-                return _ROW_IS_GONE
+                return _ROW_DELETED
 
     def __repr__(self) -> str:
         return f"<PushedJob {_line(self)}>"
@@ -152,7 +152,7 @@ _MAX_LINES = 10
 
 
 def pushed_text(pushed: Sequence[PushedJob], *, nothing: str = "Nothing was pushed.") -> str:
-    """The pushes, one per line, and at most `_MAX_LINES`."""
+    """List the pushes, one per line, up to `_MAX_LINES`."""
     if not pushed:
         return nothing
     lines = [f"  {number}. {_line(push)}" for number, push in enumerate(pushed[:_MAX_LINES], start=1)]
@@ -190,24 +190,24 @@ class Expectation:
 
 
 def nearest_text(pushed: Sequence[PushedJob], expected: Expectation) -> str:
-    """All pushed jobs, and the difference between the expected job and the most similar one."""
+    """Describe how the closest match differs from the expected job, and list the pushed jobs."""
     if not pushed:
         return "Nothing was pushed."
     return f"{_nearest(pushed, expected)}\nPushed jobs:\n{pushed_text(pushed)}"
 
 
 def _nearest(pushed: Sequence[PushedJob], expected: Expectation) -> str:
-    same = [push for push in pushed if push.name in expected.names]
-    if not same:
-        wanted = next(iter(expected.names))
-        closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, wanted, push.name).ratio())
-        return f"The closest match is {_line(closest)}: its name is {closest.name!r}, not {wanted!r}."
-    reasons = ["" if expected.where is None else push.why_not(expected.where) for push in same]
-    fitting = [push for push, reason in zip(same, reasons, strict=True) if not reason]
-    if not fitting:
-        number = reasons.index(_ROW_IS_GONE) if _ROW_IS_GONE in reasons else -1
-        return f"The closest match is {_line(same[number])}: {reasons[number]}."
-    closest = min(fitting, key=expected.distance)
+    same_name = [push for push in pushed if push.name in expected.names]
+    if not same_name:
+        name = next(iter(expected.names))
+        closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, name, push.name).ratio())
+        return f"The closest match is {_line(closest)}: its name is {closest.name!r}, not {name!r}."
+    reasons = ["" if expected.where is None else push.why_not(expected.where) for push in same_name]
+    matching = [push for push, reason in zip(same_name, reasons, strict=True) if not reason]
+    if not matching:
+        number = reasons.index(_ROW_DELETED) if _ROW_DELETED in reasons else -1
+        return f"The closest match is {_line(same_name[number])}: {reasons[number]}."
+    closest = min(matching, key=expected.distance)
     difference = expected.differs(closest)
     return (
         f"The closest match is {_line(closest)}: {difference}."

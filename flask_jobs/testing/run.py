@@ -1,4 +1,4 @@
-"""Runs one job from code as a worker runs it, and returns the result."""
+"""Runs a single job in the calling process, as a worker would, and returns the result."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ from ..worker.settings import safety_margin
 
 logger = logging.getLogger(__name__)
 
-__tracebackhide__ = True  # pytest shows the failed assertion in the test, and not the code here
+__tracebackhide__ = True  # make pytest show the failing line of the test instead of this module
 
 _MAX_CHARACTERS = 200
-"""The number of characters of a message in the repr of a result."""
+"""The maximum length of the message in the repr of a `Result`."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -84,17 +84,17 @@ class Result:
         return instant(self.settlement.due, at) - at
 
     def assert_done(self) -> None:
-        """Assert that the job ended without an error. A skipped job counts, too."""
+        """Assert that the job finished without an error. A skipped job counts, too."""
         if not isinstance(self.settlement, Ack):
             self._fail(f"is not done: {self}")
 
     def assert_skipped(self) -> None:
-        """Assert that the job was skipped: it ended without an error, but did not run to completion."""
+        """Assert that the job was skipped: it raised no error, but did not run to completion."""
         if not isinstance(self.outcome, Skipped):
             self._fail(f"was not skipped: {self}")
 
     def assert_released(self, delay: float | timedelta | None = None, *, delta: float | timedelta = 0.5) -> None:
-        """Assert that the job was released and, if `delay` is given, that it is due then, within `delta` seconds."""
+        """Assert that the job was released and, if `delay` is given, with that delay, within `delta` seconds."""
         if self.delay is None:
             self._fail(f"was not released: {self}")
         if delay is not None and abs(self.delay - as_seconds(delay, what="delay")) > as_seconds(delta, what="delta"):
@@ -109,8 +109,8 @@ class Result:
         """Assert that the job failed permanently, with an error of this class whose message contains `match`."""
         self.assert_failed()
         if not isinstance(self.error, error) or match not in str(self.error):
-            wanted = f"{error.__name__} with {match!r}" if match else error.__name__
-            self._fail(f"has not failed with {wanted}: {self}")
+            expected = f"{error.__name__} with {match!r}" if match else error.__name__
+            self._fail(f"has not failed with {expected}: {self}")
 
     def _fail(self, message: str) -> NoReturn:
         if self.error is not None:
@@ -143,7 +143,7 @@ def run_attempt(
 ) -> Result:
     """Run and settle the reserved job as a worker does, including logs and signals, and return the result.
 
-    Ctrl-C interrupts the job, which loses no attempt, and is raised again.
+    Ctrl-C interrupts the job without using up an attempt, and is re-raised.
     """
     defaults = _worker_defaults(state.connections.settings(connection), driver)
     with state.set_session_aside(), SignalTimer() as timer:
@@ -185,7 +185,7 @@ def _executor_for(state: AppState, driver: Driver, connection: str) -> Executor:
 
 
 def work_one(state: AppState, queues: Sequence[str], connection: str | None) -> Result | None:
-    """Reserve one job, run it, and settle it. None if no job is due, or while the app is in maintenance."""
+    """Reserve, run and settle one job. Return None if no job is due or the app is in maintenance mode."""
     settings = state.connections.settings(connection)
     driver = state.connections.driver(settings.name)
     if state.config.maintenance():
@@ -209,7 +209,7 @@ def _pop_one(driver: Driver, queues: Sequence[str]) -> Popped:
     try:
         return driver.pop(queues, token, Room())
     except ConnectionLost:
-        # The store may have reserved a job all the same. If it does not answer now, the job waits for its lease.
+        # The store may have reserved a job anyway. If it is still unavailable, the job waits for its lease to expire.
         with suppress(ConnectionLost, StoreRefused):
             driver.recover(token)
         raise
@@ -224,7 +224,7 @@ def run_once(
     resume: bool = False,
     crash_at: str | None = None,
 ) -> Result:
-    """Run one job as a worker runs the attempt with this number. No store keeps anything of the run."""
+    """Run one job as a worker would run attempt `attempt_number`. Nothing about the run is persisted."""
     require_job(job)
     check(job)
     state.check_limiters(job)
@@ -261,7 +261,7 @@ def run_once(
 
 
 def _tick(scheduled_for: dt.datetime, default_zone: str) -> JobTick:
-    """Return the tick of no schedule in particular. Its zone is that of the datetime, if that has a name."""
+    """Build a tick that belongs to no schedule, in the datetime's time zone if that is a named zone."""
     at = when(scheduled_for, what="scheduled_for")
     if not isinstance(at, At):
         raise InvalidArgument("scheduled_for must be an aware datetime.")

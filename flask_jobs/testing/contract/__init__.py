@@ -15,7 +15,7 @@ that the driver has::
         @pytest.fixture
         def advance(self, clock): ...
 
-`Contract` describes the fixtures and the traits that a test class can set. The suite fails if the driver has a
+`Contract` describes the fixtures and the settings that a test class can set. The suite fails if the driver has a
 capability whose test class is not inherited.
 """
 

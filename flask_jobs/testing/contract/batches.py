@@ -30,16 +30,16 @@ def batch(size: int = 3, *, allow_failures: bool = False, key: Key | None = None
         role: Push(envelope(queue="callbacks", name=name, ties=Ties(batch=id_, is_callback=True)))
         for role, name in CALLBACKS.items()
     }
-    members = tuple(member(id_, key=None if place else key) for place in range(size))
+    members = tuple(member(id_, key=None if index else key) for index in range(size))
     return BatchPush(id_, members, "statements", callbacks, allow_failures)
 
 
 class BatchFixtures(Contract):
-    """The fixtures and helpers of the tests of batches."""
+    """Fixtures and helpers for the batch tests."""
 
     @pytest.fixture
     def batches(self, driver: Driver) -> RunsBatches:
-        """The driver, for its batches."""
+        """The driver, typed as `RunsBatches`."""
         assert isinstance(driver, RunsBatches)
         return driver
 
@@ -67,27 +67,27 @@ class BatchFixtures(Contract):
 class PruningContract(BatchFixtures):
     """Only finished batches that are no longer needed are pruned."""
 
-    def test_pruning_keeps_what_runs_and_what_a_callback_will_look_for(
+    def test_pruning_keeps_running_batches_and_those_with_pending_callbacks(
         self, driver: Driver, batches: RunsBatches, advance: Advance
     ) -> None:
-        over, running, waiting = batch(1), batch(2), batch(1)
-        batches.push_batch(over)
+        finished, running, waiting = batch(1), batch(2), batch(1)
+        batches.push_batch(finished)
         driver.settle([Ack(pop_one(driver))])
         self.called_back(driver)
         batches.push_batch(waiting)
         driver.settle([Ack(pop_one(driver))])
         batches.push_batch(running)
 
-        too_young = batches.prune_batches(older_than=self.delay)
+        too_recent = batches.prune_batches(older_than=self.delay)
         pruned = batches.prune_batches(older_than=0)
 
-        assert (too_young, pruned) == (0, 1)
-        assert batches.batch(over.id) is None
+        assert (too_recent, pruned) == (0, 1)
+        assert batches.batch(finished.id) is None
         assert {stored.id for stored in batches.batches()} == {running.id, waiting.id}
         self.called_back(driver)
         assert batches.prune_batches(older_than=0) == 1
 
-    def test_pruning_is_bounded(self, batches: RunsBatches) -> None:
+    def test_pruning_respects_the_limit(self, batches: RunsBatches) -> None:
         for _ in range(3):
             batches.push_batch(BatchPush(new_id(), ()))
 
@@ -124,7 +124,9 @@ class PruningContract(BatchFixtures):
         assert self.counts(batches, plan) == (0, 1, 0, 0)
         assert batches.prune_batches(older_than=0) == 1
 
-    def test_a_batch_is_kept_no_longer_than_its_failed_members(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_a_batch_can_be_pruned_once_its_failed_members_are_deleted(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         assert isinstance(driver, StoresFailedJobs)
         plan = batch(2, allow_failures=True)
         batches.push_batch(plan)
@@ -141,7 +143,7 @@ class PruningContract(BatchFixtures):
         assert batches.prune_batches(older_than=0) == 1
 
     @pytest.mark.parametrize("how", ["all", "by age", "by id"])
-    def test_flushing_the_last_failed_member_does_not_run_then(
+    def test_flushing_the_last_failed_member_discards_the_then_callback(
         self, driver: Driver, batches: RunsBatches, how: str
     ) -> None:
         assert isinstance(driver, StoresFailedJobs)
@@ -157,7 +159,9 @@ class PruningContract(BatchFixtures):
         assert self.counts(batches, plan) == (0, 0, 0, 1)
         assert batches.prune_batches(older_than=0) == 1
 
-    def test_after_a_flush_the_other_members_run_and_then_does_not(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_after_a_flush_other_members_run_but_the_then_callback_does_not(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         assert isinstance(driver, StoresFailedJobs)
         batches.push_batch(plan := batch(2, allow_failures=True))
         driver.settle([fail(pop_one(driver))])
@@ -168,7 +172,7 @@ class PruningContract(BatchFixtures):
         assert self.stored(batches, plan).cancelled_at is None
         assert self.called_back(driver) == ["shop.catch", "shop.finally"]
 
-    def test_flushing_a_failed_callback_keeps_then(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_flushing_a_failed_callback_keeps_the_then_callback(self, driver: Driver, batches: RunsBatches) -> None:
         assert isinstance(driver, StoresFailedJobs)
         batches.push_batch(plan := batch(1, allow_failures=True))
         driver.settle([fail(pop_one(driver))])
@@ -189,17 +193,19 @@ class RunsBatchesContract(PruningContract):
     def test_members_are_pushed_in_order_and_counted(self, driver: Driver, batches: RunsBatches) -> None:
         plan = batch(3)
 
-        answers = batches.push_batch(plan)
+        results = batches.push_batch(plan)
 
         stored = self.stored(batches, plan)
-        assert [answer.stored for answer in answers] == [True, True, True]
+        assert [result.stored for result in results] == [True, True, True]
         assert (stored.name, stored.total, stored.is_whole, stored.allow_failures) == ("statements", 3, True, False)
         assert (stored.finished_at, stored.cancelled_at) == (None, None)
         assert self.counts(batches, plan) == (3, 0, 0, 0)
         ids = [pop_one(driver).envelope.id for _ in range(3)]
         assert ids == [push.envelope.id for push in plan.members]
 
-    def test_a_member_is_held_with_its_batch_and_its_end_is_counted(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_a_member_from_held_keeps_its_batch_and_its_ack_is_counted(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         plan, token = batch(2), new_id()
         batches.push_batch(plan)
         popped = pop(driver, token=token).reservations
@@ -211,7 +217,9 @@ class RunsBatchesContract(PruningContract):
         assert [reservation.envelope for reservation in held] == [plan.members[0].envelope]
         assert self.counts(batches, plan) == (1, 1, 0, 0)
 
-    def test_when_all_are_done_then_and_finally_follow_once(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_the_last_ack_pushes_the_then_and_finally_callbacks_once(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         plan = batch(3)
         batches.push_batch(plan)
 
@@ -224,13 +232,13 @@ class RunsBatchesContract(PruningContract):
         assert self.called_back(driver) == ["shop.then", "shop.finally"]
         assert self.stored(batches, plan).callbacks == 0
 
-    def test_members_that_end_together_are_counted_together(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_members_settled_in_one_call_are_all_counted(self, driver: Driver, batches: RunsBatches) -> None:
         plan, other = batch(20), batch(5)
         batches.push_batch(plan)
         batches.push_batch(other)
         reservations = pop(driver, room=room_for()).reservations
 
-        settled = driver.settle([Ack(one, skipped=place % 4 == 0) for place, one in enumerate(reservations)])
+        settled = driver.settle([Ack(one, skipped=index % 4 == 0) for index, one in enumerate(reservations)])
 
         assert self.counts(batches, plan) == (0, 15, 0, 5)
         assert self.counts(batches, other) == (0, 3, 0, 2)
@@ -246,7 +254,7 @@ class RunsBatchesContract(PruningContract):
 
         assert self.counts(batches, plan) == (1, 1, 0, 0)
 
-    def test_a_stale_settlement_and_a_release_count_nothing(
+    def test_stale_settlements_and_releases_do_not_change_batch_counts(
         self, driver: Driver, batches: RunsBatches, advance: Advance
     ) -> None:
         plan = batch(1)
@@ -259,7 +267,9 @@ class RunsBatchesContract(PruningContract):
 
         assert self.counts(batches, plan) == (1, 0, 0, 0)
 
-    def test_the_first_failure_cancels_and_calls_catch_once(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_the_first_failure_cancels_the_batch_and_pushes_catch_once(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         plan = batch(3)
         batches.push_batch(plan)
         for _ in range(2):
@@ -272,7 +282,7 @@ class RunsBatchesContract(PruningContract):
         assert self.stored(batches, plan).cancelled_at is not None
         assert self.called_back(driver) == ["shop.finally"]
 
-    def test_failures_that_are_allowed_cancel_nothing_but_there_is_no_then(
+    def test_an_allowed_failure_skips_the_then_callback_without_cancelling(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         plan = batch(2, allow_failures=True)
@@ -301,7 +311,9 @@ class RunsBatchesContract(PruningContract):
         assert self.counts(batches, plan) == (0, 1, 0, 0)
         assert self.called_back(driver) == ["shop.then"]
 
-    def test_what_is_taken_out_or_forgotten_counts_as_skipped(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_cancelled_cleared_and_forgotten_members_count_as_skipped(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         assert isinstance(driver, StoresFailedJobs)
         plan = batch(4, allow_failures=True)
         batches.push_batch(plan)
@@ -316,7 +328,7 @@ class RunsBatchesContract(PruningContract):
         assert self.stored(batches, plan).finished_at is not None
         assert self.called_back(driver) == ["shop.catch", "shop.then", "shop.finally"]
 
-    def test_an_empty_batch_finishes_at_once(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_an_empty_batch_finishes_immediately(self, driver: Driver, batches: RunsBatches) -> None:
         plan = batch(0)
 
         assert batches.push_batch(plan) == []
@@ -328,10 +340,10 @@ class RunsBatchesContract(PruningContract):
         driver.push([holder := Push(envelope(queue="other", ties=Ties(key=key)))])
         plan = batch(2, key=key)
 
-        answers = batches.push_batch(plan)
+        results = batches.push_batch(plan)
         driver.settle([Ack(pop_one(driver))])
 
-        assert [(answer.stored, answer.holder) for answer in answers] == [(False, holder.envelope.id), (True, None)]
+        assert [(result.stored, result.holder) for result in results] == [(False, holder.envelope.id), (True, None)]
         assert self.counts(batches, plan) == (0, 1, 0, 1)
         assert self.called_back(driver) == ["shop.then", "shop.finally"]
 
@@ -340,12 +352,12 @@ class RunsBatchesContract(PruningContract):
         batches.push_batch(plan)
         driver.settle([Ack(pop_one(driver))])
 
-        answers = batches.push_batch(plan)
+        results = batches.push_batch(plan)
 
-        assert [answer.stored for answer in answers] == [False, False]
+        assert [result.stored for result in results] == [False, False]
         assert self.counts(batches, plan) == (1, 1, 0, 0)
 
-    def test_members_can_be_added_until_it_has_finished(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_members_can_be_added_until_the_batch_finishes(self, driver: Driver, batches: RunsBatches) -> None:
         plan = batch(1)
         batches.push_batch(plan)
         added = batches.add_to_batch(plan.id, [member(plan.id), member(plan.id)])
@@ -355,13 +367,13 @@ class RunsBatchesContract(PruningContract):
         late = batches.add_to_batch(plan.id, [member(plan.id)])
 
         assert added is not None
-        assert [answer.stored for answer in added] == [True, True]
+        assert [result.stored for result in added] == [True, True]
         assert self.counts(batches, plan) == (0, 3, 0, 0)
         assert late is None
         assert batches.add_to_batch(new_id(), [member(plan.id)]) is None
         assert driver.size("default").ready == 0
 
-    def test_adding_is_repeated_safely(self, batches: RunsBatches) -> None:
+    def test_adding_members_is_idempotent(self, batches: RunsBatches) -> None:
         plan = batch(1)
         batches.push_batch(plan)
         more = [member(plan.id)]
@@ -370,9 +382,7 @@ class RunsBatchesContract(PruningContract):
 
         assert self.counts(batches, plan) == (2, 0, 0, 0)
 
-    def test_a_member_whose_key_is_held_is_skipped_once_however_often_it_is_added(
-        self, driver: Driver, batches: RunsBatches
-    ) -> None:
+    def test_adding_a_member_with_a_held_key_twice_counts_one_skip(self, driver: Driver, batches: RunsBatches) -> None:
         key = Key("k" * 64, "invoice:7")
         driver.push([holder := Push(envelope(queue="other", ties=Ties(key=key)))])
         plan = batch(1)
@@ -387,7 +397,7 @@ class RunsBatchesContract(PruningContract):
         assert not again[0].stored
         assert self.counts(batches, plan) == (1, 0, 0, 1)
 
-    def test_a_cancelled_batch_finishes_without_then(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_a_cancelled_batch_finishes_without_the_then_callback(self, driver: Driver, batches: RunsBatches) -> None:
         plan = batch(2)
         batches.push_batch(plan)
 
@@ -410,7 +420,7 @@ class RunsBatchesContract(PruningContract):
 
         assert [stored.id for stored in [*first, *rest]] == [plan.id for plan in reversed(plans)]
 
-    def test_members_that_end_at_once_push_each_callback_once(
+    def test_concurrent_member_acks_push_each_callback_once(
         self, driver: Driver, second: Driver, batches: RunsBatches
     ) -> None:
         for _ in range(5):
@@ -424,21 +434,19 @@ class RunsBatchesContract(PruningContract):
             assert self.counts(batches, plan) == (0, 16, 0, 0)
             assert self.called_back(driver) == ["shop.then", "shop.finally"]
 
-    def test_a_batch_larger_than_a_portion_is_whole_when_it_is_stored(
-        self, driver: Driver, batches: RunsBatches
-    ) -> None:
+    def test_a_batch_larger_than_a_chunk_is_stored_completely(self, driver: Driver, batches: RunsBatches) -> None:
         plan = batch(1_050)
 
-        answers = batches.push_batch(plan)
+        results = batches.push_batch(plan)
 
-        assert all(answer.stored for answer in answers)
+        assert all(result.stored for result in results)
         assert self.counts(batches, plan) == (1_050, 0, 0, 0)
         assert self.stored(batches, plan).is_whole
         assert driver.size("default").ready == 1_050
 
 
 def _settle_in_parallel(shares: Sequence[tuple[Driver, Sequence[Reservation]]]) -> list[str]:
-    """Settle each share in its own thread at the same time, and return the names of the callbacks that were pushed."""
+    """Settle each worker's reservations concurrently, and return the names of the pushed callbacks."""
     barrier, followed = threading.Barrier(len(shares)), list[str]()
 
     def settle(worker: Driver, share: Sequence[Reservation]) -> None:

@@ -1,4 +1,4 @@
-"""Tests of chains: the step that ends a link also pushes the next link."""
+"""Tests of chains: settling a link atomically pushes the next one."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ def chain(
     links = tuple(
         Push(
             envelope(
-                queue=queues[place % len(queues)],
-                ties=Ties(chain=id_, link=place + 1, key=key if place + 1 == length else None),
+                queue=queues[index % len(queues)],
+                ties=Ties(chain=id_, link=index + 1, key=key if index + 1 == length else None),
             )
         )
-        for place in range(length)
+        for index in range(length)
     )
     on_failure = Push(envelope(name="shop.apologise", ties=Ties(chain=id_, is_callback=True)))
     return ChainPush(id_, links, on_failure if catch else None)
@@ -38,25 +38,25 @@ class RunsChainsContract(Contract):
 
     @pytest.fixture
     def chains(self, driver: Driver) -> RunsChains:
-        """The driver, for its chains."""
+        """The driver, typed as `RunsChains`."""
         assert isinstance(driver, RunsChains)
         return driver
 
-    def test_the_first_link_is_pushed_and_the_rest_waits(self, driver: Driver, chains: RunsChains) -> None:
+    def test_only_the_first_link_is_queued(self, driver: Driver, chains: RunsChains) -> None:
         plan = chain(3)
 
-        answer = chains.push_chain(plan)
+        result = chains.push_chain(plan)
         stored = chains.chain(plan.id)
 
-        assert answer == Pushed(plan.links[0].envelope.id)
+        assert result == Pushed(plan.links[0].envelope.id)
         assert driver.size("default").ready == 1
         assert stored is not None
-        assert (stored.id, stored.total, stored.link, stored.job_id) == (plan.id, 3, 1, answer.id)
+        assert (stored.id, stored.total, stored.link, stored.job_id) == (plan.id, 3, 1, result.id)
         assert stored.waiting == tuple(link.envelope for link in plan.links[1:])
         assert plan.catch is not None
         assert stored.catch == plan.catch.envelope
 
-    def test_a_link_is_held_with_its_place_and_its_end_pushes_the_next_one(
+    def test_a_link_from_held_keeps_its_position_and_its_ack_pushes_the_next(
         self, driver: Driver, chains: RunsChains
     ) -> None:
         plan, token = chain(2), new_id()
@@ -71,7 +71,7 @@ class RunsChainsContract(Contract):
         assert [followed.envelope for followed in settled.followed] == [plan.links[1].envelope]
 
     @pytest.mark.parametrize("skipped", [False, True])
-    def test_the_end_of_a_link_pushes_the_next_one_until_none_is_left(
+    def test_each_ack_pushes_the_next_link_until_the_chain_is_finished(
         self, driver: Driver, chains: RunsChains, skipped: bool
     ) -> None:
         plan = chain(3)
@@ -89,7 +89,7 @@ class RunsChainsContract(Contract):
         assert chains.chain(plan.id) is None
         assert pop(driver).reservations == ()
 
-    def test_a_link_settled_by_an_exchange_may_be_popped_by_it(self, driver: Driver, chains: RunsChains) -> None:
+    def test_an_exchange_that_acks_a_link_can_pop_the_next_link(self, driver: Driver, chains: RunsChains) -> None:
         plan = chain(2)
         chains.push_chain(plan)
 
@@ -110,7 +110,7 @@ class RunsChainsContract(Contract):
 
         assert queues == ["default", "mail", "default"]
 
-    def test_a_link_with_a_delay_waits_from_the_end_of_the_one_before(
+    def test_a_link_delay_starts_when_the_previous_link_finishes(
         self, driver: Driver, chains: RunsChains, advance: Advance
     ) -> None:
         plan = chain(2)
@@ -135,7 +135,7 @@ class RunsChainsContract(Contract):
         assert stored is not None
         assert stored.link == 2
 
-    def test_a_repeated_settlement_pushes_nothing_again(self, driver: Driver, chains: RunsChains) -> None:
+    def test_a_repeated_ack_does_not_push_the_next_link_twice(self, driver: Driver, chains: RunsChains) -> None:
         plan = chain(3)
         chains.push_chain(plan)
         done = Ack(pop_one(driver))
@@ -146,7 +146,7 @@ class RunsChainsContract(Contract):
         assert (again.stale, again.followed) == ((), ())
         assert driver.size("default").ready == 1
 
-    def test_a_stale_settlement_pushes_nothing(
+    def test_a_stale_ack_does_not_advance_the_chain(
         self, driver: Driver, second: Driver, chains: RunsChains, advance: Advance
     ) -> None:
         plan = chain(2)
@@ -155,12 +155,12 @@ class RunsChainsContract(Contract):
         advance(self.lease + 0.01)
         current = pop_one(second)
 
-        answer = driver.settle([Ack(late)])
+        result = driver.settle([Ack(late)])
 
-        assert (answer.stale, answer.followed) == ((Ack(late),), ())
+        assert (result.stale, result.followed) == ((Ack(late),), ())
         assert [one.envelope for one in second.settle([Ack(current)]).followed] == [plan.links[1].envelope]
 
-    def test_a_release_changes_nothing(self, driver: Driver, chains: RunsChains) -> None:
+    def test_a_release_does_not_advance_the_chain(self, driver: Driver, chains: RunsChains) -> None:
         plan = chain(2)
         chains.push_chain(plan)
 
@@ -190,7 +190,7 @@ class RunsChainsContract(Contract):
         chains.push_chain(plan)
         driver.settle([Ack(pop_one(driver))])
         driver.settle([fail(pop_one(driver))])
-        driver.settle([Ack(pop_one(driver))])  # the catch
+        driver.settle([Ack(pop_one(driver))])  # the catch callback
 
         driver.retry(plan.links[1].envelope.id, again := new_id())
         stored = chains.chain(plan.id)
@@ -206,7 +206,9 @@ class RunsChainsContract(Contract):
         assert chains.chain(plan.id) is None
 
     @pytest.mark.parametrize("how", ["cancel", "clear"])
-    def test_a_link_that_is_taken_out_ends_the_chain(self, driver: Driver, chains: RunsChains, how: str) -> None:
+    def test_cancelling_or_clearing_a_link_deletes_the_chain(
+        self, driver: Driver, chains: RunsChains, how: str
+    ) -> None:
         plan = chain(2)
         chains.push_chain(plan)
 
@@ -219,7 +221,7 @@ class RunsChainsContract(Contract):
         assert pop(driver).reservations == ()
 
     @pytest.mark.parametrize("how", ["forget", "flush"])
-    def test_forgetting_the_failed_link_ends_the_chain(self, driver: Driver, chains: RunsChains, how: str) -> None:
+    def test_forgetting_the_failed_link_deletes_the_chain(self, driver: Driver, chains: RunsChains, how: str) -> None:
         assert isinstance(driver, StoresFailedJobs)
         plan = chain(2, catch=False)
         chains.push_chain(plan)
@@ -232,18 +234,20 @@ class RunsChainsContract(Contract):
 
         assert chains.chain(plan.id) is None
 
-    def test_a_first_link_whose_key_is_held_stores_nothing(self, driver: Driver, chains: RunsChains) -> None:
+    def test_a_chain_is_not_stored_if_the_key_of_its_first_link_is_held(
+        self, driver: Driver, chains: RunsChains
+    ) -> None:
         key = Key("k" * 64, "invoice:7")
         holder = Push(envelope(ties=Ties(key=key)))
         driver.push([holder])
         plan = chain(1, key=key)
 
-        answer = chains.push_chain(plan)
+        result = chains.push_chain(plan)
 
-        assert answer == Pushed(plan.links[0].envelope.id, stored=False, holder=holder.envelope.id)
+        assert result == Pushed(plan.links[0].envelope.id, stored=False, holder=holder.envelope.id)
         assert chains.chain(plan.id) is None
 
-    def test_a_later_link_whose_key_is_held_is_dropped_with_the_rest(self, driver: Driver, chains: RunsChains) -> None:
+    def test_the_rest_of_a_chain_is_dropped_if_the_next_key_is_held(self, driver: Driver, chains: RunsChains) -> None:
         key = Key("k" * 64, "invoice:7")
         plan = chain(2, key=key)
         chains.push_chain(plan)

@@ -16,11 +16,11 @@ from .support import BAD_NAMES, ERROR, Advance, Contract, envelope, fail, pop, p
 
 
 class StoresFailedJobsContract(Contract):
-    """Promise 4 of the driver contract for failures, and promise 8."""
+    """Storing, listing, retrying and deleting failed jobs."""
 
     capability = StoresFailedJobs
 
-    def test_a_failed_job_is_kept_whole_and_waits_no_more(
+    def test_a_failed_job_is_stored_in_full_and_leaves_the_queue(
         self, driver: StoresFailedJobs, second: StoresFailedJobs
     ) -> None:
         push(driver)
@@ -37,7 +37,7 @@ class StoresFailedJobsContract(Contract):
         assert [entry.event for entry in failed.history] == [Event.ERROR]
         assert driver.size("default") == Sizes()
 
-    def test_an_error_with_any_message_is_recorded(self, driver: StoresFailedJobs) -> None:
+    def test_error_messages_are_escaped_and_truncated(self, driver: StoresFailedJobs) -> None:
         push(driver)
         nasty = "zero \x00, lone \ud800, long " + "x" * 200_000
 
@@ -48,7 +48,7 @@ class StoresFailedJobsContract(Contract):
         assert len(failed.error.message) < 65_000
         assert "more characters" in failed.error.traceback
 
-    def test_failed_jobs_come_in_pages_the_newest_first(self, driver: StoresFailedJobs) -> None:
+    def test_failed_jobs_are_paged_newest_first(self, driver: StoresFailedJobs) -> None:
         ids = failed_jobs(driver, 7)
 
         pages: list[list[str]] = []
@@ -60,22 +60,22 @@ class StoresFailedJobsContract(Contract):
         newest_first = ids[::-1]
         assert pages == [newest_first[:3], newest_first[3:6], newest_first[6:]]
 
-    def test_failed_jobs_are_chosen_and_counted_by_queue_and_name(self, driver: StoresFailedJobs) -> None:
+    def test_failed_jobs_are_filtered_and_counted_by_queue_and_name(self, driver: StoresFailedJobs) -> None:
         for queue, name in (("a", "x"), ("a", "y"), ("b", "x"), ("b", "x")):
             failed_jobs(driver, 1, queue=queue, name=name)
 
-        def chosen(queue: str | None, name: str | None) -> tuple[int, int]:
+        def count_matching(queue: str | None, name: str | None) -> tuple[int, int]:
             jobs = driver.failed(queue=queue, name=name)
             assert all(queue in (None, job.envelope.queue) and name in (None, job.envelope.name) for job in jobs)
             return len(jobs), driver.count_failed(queue=queue, name=name)
 
-        assert chosen(None, None) == (4, 4)
-        assert chosen("a", None) == (2, 2)
-        assert chosen(None, "x") == (3, 3)
-        assert chosen("b", "x") == (2, 2)
-        assert chosen("b", "y") == (0, 0)
+        assert count_matching(None, None) == (4, 4)
+        assert count_matching("a", None) == (2, 2)
+        assert count_matching(None, "x") == (3, 3)
+        assert count_matching("b", "x") == (2, 2)
+        assert count_matching("b", "y") == (0, 0)
 
-    def test_a_retried_job_is_a_new_one_that_names_the_old(
+    def test_a_retry_creates_a_new_job_that_refers_to_the_failed_one(
         self, driver: StoresFailedJobs, second: StoresFailedJobs
     ) -> None:
         (old_id,) = failed_jobs(driver, 1)
@@ -92,7 +92,7 @@ class StoresFailedJobsContract(Contract):
         assert driver.find_failed(old_id) is None
         assert driver.count_failed() == 0
 
-    def test_a_failed_job_is_retried_once(self, driver: StoresFailedJobs, second: StoresFailedJobs) -> None:
+    def test_a_failed_job_can_be_retried_only_once(self, driver: StoresFailedJobs, second: StoresFailedJobs) -> None:
         (old_id,) = failed_jobs(driver, 1)
 
         assert [driver.retry(old_id, new_id()), second.retry(old_id, new_id())] == [True, False]
@@ -111,7 +111,7 @@ class StoresFailedJobsContract(Contract):
         assert again.pushed_at == pytest.approx(again.now, abs=self.delay / 2)
         assert again.retry_until == pytest.approx(again.pushed_at + 500.0, abs=self.delay / 2)
 
-    def test_a_job_that_fails_again_after_each_retry_is_in_one_place(self, driver: StoresFailedJobs) -> None:
+    def test_a_job_that_fails_after_each_retry_is_stored_only_once(self, driver: StoresFailedJobs) -> None:
         (id_,) = failed_jobs(driver, 1)
         for _ in range(3):
             fresh = new_id()
@@ -123,22 +123,22 @@ class StoresFailedJobsContract(Contract):
         assert len(driver.retry_many(new_id, upto=driver.newest_failed())) == 1
         assert driver.size("default") == Sizes(ready=1)
 
-    def test_retrying_all_is_bounded_and_leaves_what_failed_after_it_began(self, driver: StoresFailedJobs) -> None:
+    def test_retry_many_respects_the_limit_and_skips_newer_failures(self, driver: StoresFailedJobs) -> None:
         old = failed_jobs(driver, 5)
         upto = driver.newest_failed()
         newer = failed_jobs(driver, 2)
 
-        portions: list[list[str]] = []
-        while portion := driver.retry_many(new_id, upto=upto, limit=2):
-            portions.append([old_id for old_id, _ in portion])
+        chunks: list[list[str]] = []
+        while chunk := driver.retry_many(new_id, upto=upto, limit=2):
+            chunks.append([old_id for old_id, _ in chunk])
             newer += failed_jobs(driver, 1, queue="other")
 
-        assert portions == [old[:2], old[2:4], old[4:]]
+        assert chunks == [old[:2], old[2:4], old[4:]]
         assert {job.envelope.id for job in driver.failed()} == set(newer)
         retried = pop(driver, room=room_for()).reservations
         assert [reservation.envelope.retried_from for reservation in retried] == old
 
-    def test_a_position_is_not_given_out_twice(self, driver: StoresFailedJobs) -> None:
+    def test_failed_job_positions_are_never_reused(self, driver: StoresFailedJobs) -> None:
         failed_jobs(driver, 2)
         newest = driver.newest_failed()
         driver.retry_many(new_id, upto=newest)
@@ -147,7 +147,7 @@ class StoresFailedJobsContract(Contract):
         assert driver.newest_failed() > newest
         assert driver.retry_many(new_id, upto=newest) == []
 
-    def test_retrying_many_may_be_kept_to_a_queue_or_a_name(self, driver: StoresFailedJobs) -> None:
+    def test_retry_many_filters_by_queue_or_name(self, driver: StoresFailedJobs) -> None:
         failed_jobs(driver, 1, queue="a", name="x")
         (of_b,) = failed_jobs(driver, 1, queue="b", name="x")
         (of_y,) = failed_jobs(driver, 1, queue="a", name="y")
@@ -164,17 +164,17 @@ class StoresFailedJobsContract(Contract):
         assert [job.envelope.id for job in driver.failed()] == [second_]
 
     @pytest.mark.parametrize("name", BAD_NAMES)
-    def test_a_queue_that_cannot_be_is_refused(self, driver: StoresFailedJobs, name: str) -> None:
+    def test_failed_job_methods_reject_invalid_queue_names(self, driver: StoresFailedJobs, name: str) -> None:
         failed_jobs(driver, 1)
 
-        for ask in (driver.failed, driver.count_failed, driver.flush):
+        for method in (driver.failed, driver.count_failed, driver.flush):
             with pytest.raises(InvalidArgument):
-                ask(queue=name)
+                method(queue=name)
         with pytest.raises(InvalidArgument):
             driver.retry_many(new_id, upto=driver.newest_failed(), queue=name)
         assert driver.count_failed() == 1
 
-    def test_flushing_is_bounded_and_may_be_kept_to_a_queue(self, driver: StoresFailedJobs) -> None:
+    def test_flush_respects_the_limit_and_filters_by_queue(self, driver: StoresFailedJobs) -> None:
         failed_jobs(driver, 3, queue="a")
         failed_jobs(driver, 2, queue="b")
 
@@ -182,7 +182,7 @@ class StoresFailedJobsContract(Contract):
         assert driver.flush() == 2
         assert (driver.count_failed(), driver.newest_failed()) == (0, 0)
 
-    def test_retrying_takes_at_most_a_portion_for_any_limit(self, driver: StoresFailedJobs) -> None:
+    def test_retry_many_caps_the_limit_at_one_chunk(self, driver: StoresFailedJobs) -> None:
         push(driver, PORTION + 2)
         while reservations := pop(driver, room=room_for(500)).reservations:
             driver.settle([fail(reservation) for reservation in reservations])
@@ -192,7 +192,7 @@ class StoresFailedJobsContract(Contract):
 
         assert retried == [PORTION, 2, 0]
 
-    def test_flushing_what_is_old_keeps_what_is_new(self, driver: StoresFailedJobs, advance: Advance) -> None:
+    def test_flush_by_age_keeps_recent_failures(self, driver: StoresFailedJobs, advance: Advance) -> None:
         old = failed_jobs(driver, 2)
         advance(self.delay)
         began = clock.monotonic()
@@ -204,14 +204,14 @@ class StoresFailedJobsContract(Contract):
         assert {job.envelope.id for job in driver.failed()} == set(new)
         assert driver.flush(older_than=self.delay / 2) == 0
 
-    def test_pops_delete_failed_jobs_that_are_older_than_the_driver_keeps_them(
+    def test_pop_deletes_failed_jobs_older_than_keep_failed(
         self, driver: StoresFailedJobs, second: StoresFailedJobs, advance: Advance, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         old = failed_jobs(driver, 2)
         advance(self.delay)
         new = failed_jobs(driver, 1)
         pop(driver)
-        assert driver.count_failed() == 3  # None, the default, keeps them for ever
+        assert driver.count_failed() == 3  # None, the default, keeps them forever
 
         monkeypatch.setattr(second, "keep_failed", self.delay / 2)
         pop(second)
@@ -219,7 +219,7 @@ class StoresFailedJobsContract(Contract):
         assert [job.envelope.id for job in driver.failed()] == new
         assert driver.find_failed(old[0]) is None
 
-    def test_what_became_of_the_hook_is_noted(self, driver: StoresFailedJobs) -> None:
+    def test_the_outcome_of_the_failure_hook_is_recorded(self, driver: StoresFailedJobs) -> None:
         first, other = failed_jobs(driver, 2)
         for hook in (Hook.RAISED, Hook.RAN):
             driver.note_hook(first, hook)
@@ -227,7 +227,7 @@ class StoresFailedJobsContract(Contract):
 
         assert (_found(driver, first).hook, _found(driver, other).hook) == (Hook.RAN, Hook.PENDING)
 
-    def test_the_id_of_a_failed_job_stays_in_use_for_as_long_as_it_is_kept(
+    def test_the_id_of_a_failed_job_cannot_be_reused_until_it_is_deleted(
         self, driver: StoresFailedJobs, advance: Advance
     ) -> None:
         sent = Push(envelope())
@@ -246,7 +246,7 @@ class SpreadsRetriesContract(Contract):
 
     capability = SpreadsRetries
 
-    def test_spread_jobs_are_due_one_after_the_other_in_the_order_in_which_they_failed(
+    def test_spread_retries_are_due_at_intervals_in_order_of_failure(
         self, driver: SpreadsRetries, second: SpreadsRetries
     ) -> None:
         assert isinstance(second, Inspectable)
@@ -264,7 +264,7 @@ class SpreadsRetriesContract(Contract):
         assert dues == pytest.approx([100.0, 120.0, 140.0, 160.0, 180.0], abs=10.0)
         assert pop(driver).reservations == ()
 
-    def test_a_spread_job_runs_when_it_is_due(self, driver: SpreadsRetries, advance: Advance) -> None:
+    def test_a_spread_retry_runs_when_it_is_due(self, driver: SpreadsRetries, advance: Advance) -> None:
         (old,) = failed_jobs(driver, 1)
         driver.retry_many(new_id, upto=driver.newest_failed(), delay=self.delay, every=1.0)
         advance(self.delay + 0.01)
@@ -279,7 +279,7 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
 
     capability = GroupsFailedJobs
 
-    def test_failed_jobs_are_grouped_by_name_type_of_error_and_place_and_not_by_message(
+    def test_failures_are_grouped_by_name_error_type_and_location_not_message(
         self, driver: GroupsFailedJobs, second: GroupsFailedJobs
     ) -> None:
         for number in range(3):
@@ -316,7 +316,7 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         assert driver.flush(cause=refund) == len(refunded)
         assert [(cause.key, cause.count) for cause in driver.causes()] == [(charge, 1)]
 
-    def test_a_job_without_a_cause_yet_belongs_to_none(self, driver: GroupsFailedJobs) -> None:
+    def test_an_ungrouped_failure_is_not_counted_in_any_cause(self, driver: GroupsFailedJobs) -> None:
         fail_with(driver, "charge")
         group_all(driver)
         fail_with(driver, "charge")
@@ -335,7 +335,7 @@ def fail_with(
     queue: str = "default",
     name: str = "shop.send-invoice",
 ) -> list[str]:
-    """Push a job and fail it with an error that was raised in this function of the application."""
+    """Push a job and fail it with a traceback that ends in the app function `function`."""
     (id_,) = push(driver, queue=queue, name=name, front=True)
     traceback = (
         f'Traceback (most recent call last):\n  File "/srv/shop/payments.py", line 41, in {function}\nError: x\n'
@@ -345,7 +345,7 @@ def fail_with(
 
 
 def group_all(driver: GroupsFailedJobs) -> int:
-    """Give all failed jobs their causes, and return how many had none."""
+    """Assign a cause to every ungrouped failed job, and return how many there were."""
     total = 0
     while grouped := driver.group_failed(limit=4):
         total += grouped

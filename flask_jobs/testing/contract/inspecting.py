@@ -1,4 +1,4 @@
-"""Tests of how operators see the stored jobs."""
+"""Tests of job inspection."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ class TracksProgressContract(Contract):
 
     capability = TracksProgress
 
-    def test_the_latest_progress_stands_beside_the_job(self, driver: _Tracked, second: _Tracked) -> None:
+    def test_find_returns_the_latest_progress(self, driver: _Tracked, second: _Tracked) -> None:
         (job_id,) = push(driver)
         reservation = pop_one(driver)
 
-        answers = [driver.note_progress(reservation, Progress(done)) for done in (1, 2)]
-        answers.append(driver.note_progress(reservation, Progress(3.5, 10, "half 漢")))
+        results = [driver.note_progress(reservation, Progress(done)) for done in (1, 2)]
+        results.append(driver.note_progress(reservation, Progress(3.5, 10, "half 漢")))
 
-        assert answers == [True, True, True]
+        assert results == [True, True, True]
         assert _found(second, job_id).progress == Progress(3.5, 10, "half 漢")
 
-    def test_progress_of_a_lost_delivery_is_not_stored(
+    def test_progress_from_a_stale_reservation_is_not_stored(
         self, driver: _Tracked, second: _Tracked, advance: Advance
     ) -> None:
         (job_id,) = push(driver)
@@ -46,7 +46,7 @@ class TracksProgressContract(Contract):
         assert not driver.note_progress(late, Progress(9))
         assert _found(driver, job_id).progress is None
 
-    def test_a_new_attempt_begins_without_the_progress_of_the_last(self, driver: _Tracked) -> None:
+    def test_a_release_clears_the_progress(self, driver: _Tracked) -> None:
         (job_id,) = push(driver)
         reservation = pop_one(driver)
         driver.note_progress(reservation, Progress(9))
@@ -56,12 +56,12 @@ class TracksProgressContract(Contract):
 
 
 class InspectableContract(Contract):
-    """Showing jobs, and cancelling single jobs."""
+    """Listing, finding and cancelling jobs."""
 
     capability = Inspectable
     extensions = (ReportsJobStates,)
 
-    def test_the_states_of_many_jobs_are_reported_at_once(self, driver: Inspectable, advance: Advance) -> None:
+    def test_job_states_reports_many_jobs_in_one_call(self, driver: Inspectable, advance: Advance) -> None:
         if not isinstance(driver, ReportsJobStates):
             pytest.skip("The driver does not report job states.")
         failed, done, running = push(driver, 3)
@@ -76,7 +76,7 @@ class InspectableContract(Contract):
         assert states == {failed: "failed", running: "running", waiting: "waiting"}
         assert driver.job_states([running]) == {running: "waiting"}
 
-    def test_the_queues_that_hold_a_job_in_any_state_are_named(self, driver: Inspectable) -> None:
+    def test_queues_lists_every_queue_with_a_job_in_any_state(self, driver: Inspectable) -> None:
         push(driver, queue="c-reserved")
         pop_one(driver, "c-reserved")
         push(driver, 3, queue="b-delayed", due=After(self.delay))
@@ -87,7 +87,7 @@ class InspectableContract(Contract):
 
         assert driver.queues() == ["B", "a-ready", "b-delayed", "c-reserved"]
 
-    def test_a_job_is_found_wherever_it_waits(self, driver: Inspectable, advance: Advance) -> None:
+    def test_find_returns_ready_delayed_and_reserved_jobs(self, driver: Inspectable, advance: Advance) -> None:
         (reserved,) = push(driver)
         reservation = pop_one(driver)
         (ready,), (delayed,) = push(driver), push(driver, due=After(self.delay))
@@ -103,14 +103,14 @@ class InspectableContract(Contract):
         advance(self.delay + 0.01)
         assert _found(driver, delayed).state is State.READY
 
-    def test_what_is_not_stored_is_not_found(self, driver: Inspectable) -> None:
+    def test_find_returns_none_for_acked_and_unknown_jobs(self, driver: Inspectable) -> None:
         push(driver)
         driver.settle([Ack(reservation := pop_one(driver))])
 
         assert driver.find(reservation.envelope.id) is None
         assert driver.find(envelope().id) is None
 
-    def test_a_queue_is_shown_in_pages_by_id(self, driver: Inspectable) -> None:
+    def test_the_jobs_of_a_queue_are_paged_by_id(self, driver: Inspectable) -> None:
         ids = sorted(push(driver, 4) + push(driver, 3, due=After(self.delay)))
         push(driver, 2, queue="other")
 
@@ -122,7 +122,7 @@ class InspectableContract(Contract):
 
         assert pages == [ids[:3], ids[3:6], ids[6:]]
 
-    def test_a_page_may_show_one_state_alone(self, driver: Inspectable) -> None:
+    def test_jobs_can_be_filtered_by_state(self, driver: Inspectable) -> None:
         reserved = push(driver)
         pop_one(driver)
         ready = push(driver, 2) + push(driver, due=At(5.0))
@@ -134,7 +134,7 @@ class InspectableContract(Contract):
         assert shown == expected
 
     @pytest.mark.parametrize("delayed", [False, True])
-    def test_a_waiting_job_can_be_cancelled_and_its_id_stays_known(self, driver: Inspectable, delayed: bool) -> None:
+    def test_a_waiting_job_can_be_cancelled_and_its_id_is_remembered(self, driver: Inspectable, delayed: bool) -> None:
         sent = Push(envelope(), due=After(self.delay if delayed else 0.0))
         driver.push([sent])
 
@@ -143,19 +143,19 @@ class InspectableContract(Contract):
         assert driver.size("default") == Sizes()
         assert self.refuses(driver, sent)
 
-    def test_many_jobs_are_cancelled_together_unless_they_run_or_are_gone(self, driver: Inspectable) -> None:
+    def test_cancel_many_skips_running_and_missing_jobs(self, driver: Inspectable) -> None:
         push(driver)
         running = pop_one(driver).envelope.id
         waiting = push(driver, 250, due=After(self.delay))
 
-        wanted = [*waiting[::2], running, "unknown", waiting[0]]
+        job_ids = [*waiting[::2], running, "unknown", waiting[0]]
 
-        assert driver.cancel_many(wanted) == [True] * 125 + [False] * 3
+        assert driver.cancel_many(job_ids) == [True] * 125 + [False] * 3
         assert [job.envelope.id for job in driver.jobs("default", limit=1_000)] == sorted([running, *waiting[1::2]])
         assert driver.size("default") == Sizes(delayed=125, reserved=1)
         assert driver.cancel_many([]) == []
 
-    def test_a_job_with_a_worker_cannot_be_cancelled(self, driver: Inspectable) -> None:
+    def test_a_reserved_job_cannot_be_cancelled(self, driver: Inspectable) -> None:
         push(driver)
         reservation = pop_one(driver)
 
@@ -188,7 +188,7 @@ class MeasuresQueuesContract(InspectableContract):
 
     capability = MeasuresQueues
 
-    def test_the_levels_of_a_queue_are_its_sizes_up_to_a_bound(self, driver: MeasuresQueues) -> None:
+    def test_levels_reports_queue_sizes_up_to_a_cap(self, driver: MeasuresQueues) -> None:
         push(driver, 5)
         driver.push([Push(envelope(), due=After(60.0)) for _ in range(3)])
         pop_one(driver)
@@ -197,7 +197,7 @@ class MeasuresQueuesContract(InspectableContract):
         assert 2 <= driver.levels("default", upto=2).sizes.ready <= 4
         assert driver.levels("other", upto=2) == Levels(Sizes(), 0.0)
 
-    def test_several_queues_are_measured_together(self, driver: MeasuresQueues) -> None:
+    def test_levels_of_measures_several_queues_in_one_call(self, driver: MeasuresQueues) -> None:
         names = [f"queue-{number}" for number in range(70)]
         for name in names[::10]:
             push(driver, 2, queue=name)
@@ -209,7 +209,7 @@ class MeasuresQueuesContract(InspectableContract):
         }
         assert driver.levels_of([], upto=100) == {}
 
-    def test_the_oldest_job_is_the_one_that_has_been_due_for_longest(
+    def test_queue_latency_is_measured_from_the_earliest_due_time(
         self, driver: MeasuresQueues, advance: Advance
     ) -> None:
         driver.push([Push(envelope(), due=After(self.delay))])
@@ -232,7 +232,7 @@ class ListsAllJobsContract(InspectableContract):
 
     capability = ListsAllJobs
 
-    def test_all_queues_are_shown_together_in_pages_by_id(self, driver: ListsAllJobs) -> None:
+    def test_all_jobs_pages_through_every_queue_by_id(self, driver: ListsAllJobs) -> None:
         ids = sorted(push(driver, 2) + push(driver, 3, queue="other", due=After(self.delay)))
         pop_one(driver)
 
@@ -248,7 +248,7 @@ class ListsInOrderContract(InspectableContract):
 
     capability = ListsInOrder
 
-    def test_a_queue_is_listed_in_its_order_from_either_end(self, driver: ListsInOrder, advance: Advance) -> None:
+    def test_jobs_are_listed_in_queue_order_from_either_end(self, driver: ListsInOrder, advance: Advance) -> None:
         push(driver)
         abandoned = pop_one(driver).envelope.id
         due = push(driver, due=After(self.delay))
@@ -275,7 +275,7 @@ class ListsInOrderContract(InspectableContract):
         assert _in_order(driver, state=State.READY, limit=3) == [*jobs["a"], *jobs["b"], *jobs["c"]]
         assert _in_order(driver, queue="none") == []
 
-    def test_a_list_goes_on_after_jobs_that_were_popped_meanwhile(self, driver: ListsInOrder) -> None:
+    def test_paging_continues_after_the_cursor_job_was_popped(self, driver: ListsInOrder) -> None:
         ids = push(driver, 9)
         first = driver.jobs_in_order(state=State.READY, limit=3)
         popped = [pop_one(driver).envelope.id for _ in range(5)]
@@ -284,19 +284,19 @@ class ListsInOrderContract(InspectableContract):
 
         assert [job.envelope.id for _, job in first] + popped[3:] + [job.envelope.id for _, job in rest] == ids
 
-    @pytest.mark.parametrize("place", ["x", ":::", "1:2", "99:1:1:1", "1:nan:x:y", "2:default:1e999:z"])
-    def test_a_place_that_is_none_is_refused(self, driver: ListsInOrder, place: str) -> None:
+    @pytest.mark.parametrize("cursor", ["x", ":::", "1:2", "99:1:1:1", "1:nan:x:y", "2:default:1e999:z"])
+    def test_an_invalid_cursor_is_rejected(self, driver: ListsInOrder, cursor: str) -> None:
         with pytest.raises(InvalidArgument, match="first page"):
-            driver.jobs_in_order(after=place)
+            driver.jobs_in_order(after=cursor)
         with pytest.raises(InvalidArgument, match="backwards"):
             driver.jobs_in_order(backwards=True)
 
 
-def _in_order(driver: ListsInOrder, *, limit: int = 2, **chosen: Any) -> list[str]:
+def _in_order(driver: ListsInOrder, *, limit: int = 2, **filters: Any) -> list[str]:
     """Return the ids of all pages."""
     ids: list[str] = []
     after = ""
-    while page := driver.jobs_in_order(after=after, limit=limit, **chosen):
+    while page := driver.jobs_in_order(after=after, limit=limit, **filters):
         assert len(page) <= limit
         after = page[-1][0]
         ids += [job.envelope.id for _, job in page]
@@ -308,7 +308,7 @@ class RemembersEndsContract(Contract):
 
     capability = RemembersEnds
 
-    def test_the_end_of_a_job_is_remembered_as_long_as_its_id(self, driver: RemembersEnds, advance: Advance) -> None:
+    def test_ended_at_is_reported_only_for_finished_jobs(self, driver: RemembersEnds, advance: Advance) -> None:
         done, released, waiting = push(driver, 3)
         first, second, _ = (pop_one(driver) for _ in range(3))
         settled_at = first.now
@@ -320,7 +320,7 @@ class RemembersEndsContract(Contract):
         assert settled_at - 1.0 <= ended <= settled_at + 10.0
         assert (driver.ended_at(released), driver.ended_at(waiting), driver.ended_at(new_id())) == (None, None, None)
 
-    def test_a_cancelled_job_has_ended_too(self, driver: RemembersEnds) -> None:
+    def test_ended_at_is_reported_for_cancelled_jobs(self, driver: RemembersEnds) -> None:
         (cancelled,) = push(driver)
 
         driver.cancel(cancelled)

@@ -1,4 +1,4 @@
-"""Tests of leases: the job of a lost worker runs again, and its attempt counts if the job may be the cause."""
+"""Tests of leases: a dead worker's job runs again, and uses up an attempt if it may have caused the crash."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, re
 
 
 class LeaseContract(Contract):
-    """Expired leases and `recover`: the rest of promise 2, promise 3, and the counting of attempts."""
+    """Expired leases, `recover`, and attempt counting."""
 
     def test_a_job_with_an_expired_lease_is_reclaimed_by_the_next_pop(
         self, driver: Driver, second: Driver, advance: Advance
@@ -37,14 +37,16 @@ class LeaseContract(Contract):
 
         assert second.size("default") == Sizes(ready=2)
 
-    def test_a_job_popped_alone_though_there_was_room_is_charged(self, driver: Driver, advance: Advance) -> None:
+    def test_lease_expiry_costs_an_attempt_if_a_prefetch_found_only_one_job(
+        self, driver: Driver, advance: Advance
+    ) -> None:
         push(driver)
         pop(driver, room=room_for())
         advance(self.lease + 0.01)
 
         assert [reclaimed.charged for reclaimed in pop(driver).reclaimed] == [True]
 
-    def test_jobs_popped_together_are_not_charged_but_interrupted(
+    def test_lease_expiry_refunds_the_attempts_of_jobs_popped_together(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         ids = push(driver, 3)
@@ -59,7 +61,7 @@ class LeaseContract(Contract):
         assert first.counters == Counters(attempts=1, interruptions=1)
         assert [entry.event for entry in first.history] == [Event.INTERRUPTED]
 
-    def test_a_job_interrupted_once_is_popped_alone_and_charged_from_then_on(
+    def test_an_interrupted_job_is_popped_alone_and_gets_no_second_refund(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver, 2)
@@ -72,24 +74,24 @@ class LeaseContract(Contract):
 
         assert [(item.attempt, item.charged) for item in reclaimed] == [(1, True)]
 
-    def test_expired_leases_are_reclaimed_in_portions_until_none_is_left(
-        self, driver: Driver, advance: Advance
-    ) -> None:
+    def test_all_expired_leases_are_reclaimed_in_chunks(self, driver: Driver, advance: Advance) -> None:
         ids = push(driver, 230)
         for _ in range(5):
             pop(driver, room=room_for(46))
         advance(self.lease + 0.01)
 
-        portions: list[list[str]] = []
+        chunks: list[list[str]] = []
         while (popped := pop(driver)).reservations:
-            portions.append([reclaimed.envelope.id for reclaimed in popped.reclaimed])
+            chunks.append([reclaimed.envelope.id for reclaimed in popped.reclaimed])
             driver.settle([Ack(reservation) for reservation in popped.reservations])
 
-        assert max(map(len, portions)) <= 100
-        assert sorted(id_ for portion in portions for id_ in portion) == sorted(ids)
+        assert max(map(len, chunks)) <= 100
+        assert sorted(id_ for chunk in chunks for id_ in chunk) == sorted(ids)
         assert driver.size("default") == Sizes()
 
-    def test_a_recovered_pop_goes_back_uncharged_and_in_order_to_the_head(self, driver: Driver, second: Driver) -> None:
+    def test_recover_requeues_jobs_at_the_front_in_order_and_refunds_attempts(
+        self, driver: Driver, second: Driver
+    ) -> None:
         ids = push(driver, 3)
         token = new_id()
         pop(driver, room=room_for(), token=token)
@@ -103,7 +105,7 @@ class LeaseContract(Contract):
         assert set(id_list(popped)[3:]) == set(later)
         assert {reservation.counters for reservation in popped} == {Counters(attempts=1)}
 
-    def test_what_stood_at_the_head_comes_first_again_after_a_recovery(self, driver: Driver) -> None:
+    def test_a_job_pushed_to_the_front_is_still_first_after_recover(self, driver: Driver) -> None:
         ids = push(driver, 2)
         front = push(driver, front=True)
         token = new_id()
@@ -113,9 +115,7 @@ class LeaseContract(Contract):
 
         assert pop_ids(driver, amount=3) == front + ids
 
-    def test_a_recovery_leaves_what_it_is_told_to_keep_and_what_others_hold(
-        self, driver: Driver, second: Driver
-    ) -> None:
+    def test_recover_skips_kept_jobs_and_other_tokens(self, driver: Driver, second: Driver) -> None:
         ids = push(driver, 3)
         token = new_id()
         pop(driver, room=room_for(), token=token)
@@ -128,14 +128,14 @@ class LeaseContract(Contract):
         assert driver.size("default") == Sizes(ready=1, reserved=3)
         assert second.settle([Ack(other)]).stale == ()
 
-    def test_a_second_recovery_finds_nothing(self, driver: Driver) -> None:
+    def test_recover_is_idempotent(self, driver: Driver) -> None:
         push(driver)
         token = new_id()
         pop(driver, token=token)
 
         assert (driver.recover(token), driver.recover(token), driver.recover(new_id())) == (1, 0, 0)
 
-    def test_a_settlement_after_the_recovery_is_stale(self, driver: Driver) -> None:
+    def test_a_settlement_after_recover_is_stale(self, driver: Driver) -> None:
         push(driver)
         token = new_id()
         (reservation,) = pop(driver, token=token).reservations
@@ -144,7 +144,7 @@ class LeaseContract(Contract):
         assert driver.settle([Ack(reservation)]).stale == (Ack(reservation),)
         assert driver.size("default") == Sizes(ready=1)
 
-    def test_a_recovery_does_not_touch_what_was_put_back_meanwhile(self, driver: Driver) -> None:
+    def test_recover_ignores_released_jobs(self, driver: Driver) -> None:
         push(driver)
         token = new_id()
         (reservation,) = pop(driver, token=token).reservations
@@ -155,13 +155,11 @@ class LeaseContract(Contract):
 
 
 class RenewableContract(Contract):
-    """Promise 6 of the driver contract: renewed leases."""
+    """Lease renewal."""
 
     capability = Renewable
 
-    def test_a_renewed_lease_lasts_its_whole_length_from_the_renewal(
-        self, driver: Renewable, second: Driver, advance: Advance
-    ) -> None:
+    def test_renewal_restarts_the_full_lease(self, driver: Renewable, second: Driver, advance: Advance) -> None:
         push(driver)
         reservation = pop_one(driver)
         advance(self.lease * 0.7)
@@ -173,7 +171,7 @@ class RenewableContract(Contract):
         assert pop(second).reservations == ()
         assert driver.settle([Ack(reservation)]).stale == ()
 
-    def test_a_renewed_lease_ends_all_the_same(self, driver: Renewable, second: Driver, advance: Advance) -> None:
+    def test_a_renewed_lease_still_expires(self, driver: Renewable, second: Driver, advance: Advance) -> None:
         ids = push(driver)
         driver.renew([pop_one(driver)])
         advance(self.lease + 0.05)
@@ -188,7 +186,7 @@ class RenewableContract(Contract):
         assert driver.renew([reservation]) == [reservation]
         assert pop_ids(second, amount=1) == ids
 
-    def test_only_the_lost_ones_are_reported(self, driver: Renewable) -> None:
+    def test_renew_returns_only_the_lost_reservations(self, driver: Renewable) -> None:
         push(driver, 3)
         held = pop(driver, room=room_for()).reservations
         driver.settle([Ack(held[0]), release(held[1], After(0.0))])
@@ -196,7 +194,7 @@ class RenewableContract(Contract):
         assert driver.renew(held) == [held[0], held[1]]
         assert driver.renew([]) == []
 
-    def test_a_renewal_by_an_earlier_holder_extends_nothing(
+    def test_a_stale_reservation_cannot_be_renewed(
         self, driver: Renewable, second: Renewable, advance: Advance
     ) -> None:
         push(driver)
@@ -207,7 +205,7 @@ class RenewableContract(Contract):
         assert driver.renew([late]) == [late]
         assert second.renew([current]) == []
 
-    def test_what_was_renewed_is_held_as_it_was_popped(
+    def test_held_returns_renewed_reservations_unchanged(
         self, driver: Renewable, second: Driver, advance: Advance
     ) -> None:
         push(driver, 3)
@@ -221,7 +219,7 @@ class RenewableContract(Contract):
         assert len(popped) == 4
         assert without_now(second.held(token)) == without_now(popped)
 
-    def test_renewed_leases_end_in_the_order_in_which_they_were_named(self, driver: Renewable) -> None:
+    def test_renewed_leases_expire_in_the_order_passed_to_renew(self, driver: Renewable) -> None:
         push(driver, 3)
         token = new_id()
         popped = pop(driver, room=room_for(), token=token).reservations
@@ -229,7 +227,7 @@ class RenewableContract(Contract):
 
         assert without_now(driver.held(token)) == without_now(popped[::-1])
 
-    def test_a_renewal_counts_nothing(self, driver: Renewable) -> None:
+    def test_renewal_does_not_change_counters(self, driver: Renewable) -> None:
         push(driver)
         reservation = pop_one(driver)
         driver.renew([reservation])

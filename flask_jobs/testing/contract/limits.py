@@ -1,4 +1,4 @@
-"""Tests of the rate limits of a store."""
+"""Tests of a store's rate limits."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from .support import OWNER, THREADS, Advance, StoreFixtures, book, in_parallel
 
 
 class LimitContract(StoreFixtures):
-    """No window has more starts than its limit. Further jobs get a turn in a later window."""
+    """No window admits more jobs than its limit. Excess jobs book a turn: a slot in a later window."""
 
-    def test_a_limit_lets_through_its_amount_and_then_books_turns_in_the_windows_that_follow(
+    def test_jobs_over_the_limit_book_turns_in_later_windows(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limit = self.limit(2)
-        begin = self.wait_for_a_window(advance)
+        start = self.wait_for_a_window(advance)
 
-        answers = [book(one, limit) for _ in range(4) for one in (store, other)]
+        results = [book(one, limit) for _ in range(4) for one in (store, other)]
 
-        assert all(isinstance(answer, Granted) for answer in answers[:2])
-        turns = [answer.at for answer in answers if isinstance(answer, Turn)]
-        assert turns == pytest.approx([begin + self.window * number for number in (1, 1, 2, 2, 3, 3)])
-        waits = [answer.at - answer.wait for answer in answers if isinstance(answer, Turn)]
-        assert all(begin <= now < begin + self.window for now in waits)
+        assert all(isinstance(result, Granted) for result in results[:2])
+        turns = [result.at for result in results if isinstance(result, Turn)]
+        assert turns == pytest.approx([start + self.window * number for number in (1, 1, 2, 2, 3, 3)])
+        waits = [result.at - result.wait for result in results if isinstance(result, Turn)]
+        assert all(start <= now < start + self.window for now in waits)
 
-    def test_a_job_is_told_its_turn_again_until_it_comes_and_then_runs_once(
+    def test_a_job_keeps_the_same_turn_until_it_is_due_and_uses_it_once(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limit = self.limit(1)
@@ -57,7 +57,9 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, limit), Turn)
         assert isinstance(book(store, limit, owner=OWNER), Granted)
 
-    def test_a_job_that_misses_its_turn_is_tested_again(self, store: Store, advance: Advance) -> None:
+    def test_a_job_that_misses_its_turn_is_checked_against_the_limit_again(
+        self, store: Store, advance: Advance
+    ) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)
@@ -70,33 +72,33 @@ class LimitContract(StoreFixtures):
         assert isinstance(late, Granted)
         assert isinstance(book(store, limit), Turn)
 
-    def test_limits_are_tested_together_before_any_is_charged(
-        self, store: Store, other: Store, advance: Advance
-    ) -> None:
+    def test_all_limits_are_checked_before_any_is_consumed(self, store: Store, other: Store, advance: Advance) -> None:
         wide, narrow = self.limit(2, key="wide"), self.limit(1, key="narrow")
         self.wait_for_a_window(advance)
         book(store, narrow)
 
         both = [book(other, wide, narrow, ahead=False) for _ in range(3)]
 
-        assert all(isinstance(answer, Turn) and answer.blocker == 1 for answer in both)
+        assert all(isinstance(result, Turn) and result.blocker == 1 for result in both)
         assert isinstance(book(store, wide), Granted)
         assert isinstance(book(store, wide), Granted)
         assert isinstance(book(store, wide), Turn)
 
-    def test_a_turn_is_booked_where_all_limits_allow_it(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_turn_is_booked_in_a_window_that_all_limits_allow(
+        self, store: Store, other: Store, advance: Advance
+    ) -> None:
         short, long = self.limit(1, key="short"), self.limit(2, key="long", length=4 * self.window)
-        begin = self.wait_for_a_window(advance, length=4 * self.window)
+        start = self.wait_for_a_window(advance, length=4 * self.window)
 
-        answers = [book(one, short, long) for one in (store, other, store, other, store)]
+        results = [book(one, short, long) for one in (store, other, store, other, store)]
 
-        assert isinstance(answers[0], Granted)
-        turns = [answer.at for answer in answers if isinstance(answer, Turn)]
-        assert turns == pytest.approx([begin + self.window * number for number in (1, 4, 5, 8)])
+        assert isinstance(results[0], Granted)
+        turns = [result.at for result in results if isinstance(result, Turn)]
+        assert turns == pytest.approx([start + self.window * number for number in (1, 4, 5, 8)])
         assert isinstance(book(store, short, owner=OWNER), Turn)
-        assert book(store, short, owner=OWNER).at == pytest.approx(begin + 2 * self.window)  # type: ignore[union-attr]
+        assert book(store, short, owner=OWNER).at == pytest.approx(start + 2 * self.window)  # type: ignore[union-attr]
 
-    def test_a_turn_that_is_given_back_is_the_next_ones(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_returned_turn_goes_to_the_next_job(self, store: Store, other: Store, advance: Advance) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)
@@ -111,9 +113,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(next_one, Turn)
         assert next_one.at == first.at
 
-    def test_a_start_that_was_granted_and_not_used_can_be_given_back(
-        self, store: Store, other: Store, advance: Advance
-    ) -> None:
+    def test_an_unused_grant_can_be_returned(self, store: Store, other: Store, advance: Advance) -> None:
         limit = self.limit(1, key="emails of 漢")
         self.wait_for_a_window(advance)
         granted = book(store, limit, owner=OWNER)
@@ -126,7 +126,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, limit), Turn)
         assert book(other, limit, owner=OWNER, name="another").at == other_turn.at  # type: ignore[union-attr]
 
-    def test_one_job_may_have_turns_of_several_limiters(self, store: Store, advance: Advance) -> None:
+    def test_a_job_can_hold_turns_in_several_limiters(self, store: Store, advance: Advance) -> None:
         limits = [self.limit(1, key=key) for key in ("a", "b")]
         self.wait_for_a_window(advance)
         for limit in limits:
@@ -134,11 +134,11 @@ class LimitContract(StoreFixtures):
             book(store, limit, owner=OWNER, name=limit.key)
         self.wait_for_a_window(advance)
 
-        answers = [book(store, limit, owner=OWNER, name=limit.key) for limit in limits]
+        results = [book(store, limit, owner=OWNER, name=limit.key) for limit in limits]
 
-        assert all(isinstance(answer, Granted) for answer in answers)
+        assert all(isinstance(result, Granted) for result in results)
 
-    def test_a_limit_that_is_raised_has_room_at_once(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_raising_a_limit_takes_effect_immediately(self, store: Store, other: Store, advance: Advance) -> None:
         self.wait_for_a_window(advance)
         for _ in range(4):
             book(store, self.limit(1))
@@ -146,7 +146,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, self.limit(2)), Granted)
         assert isinstance(book(other, self.limit(2)), Turn)
 
-    def test_a_rolling_limit_is_kept_in_every_span(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_rolling_limit_holds_in_every_sliding_window(self, store: Store, other: Store, advance: Advance) -> None:
         amount, slices = 3, 4
         limit = self.limit(amount, length=self.window / slices, span=slices + 1)
         granted: list[float] = []
@@ -168,18 +168,18 @@ class LimitContract(StoreFixtures):
             later - earlier > 0.95 * self.window for earlier, later in zip(granted, granted[amount:], strict=False)
         )
 
-    def test_of_all_who_ask_at_once_no_window_gets_more_than_its_amount(
+    def test_concurrent_bookings_never_exceed_the_limit_of_a_window(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limits = [self.limit(3), self.limit(2, key="those to ä")]
-        begin = self.wait_for_a_window(advance)
+        start = self.wait_for_a_window(advance)
 
-        def ask(one: Store) -> list[Granted | Turn]:
+        def book_four(one: Store) -> list[Granted | Turn]:
             return [book(one, *limits) for _ in range(4)]
 
-        answers = [answer for some in in_parallel(store, other, ask) for answer in some]
+        results = [result for some in in_parallel(store, other, book_four) for result in some]
         windows = Counter(
-            round((answer.at - begin) / self.window) if isinstance(answer, Turn) else 0 for answer in answers
+            round((result.at - start) / self.window) if isinstance(result, Turn) else 0 for result in results
         )
 
         assert windows == Counter(dict.fromkeys(range(THREADS * 4 // 2), 2))

@@ -1,4 +1,4 @@
-"""Tests of notes, small documents that processes write for each other, and of the schedules in them."""
+"""Tests of notes (small expiring documents that processes share) and of the schedule state stored in them."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ BAD_NOTES = [
     ("a", "b", "ä"),
     ("a", "b", "x" * (LONGEST_NOTE + 1)),
 ]
-"""Kind, key and text of notes that some store could not keep."""
+"""The kind, key and text of notes that not every store could hold."""
 
 
 def note(key: str, text: str = "{}", *, kind: str = "roster", at: When = NOW, seconds: float = 60.0) -> Note:
-    """A note that ends after a minute."""
+    """A note that expires after a minute by default."""
     return Note(kind, key, text, seconds, at)
 
 
@@ -38,7 +38,7 @@ class KeepsNotesContract(Contract):
 
     capability = KeepsNotes
 
-    def test_another_process_reads_what_was_written_with_its_age_by_the_clock_of_the_store(
+    def test_another_process_reads_a_note_with_its_age_on_the_store_clock(
         self, driver: KeepsNotes, second: KeepsNotes, advance: Advance
     ) -> None:
         text = '{"queues": ["\\u6f22"], "sep": "\\u001f", "percent": "100 % %s ? :a", "slash": "\\\\"}'
@@ -53,9 +53,7 @@ class KeepsNotesContract(Contract):
         assert 0.2 <= found.age < 30.0
         assert second.notes("roster")[0].text == text
 
-    def test_a_note_takes_the_place_of_the_one_with_its_kind_and_key(
-        self, driver: KeepsNotes, second: KeepsNotes
-    ) -> None:
+    def test_a_note_replaces_the_one_with_the_same_kind_and_key(self, driver: KeepsNotes, second: KeepsNotes) -> None:
         driver.write_notes([note("a", "1"), note("b", "1"), note("a", "1", kind="levels"), note("a", "2")])
         second.write_notes([note("a", "3"), note("A", "other")])
         second.write_notes([note("a", "3"), note("A", "other")])
@@ -63,7 +61,7 @@ class KeepsNotesContract(Contract):
         assert {found.key: found.text for found in driver.notes("roster")} == {"a": "3", "b": "1", "A": "other"}
         assert [found.text for found in driver.notes("levels")] == ["1"]
 
-    def test_pages_go_from_the_newest_to_the_oldest_and_lose_none_of_the_same_instant(self, driver: KeepsNotes) -> None:
+    def test_notes_are_paged_newest_first_without_skipping_equal_timestamps(self, driver: KeepsNotes) -> None:
         now = driver.write_notes([])
         written = [note(f"{number % 4}-{number}", at=At(now + number % 4), seconds=60.0) for number in range(20)]
         driver.write_notes(written)
@@ -78,7 +76,7 @@ class KeepsNotesContract(Contract):
         assert {len(page) for page in pages[:-1]} == {3}
         assert [found.key[0] for found in driver.notes("roster", since=now + 2)] == ["3"] * 5 + ["2"] * 5
 
-    def test_the_newest_notes_of_several_kinds_are_read_together(self, driver: KeepsNotes) -> None:
+    def test_newest_notes_reads_several_kinds_in_one_call(self, driver: KeepsNotes) -> None:
         now = driver.write_notes([])
         written = [(number, kind) for number in range(4) for kind in ("roster", "levels")]
         driver.write_notes([note(f"{number}", kind=kind, at=At(now + number % 3)) for number, kind in written])
@@ -93,7 +91,7 @@ class KeepsNotesContract(Contract):
         assert {(each.kind, each.text) for each in found["levels"]} == {("levels", "{}")}
         assert driver.newest_notes({}) == {}
 
-    def test_a_note_ends_its_seconds_after_its_instant(
+    def test_the_ttl_of_a_note_counts_from_its_timestamp(
         self, driver: KeepsNotes, second: KeepsNotes, advance: Advance
     ) -> None:
         driver.write_notes([note("old", at=After(-59.5), seconds=60.0), note("young", seconds=60.0)])
@@ -104,12 +102,12 @@ class KeepsNotesContract(Contract):
         assert keys(second) == ["young"]
         assert second.find_note("roster", "old") is None
 
-    def test_of_the_written_kinds_only_the_newest_notes_stay(self, driver: KeepsNotes) -> None:
+    def test_keep_trims_only_the_written_kinds_to_their_newest_notes(self, driver: KeepsNotes) -> None:
         now = driver.write_notes([note("other", kind="levels")])
         driver.write_notes([note(f"{number:03}", at=At(now + number / 1_000)) for number in range(250)], keep=1_000)
 
         def only_the_newest_are_left() -> bool:
-            # A driver may delete old notes only after a number of new ones.
+            # A driver may trim old notes only after a number of writes.
             driver.write_notes([note("999", at=At(now + 1.0))] * 100, keep=10)
             return keys(driver) == ["999", *(f"{number:03}" for number in range(249, 240, -1))]
 
@@ -124,7 +122,7 @@ class KeepsNotesContract(Contract):
         assert second.delete_notes("roster", []) == 0
         assert (keys(second), keys(second, "levels")) == (["c"], ["a"])
 
-    def test_a_thousand_notes_are_written_at_once(self, driver: KeepsNotes) -> None:
+    def test_a_thousand_notes_can_be_written_in_one_call(self, driver: KeepsNotes) -> None:
         written = [note(f"{number:04}") for number in range(1_000)]
 
         driver.write_notes(written)
@@ -132,9 +130,7 @@ class KeepsNotesContract(Contract):
         assert sorted(keys(driver)) == [each.key for each in written]
 
     @pytest.mark.parametrize(("kind", "key", "text"), BAD_NOTES)
-    def test_what_some_store_could_not_keep_is_refused_when_the_note_is_made(
-        self, kind: str, key: str, text: str
-    ) -> None:
+    def test_an_invalid_note_is_rejected_on_creation(self, kind: str, key: str, text: str) -> None:
         with pytest.raises(InvalidArgument, match=r"is not a valid note|The text of the note"):
             Note(kind, key, text, 60.0)
 
@@ -145,7 +141,7 @@ KEY = Key("digest-of-a-key", "reports.morning")
 def step(
     before: str | None, after: str, job: Envelope | None = None, *, name: str = "reports.morning", seconds: float = 60.0
 ) -> ScheduleStep:
-    """A step of a schedule from one text to another, with the job of a tick."""
+    """A schedule step that changes the note from `before` to `after`, and pushes `job` if given."""
     note = Note("schedule", name, after, seconds)
     return ScheduleStep(note, before, None if job is None else Push(job), if_held=f"{after}, dropped")
 
@@ -164,21 +160,23 @@ class KeepsSchedulesContract(Contract):
     def test_a_step_writes_the_note_and_pushes_the_job(self, driver: KeepsSchedules, second: KeepsSchedules) -> None:
         job = envelope()
 
-        answers = driver.advance([step(None, "7:00"), step("7:00", "8:00", job)])
+        results = driver.advance([step(None, "7:00"), step("7:00", "8:00", job)])
 
-        assert answers == [True, Pushed(job.id)]
+        assert results == [True, Pushed(job.id)]
         assert text(second) == "8:00"
         assert pop(second).reservations[0].envelope == job
 
-    def test_a_step_from_another_state_changes_nothing(self, driver: KeepsSchedules, second: KeepsSchedules) -> None:
+    def test_a_step_with_an_outdated_expected_state_changes_nothing(
+        self, driver: KeepsSchedules, second: KeepsSchedules
+    ) -> None:
         driver.advance([step(None, "7:00")])
 
-        answers = second.advance([step(None, "8:00", envelope()), step("6:00", "8:00", envelope())])
+        results = second.advance([step(None, "8:00", envelope()), step("6:00", "8:00", envelope())])
 
-        assert answers == [False, False]
+        assert results == [False, False]
         assert (text(driver), driver.size("default")) == ("7:00", Sizes())
 
-    def test_of_many_processes_that_take_a_step_one_pushes_its_job(
+    def test_only_one_of_several_concurrent_steps_pushes_its_job(
         self, driver: KeepsSchedules, second: KeepsSchedules
     ) -> None:
         names = [f"schedule-{number}" for number in range(5)]
@@ -188,7 +186,7 @@ class KeepsSchedulesContract(Contract):
             pushed = 0
             for tick in range(5):
                 steps = [step(f"{tick}", f"{tick + 1}", envelope(), name=name) for name in names]
-                pushed += sum(answer is not False for answer in process.advance(steps))
+                pushed += sum(result is not False for result in process.advance(steps))
             return pushed
 
         with ThreadPoolExecutor(THREADS) as pool:
@@ -204,38 +202,36 @@ class KeepsSchedulesContract(Contract):
         assert driver.advance([step(None, "7:00", job)]) == [False]
         assert pop_ids(driver, amount=2) == [job.id]
 
-    def test_a_job_that_is_stored_already_is_not_stored_again_when_the_note_was_lost(
-        self, driver: KeepsSchedules
-    ) -> None:
+    def test_a_scheduled_job_is_not_duplicated_after_its_note_is_lost(self, driver: KeepsSchedules) -> None:
         job = envelope()
         driver.advance([step(None, "7:00", job)])
         driver.delete_notes("schedule", ["reports.morning"])
 
-        answers = driver.advance([step(None, "7:00", job)])
+        results = driver.advance([step(None, "7:00", job)])
 
-        assert answers == [Pushed(job.id, stored=False)]
+        assert results == [Pushed(job.id, stored=False)]
         assert (text(driver), driver.size("default")) == ("7:00", Sizes(ready=1))
 
-    def test_a_job_whose_unique_key_is_held_is_dropped_and_the_note_says_so(self, driver: KeepsSchedules) -> None:
+    def test_a_step_whose_unique_key_is_held_drops_the_job_and_records_it(self, driver: KeepsSchedules) -> None:
         first, late = (envelope(ties=Ties(key=KEY)) for _ in range(2))
 
-        answers = driver.advance([step(None, "7:00", first), step("7:00", "8:00", late)])
+        results = driver.advance([step(None, "7:00", first), step("7:00", "8:00", late)])
 
-        assert answers == [Pushed(first.id), Pushed(late.id, stored=False, holder=first.id)]
+        assert results == [Pushed(first.id), Pushed(late.id, stored=False, holder=first.id)]
         assert text(driver) == "8:00, dropped"
         assert pop_ids(driver, amount=2) == [first.id]
 
-    def test_a_note_that_has_ended_counts_as_none(self, driver: KeepsSchedules, advance: Advance) -> None:
+    def test_an_expired_schedule_note_counts_as_missing(self, driver: KeepsSchedules, advance: Advance) -> None:
         driver.advance([step(None, "old", seconds=self.delay / 2)])
         advance(self.delay)
 
         assert driver.advance([step("old", "older"), step(None, "new")]) == [False, True]
         assert text(driver) == "new"
 
-    def test_each_step_stands_alone_and_those_of_a_schedule_keep_their_order(self, driver: KeepsSchedules) -> None:
+    def test_steps_apply_independently_and_in_order_per_schedule(self, driver: KeepsSchedules) -> None:
         jobs = [envelope() for _ in range(3)]
 
-        answers = driver.advance(
+        results = driver.advance(
             [
                 step(None, "1", jobs[0], name="b"),
                 step("1", "2", jobs[1], name="a"),
@@ -244,11 +240,11 @@ class KeepsSchedulesContract(Contract):
             ]
         )
 
-        assert answers == [Pushed(jobs[0].id), False, Pushed(jobs[2].id), True]
+        assert results == [Pushed(jobs[0].id), False, Pushed(jobs[2].id), True]
         assert (text(driver, "a"), text(driver, "b")) == ("1", "2")
         assert pop_ids(driver, amount=3) == [jobs[0].id, jobs[2].id]
 
-    def test_the_note_has_the_instant_that_the_step_names(self, driver: KeepsSchedules) -> None:
+    def test_a_step_writes_its_note_with_the_given_timestamp(self, driver: KeepsSchedules) -> None:
         now = driver.write_notes([])
         driver.advance([ScheduleStep(Note("schedule", "a", "1", 60.0, At(now + 1_000.0)), None)])
 
@@ -256,21 +252,21 @@ class KeepsSchedulesContract(Contract):
 
         assert (found.at, found.until) == pytest.approx((now + 1_000.0, now + 1_060.0), abs=0.01)
 
-    def test_a_thousand_steps_are_taken_at_once(self, driver: KeepsSchedules) -> None:
+    def test_a_thousand_steps_can_be_applied_in_one_call(self, driver: KeepsSchedules) -> None:
         jobs = [envelope() for _ in range(1_000)]
 
-        answers = driver.advance([step(None, "1", job, name=f"s{number}") for number, job in enumerate(jobs)])
+        results = driver.advance([step(None, "1", job, name=f"s{number}") for number, job in enumerate(jobs)])
 
-        assert answers == [Pushed(job.id) for job in jobs]
+        assert results == [Pushed(job.id) for job in jobs]
         assert driver.size("default") == Sizes(ready=1_000)
 
-    def test_an_invalid_queue_is_refused_before_anything_is_written(self, driver: KeepsSchedules) -> None:
+    def test_a_step_with_an_invalid_queue_is_rejected_before_any_write(self, driver: KeepsSchedules) -> None:
         with pytest.raises(InvalidArgument):
             driver.advance([step(None, "1", name="a"), step(None, "1", envelope(queue="a b"))])
 
         assert text(driver, "a") is None
 
-    def test_other_jobs_are_not_affected(self, driver: KeepsSchedules) -> None:
+    def test_a_step_does_not_affect_other_jobs(self, driver: KeepsSchedules) -> None:
         waiting = push(driver, 2)
         job = envelope()
 

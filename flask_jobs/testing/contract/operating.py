@@ -1,4 +1,4 @@
-"""Tests of what operators do with queues. Nothing removes a job that a worker has reserved."""
+"""Tests of admin operations on queues. None of them removes a reserved job."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from .support import Advance, Contract, envelope, pop, pop_ids, pop_one, push, r
 
 
 class PromotableContract(Contract):
-    """Running delayed jobs at once."""
+    """Running delayed jobs immediately."""
 
     capability = Promotable
 
-    def test_a_delayed_job_becomes_due_and_wakes_a_worker(self, driver: Promotable, second: Driver) -> None:
+    def test_promote_makes_a_delayed_job_due_and_wakes_a_worker(self, driver: Promotable, second: Driver) -> None:
         (late,) = push(driver, due=After(1_000.0))
         push(driver)
         reservation = pop_one(driver)
@@ -31,7 +31,7 @@ class PromotableContract(Contract):
         assert seconds_waited(second, timeout=5.0) < 4.0
         assert sorted(pop_ids(second, amount=2)) == sorted([late, reservation.envelope.id])
 
-    def test_a_job_that_is_not_delayed_stays_as_it_is(self, driver: Promotable, advance: Advance) -> None:
+    def test_promote_ignores_jobs_that_are_not_delayed(self, driver: Promotable, advance: Advance) -> None:
         push(driver)
         running = pop_one(driver)
         (ready,), (due,) = push(driver), push(driver, due=After(self.delay))
@@ -47,7 +47,7 @@ class ClearableContract(Contract):
 
     capability = Clearable
 
-    def test_clearing_removes_what_waits_and_nothing_else(self, driver: Clearable) -> None:
+    def test_clear_removes_only_the_waiting_jobs_of_its_queue(self, driver: Clearable) -> None:
         push(driver)
         reservation = pop_one(driver)
         push(driver, 3)
@@ -69,17 +69,17 @@ class ClearableContract(Contract):
         assert [driver.clear("default", limit=2) for _ in range(3)] == [2, 1, 0]
         assert driver.size("default") == Sizes()
 
-    def test_clearing_is_bounded(self, driver: Clearable) -> None:
+    def test_clear_respects_the_limit(self, driver: Clearable) -> None:
         push(driver, 7)
 
         assert [driver.clear("default", limit=3) for _ in range(4)] == [3, 3, 1, 0]
 
-    def test_clearing_takes_at_most_a_portion_for_any_limit(self, driver: Clearable) -> None:
+    def test_clear_caps_the_limit_at_one_chunk(self, driver: Clearable) -> None:
         push(driver, PORTION + 7)
 
         assert [driver.clear("default", limit=10 * PORTION) for _ in range(3)] == [PORTION, 7, 0]
 
-    def test_the_ids_of_cleared_jobs_stay_known(self, driver: Clearable) -> None:
+    def test_the_ids_of_cleared_jobs_are_remembered(self, driver: Clearable) -> None:
         sent = Push(envelope())
         driver.push([sent])
         driver.clear("default")
@@ -92,7 +92,7 @@ class PausableContract(Contract):
 
     capability = Pausable
 
-    def test_a_paused_queue_takes_jobs_and_gives_none(self, driver: Pausable, second: Driver) -> None:
+    def test_a_paused_queue_accepts_jobs_but_delivers_none(self, driver: Pausable, second: Driver) -> None:
         ids = push(driver)
         driver.pause("default")
         ids += push(second)
@@ -103,14 +103,14 @@ class PausableContract(Contract):
         assert held == ()
         assert pop_ids(second, amount=2) == ids
 
-    def test_other_queues_go_on(self, driver: Pausable) -> None:
+    def test_a_pause_does_not_affect_other_queues(self, driver: Pausable) -> None:
         push(driver)
         ids = push(driver, queue="other")
         driver.pause("default")
 
         assert pop_ids(driver, "default", "other", amount=2) == ids
 
-    def test_a_paused_queue_is_held_back_in_an_exchange_too(self, driver: Pausable) -> None:
+    def test_an_exchange_pops_nothing_from_a_paused_queue(self, driver: Pausable) -> None:
         push(driver, 2)
         reservation = pop_one(driver)
         driver.pause("default")
@@ -134,7 +134,7 @@ class PausableContract(Contract):
         assert pop(driver).reclaimed == ()
         assert seconds_waited(driver, timeout=0.05) >= 0.05
 
-    def test_a_pause_may_end_by_itself(self, driver: Pausable, advance: Advance) -> None:
+    def test_a_timed_pause_expires(self, driver: Pausable, advance: Advance) -> None:
         ids = push(driver)
         driver.pause("default", seconds=self.delay)
 
@@ -146,7 +146,7 @@ class PausableContract(Contract):
         assert pop_ids(driver, amount=1) == ids
         assert driver.paused() == {}
 
-    def test_the_paused_queues_are_named_with_the_end_of_their_pause(self, driver: Pausable, second: Pausable) -> None:
+    def test_paused_lists_the_queues_with_their_resume_times(self, driver: Pausable, second: Pausable) -> None:
         now = pop(driver).now
         driver.pause("forever")
         driver.pause("default", seconds=1_000.0)
@@ -156,14 +156,14 @@ class PausableContract(Contract):
 
         assert paused == {"forever": None, "default": pytest.approx(now + 2_000.0, abs=5.0)}
 
-    def test_resuming_says_whether_the_queue_was_paused(self, driver: Pausable, advance: Advance) -> None:
+    def test_resume_returns_whether_the_queue_was_paused(self, driver: Pausable, advance: Advance) -> None:
         driver.pause("default")
         driver.pause("brief", seconds=self.delay)
         advance(self.delay + 0.01)
 
         assert (driver.resume("default"), driver.resume("default"), driver.resume("brief")) == (True, False, False)
 
-    def test_a_pause_of_no_real_length_is_refused(self, driver: Pausable) -> None:
+    def test_pause_rejects_a_negative_duration_or_an_invalid_queue_name(self, driver: Pausable) -> None:
         with pytest.raises(InvalidArgument):
             driver.pause("default", seconds=-1.0)
         with pytest.raises(InvalidArgument):

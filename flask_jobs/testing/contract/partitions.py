@@ -43,12 +43,12 @@ _FIRST_NUMBER = 1 << 52
 def partitioned(customer: int = 7, *, stops: bool = False, queue: str = "default", ties: Ties | None = None) -> Push:
     """A push of a job that belongs to the partition of this customer."""
     partition = Partition(queue, _FIRST_NUMBER + customer, f"customer:{customer}", stops)
-    whole = (
+    with_partition = (
         Ties(partition=partition)
         if ties is None
         else Ties(ties.key, ties.chain, ties.link, ties.batch, False, partition)
     )
-    return Push(envelope(queue=queue, ties=whole))
+    return Push(envelope(queue=queue, ties=with_partition))
 
 
 def ids_of(pushes: list[Push]) -> list[str]:
@@ -57,7 +57,7 @@ def ids_of(pushes: list[Push]) -> list[str]:
 
 
 def run_all(driver: Driver, *queues: str) -> list[str]:
-    """Pop and acknowledge one job after the other until none is due, and return the ids."""
+    """Pop and ack jobs one at a time until none is due, and return their ids."""
     ran: list[str] = []
     while reservations := pop(driver, *queues).reservations:
         ran += id_list(reservations)
@@ -71,7 +71,7 @@ class RunsPartitionsContract(Contract):
     capability = RunsPartitions
     extensions = (FindsStoppedPartitions, RetriesInPlace)
 
-    def test_only_the_first_job_of_a_partition_can_be_popped_and_its_end_lets_the_next_one_run(
+    def test_only_the_head_of_a_partition_is_popped_and_its_ack_unblocks_the_next(
         self, driver: Driver, second: Driver
     ) -> None:
         jobs = [partitioned() for _ in range(3)]
@@ -103,7 +103,7 @@ class RunsPartitionsContract(Contract):
         assert behind == [3, 0, 0]
         assert driver.stopped_partitions() == []
 
-    def test_the_exchange_that_ends_a_job_can_pop_the_next_one(self, driver: Driver) -> None:
+    def test_an_exchange_that_acks_a_job_can_pop_the_next_in_its_partition(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(2)]
         driver.push(jobs)
 
@@ -111,7 +111,7 @@ class RunsPartitionsContract(Contract):
 
         assert id_list(exchange.popped.reservations) == ids_of(jobs[1:])
 
-    def test_a_job_is_held_with_its_partition(self, driver: Driver) -> None:
+    def test_held_returns_a_job_with_its_partition(self, driver: Driver) -> None:
         job, token = partitioned(stops=True), new_id()
         driver.push([job])
 
@@ -121,10 +121,10 @@ class RunsPartitionsContract(Contract):
         assert [reservation.envelope for reservation in popped] == [job.envelope]
         assert without_now(held) == without_now(popped)
 
-    def test_a_partition_holds_up_no_other_job(self, driver: Driver) -> None:
+    def test_a_busy_partition_does_not_block_other_jobs(self, driver: Driver) -> None:
         driver.push([partitioned(7) for _ in range(3)])
         pop_one(driver)
-        (without,) = push(driver)
+        (unpartitioned,) = push(driver)
         others = [partitioned(8), partitioned(9), partitioned(7, queue="mail")]
         # The same key in another queue is another partition.
         others[2] = Push(
@@ -134,7 +134,7 @@ class RunsPartitionsContract(Contract):
 
         popped = pop_ids(driver, "default", "mail", amount=5)
 
-        assert sorted(popped) == sorted([without, *ids_of(others)])
+        assert sorted(popped) == sorted([unpartitioned, *ids_of(others)])
 
     def test_the_partitions_of_a_queue_take_turns(self, driver: Driver) -> None:
         many, one = [partitioned(7) for _ in range(10)], partitioned(8)
@@ -143,7 +143,7 @@ class RunsPartitionsContract(Contract):
 
         assert one.envelope.id in run_all(driver)[:3]
 
-    def test_a_job_that_is_put_back_keeps_its_place(self, driver: Driver, advance: Advance) -> None:
+    def test_a_released_job_keeps_its_position_in_the_partition(self, driver: Driver, advance: Advance) -> None:
         jobs = [partitioned() for _ in range(2)]
         driver.push(jobs)
         driver.settle([release(pop_one(driver), After(self.delay))])
@@ -154,7 +154,9 @@ class RunsPartitionsContract(Contract):
         assert before == ()
         assert run_all(driver) == ids_of(jobs)
 
-    def test_a_job_whose_worker_is_lost_keeps_its_place(self, driver: Driver, second: Driver, advance: Advance) -> None:
+    def test_a_recovered_or_reclaimed_job_keeps_its_position_in_the_partition(
+        self, driver: Driver, second: Driver, advance: Advance
+    ) -> None:
         jobs, token = [partitioned() for _ in range(2)], new_id()
         driver.push(jobs)
         pop(driver, token=token)
@@ -164,9 +166,7 @@ class RunsPartitionsContract(Contract):
 
         assert run_all(second) == ids_of(jobs)
 
-    def test_a_late_end_of_a_lost_job_lets_no_other_one_run(
-        self, driver: Driver, second: Driver, advance: Advance
-    ) -> None:
+    def test_a_stale_ack_does_not_advance_the_partition(self, driver: Driver, second: Driver, advance: Advance) -> None:
         jobs = [partitioned() for _ in range(2)]
         driver.push(jobs)
         late = pop_one(driver)
@@ -192,7 +192,7 @@ class RunsPartitionsContract(Contract):
         dues = [found.due - began for found in map(driver.find, retried[1:]) if found and found.due]
         assert dues == pytest.approx([1_000.0, 2_000.0, 3_000.0], abs=100.0)
 
-    def test_a_job_retried_with_a_new_body_keeps_its_place(self, driver: Driver) -> None:
+    def test_a_job_retried_with_a_new_body_keeps_its_position(self, driver: Driver) -> None:
         if not isinstance(driver, RetriesInPlace):
             pytest.skip("The driver cannot replace the body of a failed job.")
         jobs = [partitioned(stops=True) for _ in range(2)]
@@ -207,7 +207,7 @@ class RunsPartitionsContract(Contract):
         assert first.envelope.body == "edited"
         assert run_all(driver) == ids_of(jobs[1:])
 
-    def test_after_a_failure_the_next_job_runs_and_a_retried_one_joins_at_the_end(self, driver: Driver) -> None:
+    def test_a_failure_unblocks_the_partition_and_the_retry_is_appended(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(3)]
         driver.push(jobs)
         driver.settle([fail(pop_one(driver))])
@@ -219,7 +219,7 @@ class RunsPartitionsContract(Contract):
             assert run_all(driver) == ids_of(jobs[1:])
 
     @pytest.mark.parametrize("many", [False, True])
-    def test_a_partition_that_stops_waits_for_the_retry_of_a_failed_job(self, driver: Driver, many: bool) -> None:
+    def test_a_stopped_partition_waits_until_its_failed_job_is_retried(self, driver: Driver, many: bool) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         jobs = [partitioned(stops=True) for _ in range(2)]
@@ -242,9 +242,7 @@ class RunsPartitionsContract(Contract):
         assert run_all(driver) == [again, jobs[1].envelope.id, late.envelope.id]
 
     @pytest.mark.parametrize("flushed", [False, True])
-    def test_a_partition_that_stops_goes_on_when_the_failed_job_is_forgotten(
-        self, driver: Driver, flushed: bool
-    ) -> None:
+    def test_a_stopped_partition_resumes_when_its_failed_job_is_deleted(self, driver: Driver, flushed: bool) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         jobs = [partitioned(stops=True) for _ in range(2)]
@@ -288,7 +286,7 @@ class RunsPartitionsContract(Contract):
         assert run_all(driver) == []
         assert driver.count_failed() == 1
 
-    def test_a_deadline_passes_while_a_job_waits_and_the_job_is_popped_all_the_same(
+    def test_a_job_whose_deadline_passes_in_its_partition_is_still_popped(
         self, driver: Driver, advance: Advance
     ) -> None:
         first, waiting = partitioned(), partitioned()
@@ -310,15 +308,15 @@ class RunsPartitionsContract(Contract):
 
         assert run_all(driver) == [jobs[1].envelope.id, jobs[3].envelope.id]
 
-    def test_clearing_removes_the_waiting_jobs_and_leaves_the_running_one(self, driver: Driver) -> None:
+    def test_clear_removes_a_partitions_waiting_jobs_but_not_its_running_job(self, driver: Driver) -> None:
         if not isinstance(driver, Clearable):
             pytest.skip("The driver cannot clear queues.")
         driver.push([partitioned(customer) for customer in (7, 7, 7, 8, 8)])
         running = pop_one(driver)
 
         cleared = 0
-        while portion := driver.clear("default", limit=2):
-            cleared += portion
+        while count := driver.clear("default", limit=2):
+            cleared += count
         later = partitioned()
         driver.push([later])
 
@@ -327,7 +325,7 @@ class RunsPartitionsContract(Contract):
         assert driver.settle([Ack(running)]).stale == ()
         assert run_all(driver) == [later.envelope.id]
 
-    def test_operators_see_which_job_a_waiting_one_waits_for(self, driver: Driver) -> None:
+    def test_inspection_shows_which_job_blocks_a_waiting_job(self, driver: Driver) -> None:
         if not isinstance(driver, Inspectable):
             pytest.skip("The driver offers nothing to operators.")
         jobs = [partitioned() for _ in range(3)]
@@ -345,24 +343,24 @@ class RunsPartitionsContract(Contract):
         if isinstance(driver, MeasuresQueues):
             assert driver.levels("default", upto=10).sizes == Sizes(ready=2, waiting=2)
 
-    def test_a_stored_id_and_a_held_unique_key_join_no_partition(self, driver: Driver) -> None:
+    def test_jobs_with_a_duplicate_id_or_key_do_not_join_the_partition(self, driver: Driver) -> None:
         if not isinstance(driver, HoldsKeys):
             pytest.skip("The driver holds no unique keys.")
         key = Key("7" * 64, "invoice:7")
         jobs = [partitioned(ties=Ties(key=key)), partitioned(ties=Ties(key=key)), partitioned()]
 
-        answers = driver.push([*jobs, jobs[2]])
+        results = driver.push([*jobs, jobs[2]])
 
-        assert [answer.stored for answer in answers] == [True, False, True, False]
-        assert [answer.holder for answer in answers] == [None, jobs[0].envelope.id, None, None]
+        assert [result.stored for result in results] == [True, False, True, False]
+        assert [result.holder for result in results] == [None, jobs[0].envelope.id, None, None]
         assert run_all(driver) == [jobs[0].envelope.id, jobs[2].envelope.id]
         assert driver.holder(key.digest) is None
 
-    def test_the_jobs_of_a_chain_join_their_partitions_when_their_turn_comes(self, driver: Driver) -> None:
+    def test_a_chain_link_joins_its_partition_only_when_it_is_queued(self, driver: Driver) -> None:
         if not isinstance(driver, RunsChains):
             pytest.skip("The driver runs no chains.")
         chain = new_id()
-        links = [partitioned(ties=Ties(chain=chain, link=place)) for place in (1, 2)]
+        links = [partitioned(ties=Ties(chain=chain, link=position)) for position in (1, 2)]
         single = partitioned()
         driver.push_chain(ChainPush(chain, tuple(links)))
         driver.push([single])
@@ -379,14 +377,12 @@ class RunsPartitionsContract(Contract):
 
         assert run_all(driver) == [*ids_of(members), after.envelope.id]
 
-    def test_workers_side_by_side_never_run_two_jobs_of_a_partition_and_keep_their_order(
-        self, driver: Driver, second: Driver
-    ) -> None:
+    def test_concurrent_workers_run_each_partition_serially_and_in_order(self, driver: Driver, second: Driver) -> None:
         jobs = {one.envelope.id: one for _ in range(6) for one in [partitioned(customer) for customer in range(5)]}
         running: dict[int, int] = defaultdict(int)
         ran: dict[int, list[str]] = defaultdict(list)
         pushed: list[str] = []
-        together: list[int] = []
+        concurrency: list[int] = []
 
         def push_all(into: Driver) -> None:
             for one in jobs.values():
@@ -396,7 +392,7 @@ class RunsPartitionsContract(Contract):
         def run(reservation: Reservation) -> None:
             number = (reservation.envelope.partition or Partition("", 0, "")).number
             running[number] += 1
-            together.append(running[number])
+            concurrency.append(running[number])
             ran[number].append(reservation.envelope.id)
             running[number] -= 1
 
@@ -408,13 +404,13 @@ class RunsPartitionsContract(Contract):
                 store.settle([Ack(reservation) for reservation in reservations])
 
         with ThreadPoolExecutor(4) as pool:
-            ends = [pool.submit(push_all, driver), *(pool.submit(work, store) for store in (driver, second, second))]
-            for end in ends:
-                end.result(timeout=60)
+            futures = [pool.submit(push_all, driver), *(pool.submit(work, store) for store in (driver, second, second))]
+            for future in futures:
+                future.result(timeout=60)
 
         expected: dict[int, list[str]] = defaultdict(list)
         for one in jobs.values():
             assert one.envelope.partition is not None
             expected[one.envelope.partition.number].append(one.envelope.id)
         assert ran == expected
-        assert set(together) == {1}
+        assert set(concurrency) == {1}

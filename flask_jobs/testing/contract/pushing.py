@@ -1,4 +1,4 @@
-"""Tests of `push`: a job is stored when the call returns, once for each id, and in order. Invalid names are refused."""
+"""Tests of `push`: jobs are stored before it returns, in order and deduplicated by id."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from .support import BAD_NAMES, Advance, Contract, envelope, fail, id_list, pop,
 
 
 class PushContract(Contract):
-    """Promise 1 of the driver contract, and the validation of queue names."""
+    """Storing jobs, and validating queue names."""
 
-    def test_a_pushed_job_is_popped_as_it_was(self, driver: Driver, second: Driver) -> None:
+    def test_a_pushed_job_is_popped_unchanged(self, driver: Driver, second: Driver) -> None:
         sent = envelope(queue="mail-High_1.a", name="shop.orders:send/invoice")
 
-        answers = driver.push([Push(sent)])
+        results = driver.push([Push(sent)])
 
         reservation = pop_one(second, "mail-High_1.a")
-        assert answers == [Pushed(sent.id, stored=True)]
+        assert results == [Pushed(sent.id, stored=True)]
         assert reservation.envelope == sent
         assert (reservation.attempt, reservation.history, reservation.retry_until) == (1, (), None)
         assert reservation.pushed_at <= reservation.now
 
-    def test_a_large_body_comes_back_unchanged(self, driver: Driver) -> None:
+    def test_a_large_body_round_trips_unchanged(self, driver: Driver) -> None:
         sent = envelope()
         large = type(sent)(sent.id, sent.name, sent.queue, body="~ é 漢 \U0001f600 \\ '\" %s :x ? " * 20_000)
 
@@ -33,27 +33,27 @@ class PushContract(Contract):
 
         assert pop_one(driver).envelope.body == large.body
 
-    def test_the_job_that_a_retry_repeats_is_kept_with_it(self, driver: Driver) -> None:
+    def test_retried_from_is_stored_with_the_job(self, driver: Driver) -> None:
         sent = envelope()
-        repeats = type(sent)(sent.id, sent.name, sent.queue, sent.body, retried_from=envelope().id)
+        retry = type(sent)(sent.id, sent.name, sent.queue, sent.body, retried_from=envelope().id)
 
-        driver.push([Push(repeats)])
+        driver.push([Push(retry)])
 
-        assert pop_one(driver).envelope == repeats
+        assert pop_one(driver).envelope == retry
 
-    def test_a_deadline_counts_from_the_push_by_the_stores_clock(self, driver: Driver) -> None:
+    def test_a_relative_deadline_counts_from_the_push_on_the_store_clock(self, driver: Driver) -> None:
         driver.push([Push(envelope(), retry_until=After(3_600.0))])
 
         reservation = pop_one(driver)
         assert reservation.retry_until == pytest.approx(reservation.pushed_at + 3_600.0, abs=5.0)
 
-    def test_a_deadline_may_be_an_instant(self, driver: Driver) -> None:
+    def test_a_deadline_can_be_a_timestamp(self, driver: Driver) -> None:
         driver.push([Push(envelope(), retry_until=At(2_000_000_000.25))])
 
         assert pop_one(driver).retry_until == 2_000_000_000.25
 
-    def test_deadlines_of_jobs_that_are_pushed_together_may_be_long_over(self, driver: Driver) -> None:
-        driver.push([Push(envelope(), retry_until=bound) for bound in (After(0.0), At(0.0), None)])
+    def test_a_bulk_push_accepts_deadlines_in_the_past(self, driver: Driver) -> None:
+        driver.push([Push(envelope(), retry_until=deadline) for deadline in (After(0.0), At(0.0), None)])
 
         popped = [pop_one(driver) for _ in range(3)]
         assert popped[0].retry_until == pytest.approx(popped[0].pushed_at, abs=5.0)
@@ -63,7 +63,7 @@ class PushContract(Contract):
         assert driver.push([]) == []
         assert driver.size("default").ready == 0
 
-    def test_more_than_a_portion_is_stored_whole_and_in_order(self, driver: Driver) -> None:
+    def test_a_push_of_several_chunks_stores_all_jobs_in_order(self, driver: Driver) -> None:
         ids = push(driver, 2 * PORTION + 7)
 
         popped: list[str] = []
@@ -74,7 +74,7 @@ class PushContract(Contract):
         assert popped == ids
 
     @pytest.mark.parametrize("stage", ["waiting", "delayed", "reserved", "acked", "failed"])
-    def test_an_id_that_was_used_is_not_stored_again(self, driver: Driver, second: Driver, stage: str) -> None:
+    def test_a_duplicate_id_is_not_stored_again(self, driver: Driver, second: Driver, stage: str) -> None:
         first = envelope()
         driver.push([Push(first, due=After(self.delay) if stage == "delayed" else After(0.0))])
         if stage in ("reserved", "acked", "failed"):
@@ -83,55 +83,53 @@ class PushContract(Contract):
             driver.settle(ends.get(stage, []))
         before = driver.size("default")
 
-        answers = second.push([Push(first)])
+        results = second.push([Push(first)])
 
         if self.answers_repeats:
-            assert answers == [Pushed(first.id, stored=False)]
+            assert results == [Pushed(first.id, stored=False)]
             assert driver.size("default") == before
         assert pop_ids(driver, amount=2) == [first.id] * before.ready
 
     @pytest.mark.parametrize("ends", ["acked", "failed"])
-    def test_of_a_list_those_are_left_out_whose_ids_were_used(self, driver: Driver, ends: str) -> None:
+    def test_a_bulk_push_skips_the_ids_of_finished_jobs(self, driver: Driver, ends: str) -> None:
         used, new = envelope(), envelope()
         driver.push([Push(used)])
         reservation = pop_one(driver)
         driver.settle([Ack(reservation) if ends == "acked" else fail(reservation)])
 
-        answers = driver.push([Push(used), Push(new)])
+        results = driver.push([Push(used), Push(new)])
 
-        assert not self.answers_repeats or [answer.stored for answer in answers] == [False, True]
+        assert not self.answers_repeats or [result.stored for result in results] == [False, True]
         assert pop_ids(driver, amount=3) == [new.id]
 
-    def test_each_push_of_a_list_is_answered_for_itself(self, driver: Driver) -> None:
+    def test_a_bulk_push_returns_a_result_for_each_job(self, driver: Driver) -> None:
         known, new, other = envelope(), envelope(), envelope()
         driver.push([Push(known)])
 
-        answers = driver.push([Push(new), Push(known), Push(other), Push(new)])
+        results = driver.push([Push(new), Push(known), Push(other), Push(new)])
 
-        assert not self.answers_repeats or [answer.stored for answer in answers] == [True, False, True, False]
+        assert not self.answers_repeats or [result.stored for result in results] == [True, False, True, False]
         assert pop_ids(driver, amount=5) == [known.id, new.id, other.id]
 
-    def test_an_id_is_forgotten_in_time(self, driver: Driver, advance: Advance) -> None:
+    def test_an_id_can_be_reused_after_remember_ids(self, driver: Driver, advance: Advance) -> None:
         used = envelope()
         driver.push([Push(used)])
         driver.settle([Ack(pop_one(driver))])
         advance(self.remember_ids)
 
-        (answer,) = driver.push([Push(used)])
+        (result,) = driver.push([Push(used)])
 
-        assert answer.stored
+        assert result.stored
         assert pop_one(driver).envelope == used
 
-    def test_queues_are_told_apart_exactly(self, driver: Driver) -> None:
+    def test_queue_names_are_compared_exactly(self, driver: Driver) -> None:
         names = ["a.b", "A.b", "a-b", "a_b", "ab", "a.b.", "a" * 80]
         ids = {name: push(driver, queue=name) for name in names}
 
         assert {name: pop_ids(driver, name, amount=2) for name in names} == ids
 
     @pytest.mark.parametrize("name", BAD_NAMES)
-    def test_a_name_that_could_not_be_served_is_refused_before_anything_is_stored(
-        self, driver: Driver, name: str
-    ) -> None:
+    def test_an_invalid_queue_name_is_rejected_before_anything_is_stored(self, driver: Driver, name: str) -> None:
         good = envelope()
 
         with pytest.raises(InvalidArgument):

@@ -74,7 +74,7 @@ class KeepsRecordsContract(Contract):
         assert driver.find_record(record.job_id) == replace(record, stamp=written.stamp, text="x" * 100_000)
 
     @pytest.mark.parametrize("create", [True, False])
-    def test_a_claim_reads_the_record_and_fences_its_holder(self, driver: KeepsRecords, create: bool) -> None:
+    def test_a_claim_reads_the_record_and_fences_the_previous_holder(self, driver: KeepsRecords, create: bool) -> None:
         push(driver)
         reservation, record = _checkpoint_next(driver)
         driver.settle([release(reservation, NOW)])
@@ -144,7 +144,7 @@ class KeepsRecordsContract(Contract):
         assert [[record.first_id for record in page] for page in pages] == [first_ids[:2], first_ids[2:]]
         assert driver.records(ids.new_id()) == []
 
-    def test_records_of_ended_jobs_are_deleted_when_due(self, driver: KeepsRecords, travel: Advance) -> None:
+    def test_records_of_finished_jobs_are_deleted_when_they_expire(self, driver: KeepsRecords, travel: Advance) -> None:
         job_ids = push(driver, 3)
         reservations = [_checkpoint_next(driver)[0], _checkpoint_next(driver)[0], pop_one(driver)]
         for reservation in reservations:
@@ -158,7 +158,7 @@ class KeepsRecordsContract(Contract):
         assert driver.delete_old_records() == 1
         assert not any(map(driver.find_record, job_ids))
 
-    def test_a_due_record_stays_with_its_job(self, driver: KeepsRecords, travel: Advance) -> None:
+    def test_an_expired_record_is_kept_while_its_job_exists(self, driver: KeepsRecords, travel: Advance) -> None:
         push(driver, 3)
         reservations, records = zip(*(_checkpoint_next(driver, 0) for _ in range(3)), strict=True)
         driver.settle([release(reservations[0], After(_DAY))])
@@ -172,7 +172,7 @@ class KeepsRecordsContract(Contract):
         assert tuple(driver.find_record(record.job_id) for record in records) == records
 
     @pytest.mark.parametrize("follower", ["link", "member", "callback"])
-    def test_a_due_record_stays_until_its_workflow_ends(
+    def test_an_expired_record_is_kept_until_its_workflow_finishes(
         self, driver: KeepsRecords, travel: Advance, follower: str
     ) -> None:
         if not (isinstance(driver, RunsChains) and isinstance(driver, RunsBatches)):
@@ -220,7 +220,7 @@ class WritesRecordsWithinContract(KeepsRecordsContract):
 
         assert claim.result().text == ("new" if commits else record.text)
 
-    def test_a_record_write_after_another_claim_is_refused(
+    def test_a_record_write_after_another_claim_is_rejected(
         self, driver: WritesRecordsWithin, app_engine: sa.Engine
     ) -> None:
         push(driver)
@@ -230,7 +230,9 @@ class WritesRecordsWithinContract(KeepsRecordsContract):
         with app_engine.begin() as connection:
             assert driver.write_record_within(connection, record, "late", _DAY) is None
 
-    def test_the_due_record_of_a_reserved_job_is_skipped(self, driver: WritesRecordsWithin, advance: Advance) -> None:
+    def test_cleanup_skips_the_expired_record_of_a_reserved_job(
+        self, driver: WritesRecordsWithin, advance: Advance
+    ) -> None:
         push(driver)
         _checkpoint_next(driver, 0)
         advance(0.01)

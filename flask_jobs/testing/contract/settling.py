@@ -1,4 +1,4 @@
-"""Tests of `settle`, `exchange` and `held`: settlements are fenced by the receipt, atomic, and repeatable."""
+"""Tests of `settle`, `exchange` and `held`: settlements are fenced by the receipt, atomic, and idempotent."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ each_kind = pytest.mark.parametrize("kind", KINDS)
 
 
 class SettleContract(Contract):
-    """Promises 4 and 5 of the driver contract."""
+    """Tests of `settle` and `exchange`."""
 
-    def test_an_acked_job_is_gone(self, driver: Driver) -> None:
+    def test_an_acked_job_is_deleted(self, driver: Driver) -> None:
         push(driver)
 
         stale = driver.settle([Ack(pop_one(driver))]).stale
@@ -44,7 +44,9 @@ class SettleContract(Contract):
     def test_settling_nothing_changes_nothing(self, driver: Driver) -> None:
         assert driver.settle([]).stale == ()
 
-    def test_a_released_job_comes_back_when_it_is_due(self, driver: Driver, second: Driver, advance: Advance) -> None:
+    def test_a_released_job_is_redelivered_when_it_is_due(
+        self, driver: Driver, second: Driver, advance: Advance
+    ) -> None:
         ids = push(driver)
         driver.settle([release(pop_one(driver), After(self.delay))])
 
@@ -54,17 +56,17 @@ class SettleContract(Contract):
         assert early == ()
         assert pop_ids(second, amount=1) == ids
 
-    def test_a_release_keeps_the_counters_and_the_history_it_is_given(self, driver: Driver, second: Driver) -> None:
+    def test_a_release_stores_its_counters_and_history_entry(self, driver: Driver, second: Driver) -> None:
         push(driver)
-        given = Counters(attempts=0, errors=2, releases=3, interruptions=1)
-        driver.settle([release(pop_one(driver), At(5.0), counters=given)])
+        counters = Counters(attempts=0, errors=2, releases=3, interruptions=1)
+        driver.settle([release(pop_one(driver), At(5.0), counters=counters)])
 
         again = pop_one(second)
 
-        assert again.counters == replace(given, attempts=1)
+        assert again.counters == replace(counters, attempts=1)
         assert [(entry.event, entry.reason) for entry in again.history] == [(Event.RELEASED, "the customer is busy")]
 
-    def test_a_release_keeps_the_traceback_of_its_error(self, driver: Driver, second: Driver) -> None:
+    def test_a_release_stores_the_traceback_of_its_error(self, driver: Driver, second: Driver) -> None:
         push(driver)
         reservation = pop_one(driver)
         entry = Entry(Event.ERROR, reservation.now, 1, "ValueError: no", traceback="Traceback …\nValueError: no\x1f")
@@ -74,7 +76,7 @@ class SettleContract(Contract):
 
         assert again.history == (entry,)
 
-    def test_the_history_grows_with_every_release_and_stays_bounded(self, driver: Driver) -> None:
+    def test_the_history_keeps_only_the_latest_releases(self, driver: Driver) -> None:
         push(driver)
         for _ in range(25):
             driver.settle([release(pop_one(driver), At(5.0))])
@@ -84,23 +86,23 @@ class SettleContract(Contract):
         assert [entry.attempt for entry in reservation.history] == list(range(6, 26))
 
     @each_kind
-    def test_a_settlement_after_the_lease_passed_on_is_stale_and_writes_nothing(
+    def test_a_settlement_after_redelivery_is_stale_and_writes_nothing(
         self, driver: Driver, second: Driver, advance: Advance, kind: str
     ) -> None:
         push(driver)
         late = pop_one(driver)
         advance(self.lease + 0.01)
         current = pop_one(second)
-        before = seen(driver, current)
+        before = snapshot(driver, current)
 
         settlement = settle(kind, late, due=After(0.0))
 
         assert driver.settle([settlement]).stale == (settlement,)
-        assert seen(driver, current) == before
+        assert snapshot(driver, current) == before
         assert second.settle([Ack(current)]).stale == ()
 
     @each_kind
-    def test_a_job_with_an_expired_lease_can_be_settled_until_another_worker_takes_it(
+    def test_a_job_with_an_expired_lease_can_be_settled_until_it_is_reclaimed(
         self, driver: Driver, advance: Advance, kind: str
     ) -> None:
         push(driver)
@@ -111,20 +113,20 @@ class SettleContract(Contract):
         assert pop(driver).reservations == ()
 
     @each_kind
-    def test_repeating_a_settlement_reports_it_as_applied_and_changes_nothing(
+    def test_a_repeated_settlement_is_reported_as_applied_and_changes_nothing(
         self, driver: Driver, second: Driver, kind: str
     ) -> None:
         push(driver)
         reservation = pop_one(driver)
         settlement = settle(kind, reservation, due=After(self.delay))
         driver.settle([settlement])
-        before = seen(driver, reservation)
+        before = snapshot(driver, reservation)
 
         assert driver.settle([settlement]).stale == ()
         assert second.settle([settlement]).stale == ()
-        assert seen(driver, reservation) == before
+        assert snapshot(driver, reservation) == before
 
-    def test_a_release_is_known_again_after_others_had_the_job(self, driver: Driver, second: Driver) -> None:
+    def test_a_repeated_release_is_recognized_after_later_deliveries(self, driver: Driver, second: Driver) -> None:
         push(driver)
         first = release(pop_one(driver), After(0.0))
         driver.settle([first])
@@ -139,19 +141,21 @@ class SettleContract(Contract):
     @pytest.mark.parametrize(
         ("done", "other"), [("ack", "release"), ("ack", "fail"), ("release", "ack"), ("fail", "ack")]
     )
-    def test_another_settlement_of_a_settled_delivery_is_stale(self, driver: Driver, done: str, other: str) -> None:
+    def test_a_conflicting_settlement_of_a_settled_delivery_is_stale(
+        self, driver: Driver, done: str, other: str
+    ) -> None:
         push(driver)
         reservation = pop_one(driver)
         driver.settle([settle(done, reservation, due=After(self.delay))])
-        before = seen(driver, reservation)
+        before = snapshot(driver, reservation)
 
         settlement = settle(other, reservation, due=After(self.delay))
 
         assert driver.settle([settlement]).stale == (settlement,)
-        assert seen(driver, reservation) == before
+        assert snapshot(driver, reservation) == before
 
     @each_kind
-    def test_a_receipt_of_another_delivery_settles_nothing(self, driver: Driver, kind: str) -> None:
+    def test_a_settlement_with_the_wrong_receipt_is_stale(self, driver: Driver, kind: str) -> None:
         push(driver)
         reservation = pop_one(driver)
         settlement = settle(kind, replace(reservation, receipt=reservation.receipt[:-1] + "!"), due=After(0.0))
@@ -159,7 +163,7 @@ class SettleContract(Contract):
         assert driver.settle([settlement]).stale == (settlement,)
         assert driver.size("default") == Sizes(reserved=1)
 
-    def test_a_stale_settlement_does_not_keep_the_others_from_being_applied(
+    def test_a_stale_settlement_does_not_block_the_others_in_the_call(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -184,14 +188,14 @@ class SettleContract(Contract):
         assert id_list(exchange.popped.reservations) == ids[1:]
         assert driver.size("default") == Sizes(reserved=1)
 
-    def test_an_exchange_pops_what_it_has_just_put_back(self, driver: Driver) -> None:
+    def test_an_exchange_can_pop_the_job_that_it_released(self, driver: Driver) -> None:
         ids = push(driver)
 
         exchange = driver.exchange([release(pop_one(driver), After(0.0))], ["default"], new_id(), room_for())
 
         assert id_list(exchange.popped.reservations) == ids
 
-    def test_an_exchange_reports_what_was_stale_and_pops_all_the_same(
+    def test_an_exchange_reports_stale_settlements_and_still_pops(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -206,8 +210,8 @@ class SettleContract(Contract):
         assert id_list(exchange.popped.reservations) == ids
 
 
-def seen(driver: Driver, reservation: Reservation) -> list[object]:
-    """The job's whole visible state in the store."""
+def snapshot(driver: Driver, reservation: Reservation) -> list[object]:
+    """Everything that the driver reports about the job, for comparisons."""
     job_id, queue = reservation.envelope.id, reservation.envelope.queue
     stored = driver.find(job_id) if isinstance(driver, Inspectable) else None
     failed = driver.failed() if isinstance(driver, StoresFailedJobs) else []
@@ -217,7 +221,7 @@ def seen(driver: Driver, reservation: Reservation) -> list[object]:
 class HoldingContract(Contract):
     """Tests of `held`, which returns the reservations of a pop."""
 
-    def test_what_a_pop_holds_is_what_it_gave(self, driver: Driver, second: Driver) -> None:
+    def test_held_returns_the_reservations_of_the_pop(self, driver: Driver, second: Driver) -> None:
         driver.push([Push(envelope()), Push(envelope(), retry_until=After(self.delay)), Push(envelope())])
         token = new_id()
         reservations = pop(driver, room=room_for(), token=token).reservations
@@ -228,7 +232,7 @@ class HoldingContract(Contract):
         assert without_now(held) == without_now(reservations)
         assert {reservation.counters for reservation in held} == {Counters(attempts=1)}
 
-    def test_a_later_delivery_is_held_with_its_counters_and_its_history(self, driver: Driver) -> None:
+    def test_held_includes_the_counters_and_history_of_a_redelivery(self, driver: Driver) -> None:
         push(driver)
         first, token = pop_one(driver), new_id()
         driver.settle([release(first, After(0.0), counters=Counters(attempts=1, errors=1, releases=2))])
@@ -240,7 +244,7 @@ class HoldingContract(Contract):
         assert held.counters == Counters(attempts=2, errors=1, releases=2)
         assert len(held.history) == 1
 
-    def test_it_is_held_in_the_order_of_the_pop(self, driver: Driver) -> None:
+    def test_held_preserves_pop_order(self, driver: Driver) -> None:
         push(driver, 3, queue="low")
         push(driver, 2, queue="high")
         push(driver, queue="high", front=True)
@@ -250,7 +254,7 @@ class HoldingContract(Contract):
         assert len(popped) == 6
         assert id_list(driver.held(token)) == id_list(popped)
 
-    def test_each_pop_holds_its_own(self, driver: Driver, second: Driver) -> None:
+    def test_held_returns_only_the_reservations_of_its_token(self, driver: Driver, second: Driver) -> None:
         push(driver, 4)
         one, other = new_id(), new_id()
         first = pop(driver, room=room_for(2), token=one).reservations
@@ -260,7 +264,7 @@ class HoldingContract(Contract):
         assert without_now(driver.held(other)) == without_now(rest)
         assert driver.held(new_id()) == []
 
-    def test_a_job_with_an_expired_lease_is_held_until_another_worker_takes_it(
+    def test_held_includes_an_expired_lease_until_it_is_reclaimed(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -276,7 +280,7 @@ class HoldingContract(Contract):
         assert driver.held(token) == []
 
     @pytest.mark.parametrize("kind", KINDS)
-    def test_what_was_settled_is_held_no_longer(self, driver: Driver, kind: str) -> None:
+    def test_held_excludes_settled_jobs(self, driver: Driver, kind: str) -> None:
         push(driver, 3)
         token = new_id()
         first, middle, last = pop(driver, room=room_for(), token=token).reservations
@@ -284,7 +288,7 @@ class HoldingContract(Contract):
 
         assert without_now(driver.held(token)) == without_now([first, last])
 
-    def test_what_was_recovered_is_held_no_longer(self, driver: Driver) -> None:
+    def test_held_excludes_recovered_jobs(self, driver: Driver) -> None:
         push(driver, 3)
         token = new_id()
         kept, *_ = pop(driver, room=room_for(), token=token).reservations
@@ -292,7 +296,7 @@ class HoldingContract(Contract):
 
         assert without_now(driver.held(token)) == without_now([kept])
 
-    def test_looking_at_what_is_held_changes_nothing(self, driver: Driver, second: Driver, advance: Advance) -> None:
+    def test_held_does_not_change_jobs_or_leases(self, driver: Driver, second: Driver, advance: Advance) -> None:
         ids = push(driver, 2)
         token = new_id()
         pop(driver, room=room_for(), token=token)
@@ -305,7 +309,7 @@ class HoldingContract(Contract):
         assert [reclaimed.envelope.id for reclaimed in pop(driver).reclaimed] == ids
 
     @pytest.mark.parametrize("kind", KINDS)
-    def test_a_settlement_of_what_is_held_is_one_of_what_was_popped(
+    def test_reservations_from_held_and_pop_settle_the_same_delivery(
         self, driver: Driver, second: Driver, kind: str
     ) -> None:
         push(driver)
@@ -319,7 +323,7 @@ class HoldingContract(Contract):
         assert settled.stale == again.stale == ()
         assert driver.size("default") == Sizes(delayed=int(kind == "release"))
 
-    def test_what_is_held_counts_as_stale_after_a_settlement_of_another_kind(self, driver: Driver) -> None:
+    def test_a_reservation_from_held_is_stale_after_a_conflicting_settlement(self, driver: Driver) -> None:
         push(driver)
         token = new_id()
         (popped,) = pop(driver, token=token).reservations

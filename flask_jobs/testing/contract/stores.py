@@ -1,4 +1,4 @@
-"""Tests of a store, alone and as part of a driver: locks, rate limits, counts and restart requests."""
+"""Tests of a store, alone and as part of a driver: locks, rate limits, counters and restart requests."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ from .support import (
 
 
 class CountContract(StoreFixtures):
-    """No addition to a count is lost, and a count expires in time."""
+    """Counters lose no increments, and expire after their TTL."""
 
-    def test_a_count_grows_until_it_expires_and_then_begins_at_zero(
+    def test_a_counter_increments_until_it_expires_and_then_restarts_at_zero(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         first, second = (one.tally("errors", seconds=self.hold) for one in (store, other))
@@ -46,14 +46,14 @@ class CountContract(StoreFixtures):
         assert restarted.ends > first.ends
         assert 0 < unchanged.left <= second.left <= first.left <= self.hold
 
-    def test_a_count_can_be_ended(self, store: Store, other: Store) -> None:
+    def test_a_counter_can_be_cleared(self, store: Store, other: Store) -> None:
         store.tally("errors", 5, seconds=self.hold)
 
         assert other.clear("errors")
         assert not other.clear("errors")
         assert store.tally("errors", 0, seconds=self.hold).count == 0
 
-    def test_several_counts_are_read_together(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_several_counters_are_read_in_one_call(self, store: Store, other: Store, advance: Advance) -> None:
         store.tally("over", seconds=self.hold)
         advance(self.hold + 0.01)
         store.tally("a long key " * 20, 3, seconds=self.hold)
@@ -61,13 +61,13 @@ class CountContract(StoreFixtures):
         assert other.counts(["over", "a long key " * 20, "unknown"]) == {"over": 0, "a long key " * 20: 3, "unknown": 0}
         assert other.counts([]) == {}
 
-    def test_a_count_can_be_reduced(self, store: Store, other: Store) -> None:
+    def test_a_counter_can_be_decremented(self, store: Store, other: Store) -> None:
         store.tally("workers", 5, seconds=self.hold)
 
         assert other.tally("workers", -3, seconds=self.hold).count == 2
         assert store.tally("workers", 0, seconds=self.hold).count == 2
 
-    def test_no_addition_is_lost(self, store: Store, other: Store) -> None:
+    def test_concurrent_increments_are_not_lost(self, store: Store, other: Store) -> None:
         def add(one: Store) -> list[int]:
             return [one.tally("errors", seconds=60).count for _ in range(10)]
 
@@ -79,7 +79,7 @@ class CountContract(StoreFixtures):
 class RestartContract(StoreFixtures):
     """Each restart request reaches the workers."""
 
-    def test_workers_are_asked_to_restart_by_a_mark_that_every_process_sees(self, store: Store, other: Store) -> None:
+    def test_a_restart_request_changes_the_mark_for_every_process(self, store: Store, other: Store) -> None:
         marks = [stopping.restart_mark(other)]
         for _ in range(3):
             stopping.request_restart(store)
@@ -89,7 +89,7 @@ class RestartContract(StoreFixtures):
         assert len(set(marks)) == 4
         assert [stopping.is_restart_requested(other, mark) for mark in marks] == [True, True, True, False]
 
-    def test_an_expired_mark_restarts_no_worker_and_the_next_one_does(self, store: Store, other: Store) -> None:
+    def test_an_expired_mark_does_not_restart_workers_but_a_new_request_does(self, store: Store, other: Store) -> None:
         stopping.request_restart(store)
         mark = stopping.restart_mark(store)
         store.clear(stopping.RESTART_KEY)
@@ -98,7 +98,7 @@ class RestartContract(StoreFixtures):
         stopping.request_restart(store)
         assert stopping.is_restart_requested(other, mark)
 
-    def test_a_mark_lasts_longer_than_any_worker(self, store: Store, other: Store) -> None:
+    def test_a_restart_mark_lasts_more_than_a_year(self, store: Store, other: Store) -> None:
         stopping.request_restart(store)
 
         assert other.tally(stopping.RESTART_KEY, 0, seconds=1).left > 365 * 86_400
@@ -109,7 +109,7 @@ class StoreContract(LockContract, LimitContract, CountContract, RestartContract)
 
 
 class KeepsLocksContract(StoreContract, Contract):
-    """The store of a driver: locks end with the reservation that holds them, and ended jobs give their turns back."""
+    """A driver's store: locks last as long as their reservation, and removed or failed jobs return their turns."""
 
     capability = KeepsLocks
 
@@ -125,7 +125,7 @@ class KeepsLocksContract(StoreContract, Contract):
     def advance(self) -> Advance:
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `advance`.")
 
-    def test_a_lock_lives_as_long_as_the_lease_of_its_holder(
+    def test_a_lock_expires_with_the_lease_of_its_holder(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance
     ) -> None:
         push(driver, 2)
@@ -141,9 +141,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert second.store.acquire("k", holder(), seconds=60) == Held()
         assert not driver.store.release("k", first)
 
-    def test_a_lease_that_is_renewed_keeps_the_lock(
-        self, driver: KeepsLocks, second: KeepsLocks, advance: Advance
-    ) -> None:
+    def test_renewing_a_lease_keeps_its_lock(self, driver: KeepsLocks, second: KeepsLocks, advance: Advance) -> None:
         if not isinstance(driver, Renewable):
             pytest.skip("the driver renews no lease")
         push(driver)
@@ -158,7 +156,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert driver.store.extend("k", first, seconds=0)
 
     @pytest.mark.parametrize("ending", ["ack", "release", "fail"])
-    def test_the_end_of_a_delivery_frees_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
+    def test_settling_a_delivery_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
         push(driver)
         first = next_job_holder(driver)
         driver.store.acquire("k", first, seconds=0)
@@ -173,7 +171,7 @@ class KeepsLocksContract(StoreContract, Contract):
 
         assert second.store.acquire("k", holder(), seconds=60) == Held()
 
-    def test_a_delivery_that_is_put_back_has_lost_its_lock(self, driver: KeepsLocks, second: KeepsLocks) -> None:
+    def test_recovering_a_delivery_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks) -> None:
         push(driver)
         first = next_job_holder(driver, token="a lost reply")
         driver.store.acquire("k", first, seconds=0)
@@ -183,20 +181,20 @@ class KeepsLocksContract(StoreContract, Contract):
         assert second.store.acquire("k", next_job_holder(second), seconds=0) == Held()
         assert not driver.store.release("k", first)
 
-    def test_places_of_a_lock_are_freed_with_their_deliveries(self, driver: KeepsLocks, second: KeepsLocks) -> None:
+    def test_settling_a_delivery_frees_its_lock_slot(self, driver: KeepsLocks, second: KeepsLocks) -> None:
         push(driver, 3)
         held = [next_job_holder(driver) for _ in range(3)]
 
-        answers = [driver.store.acquire("k", one, places=2, seconds=0) for one in held]
+        results = [driver.store.acquire("k", one, places=2, seconds=0) for one in held]
         assert held[1].delivery is not None
         driver.settle([Ack(held[1].delivery)])
 
-        assert answers[:2] == [Held()] * 2
-        assert isinstance(answers[2], Taken)
+        assert results[:2] == [Held()] * 2
+        assert isinstance(results[2], Taken)
         assert second.store.acquire("k", held[2], places=2, seconds=0) == Held()
 
     @pytest.mark.parametrize("ending", ["cancel", "clear", "fail"])
-    def test_a_job_that_ends_otherwise_gives_its_turn_back_in_the_same_step(
+    def test_a_cancelled_cleared_or_failed_job_returns_its_turn(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance, ending: str
     ) -> None:
         limit = self.limit(1)
@@ -227,7 +225,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert next_one.at == first.at
         assert not driver.store.give_back(job_id)
 
-    def test_a_job_that_is_put_back_keeps_its_turn(self, driver: KeepsLocks, advance: Advance) -> None:
+    def test_a_released_job_keeps_its_turn(self, driver: KeepsLocks, advance: Advance) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         (job_id,) = push(driver)
@@ -243,9 +241,9 @@ class KeepsLocksContract(StoreContract, Contract):
 
 
 class InspectableStoreContract(StoreFixtures):
-    """An operator sees what a job would wait for, and can free a lock in the name of its holder."""
+    """Operators can list locks and booked turns, and release a lock on behalf of its holder."""
 
-    def test_held_places_come_in_pages_by_key_with_the_job_and_the_end_of_each(
+    def test_held_lock_slots_are_paged_by_key_with_their_job_and_expiry(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         assert isinstance(other, InspectableStore)
@@ -269,7 +267,7 @@ class InspectableStoreContract(StoreFixtures):
         advance(self.hold + 0.01)
         assert other.holds() == []
 
-    def test_a_lock_is_freed_in_the_name_of_its_holder_only(self, store: Store, other: Store) -> None:
+    def test_free_releases_a_lock_only_for_the_listed_holder(self, store: Store, other: Store) -> None:
         assert isinstance(other, InspectableStore)
         first, second = holder(), holder()
         store.acquire("a key with blanks", first, seconds=self.hold)
@@ -280,12 +278,12 @@ class InspectableStoreContract(StoreFixtures):
         assert not other.free(hold)
         assert isinstance(store.acquire("a key with blanks", first, seconds=self.hold), Taken)
 
-    def test_jobs_that_wait_for_their_turn_are_listed_until_it_is_over(
+    def test_booked_turns_are_listed_with_their_job_and_expiry(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         assert isinstance(other, InspectableStore)
         limit = self.limit(1)
-        begin = self.wait_for_a_window(advance)
+        start = self.wait_for_a_window(advance)
         book(store, limit)
         assert other.turns() == []
 
@@ -295,5 +293,5 @@ class InspectableStoreContract(StoreFixtures):
         turns = other.turns()
         assert [turn.key for turn in turns] == [stored_key(limit.key)] * 2
         assert turns[0].job_id == OWNER
-        assert [turn.until for turn in turns] == pytest.approx([begin + 2 * self.window, begin + 3 * self.window])
+        assert [turn.until for turn in turns] == pytest.approx([start + 2 * self.window, start + 3 * self.window])
         assert other.turns(limit=1) == turns[:1]

@@ -1,4 +1,4 @@
-"""The base of the contract's test classes: fixtures to override, traits to set, and helper functions."""
+"""Base classes of the contract tests, with their fixtures and settings, and helper functions."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ Advance = Callable[[float], None]
 ERROR = ErrorRecord("ValueError", "no such customer", "Traceback …", ("KeyError: 7",))
 
 BAD_NAMES = ("", " ", "a b", "a:b", "a,b", "*", "{x}", "default ", "default\n", "名前", "u\u0308nï", "x" * 81)
-"""Invalid queue names, which every driver must refuse."""
+"""Invalid queue names, which every driver must reject."""
 
 
 class Contract:
-    """The driver's test class overrides three fixtures, and the traits whose defaults do not fit."""
+    """Base class of the driver tests. Override the three fixtures, and any setting whose default does not fit."""
 
     lease: ClassVar[float] = 60.0
     """The `retry_after` of the tested drivers, in seconds. Keep it small if `advance` has to sleep."""
@@ -55,11 +55,11 @@ class Contract:
     """The `remember_ids` of the tested drivers, in seconds."""
 
     answers_repeats: ClassVar[bool] = True
-    """Whether a push reports that its id was used before, even if the push is not `is_named`."""
+    """Whether a push reports a duplicate id even if `is_named` is false."""
 
     @pytest.fixture
     def driver(self) -> Driver:
-        """A driver on an empty store, created with the traits `lease` and `remember_ids`."""
+        """A driver on an empty store, configured with `lease` and `remember_ids`."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `driver`.")
 
     @pytest.fixture
@@ -73,15 +73,15 @@ class Contract:
         return time.sleep
 
     def refuses(self, driver: Driver, push: Push) -> bool:
-        """Push a job whose id was used and of which nothing is due. Return whether the job is not stored again."""
-        (answer,) = driver.push([push])
-        return not (answer.stored if self.answers_repeats else pop(driver, push.envelope.queue).reservations)
+        """Push a job with a used id onto a queue without due jobs. Return whether the driver deduplicated it."""
+        (result,) = driver.push([push])
+        return not (result.stored if self.answers_repeats else pop(driver, push.envelope.queue).reservations)
 
 
 def envelope(
     *, queue: str = "default", name: str = "shop.send-invoice", id_: str | None = None, ties: Ties | None = None
 ) -> Envelope:
-    """An envelope like those that a dispatch creates."""
+    """Build an envelope like the one that a dispatch creates."""
     new_id = id_ or ids.new_id()
     body = f'{{"v":1,"job":"{name}","jv":1,"fields":{{}},"meta":{{}}}}.{new_id[-4:]}'
     return Envelope(new_id, name, queue, body, ties=ties)
@@ -114,7 +114,7 @@ def pop_one(driver: Driver, *queues: str) -> Reservation:
 
 
 def pop_ids(driver: Driver, *queues: str, amount: int) -> list[str]:
-    """Pop `amount` times one job, and return the ids."""
+    """Pop one job at a time, `amount` times, and return the ids."""
     return [id_ for _ in range(amount) for id_ in id_list(pop(driver, *queues).reservations)]
 
 
@@ -124,17 +124,16 @@ def room_for(limit: int = 50, *, names: Iterable[str] = ("shop.send-invoice",)) 
 
 
 def id_list(reservations: Iterable[Reservation]) -> list[str]:
-    """The job ids of the reservations."""
     return [reservation.envelope.id for reservation in reservations]
 
 
 def without_now(reservations: Iterable[Reservation]) -> list[Reservation]:
-    """The reservations without the time of their call, so that the results of two calls can be compared."""
+    """Zero each reservation's `now`, so that the results of two calls can be compared."""
     return [replace(reservation, now=0.0) for reservation in reservations]
 
 
 def release(reservation: Reservation, due: When, *, counters: Counters | None = None) -> Release:
-    """A settlement that puts the job back, with an entry in its history."""
+    """A settlement that releases the job, with a history entry."""
     entry = Entry(Event.RELEASED, reservation.now, reservation.attempt, "the customer is busy")
     return Release(reservation, due, counters or reservation.counters, entry)
 
@@ -178,14 +177,14 @@ CAPABILITIES = frozenset(
 
 
 class CapabilityContract(Contract):
-    """Compares the driver's capabilities with the test classes that are inherited for them."""
+    """Checks that the driver's capabilities match the inherited test classes."""
 
     capability: ClassVar[type[Driver]]
 
     extensions: ClassVar[tuple[type[Driver], ...]]
-    """Further capabilities that these tests cover if the driver has them."""
+    """Optional capabilities that these tests also cover if the driver has them."""
 
-    def test_every_claimed_capability_is_proven_and_no_other(self, driver: Driver) -> None:
+    def test_declared_capabilities_match_the_inherited_contracts(self, driver: Driver) -> None:
         claimed = {capability for capability in CAPABILITIES if isinstance(driver, capability)}
         proven = {tests.__dict__["capability"] for tests in type(self).__mro__ if "capability" in tests.__dict__}
         optional = {extension for tests in type(self).__mro__ for extension in tests.__dict__.get("extensions", ())}
@@ -201,13 +200,13 @@ _ONE = Room(limit=1)
 
 
 class StoreFixtures:
-    """The store's test class overrides three fixtures, and the traits whose defaults do not fit."""
+    """Base class of the store tests. Override the three fixtures, and any setting whose default does not fit."""
 
     hold: ClassVar[float] = 10.0
-    """The time that a lock is held, in seconds."""
+    """The TTL of locks, in seconds."""
 
     window: ClassVar[float] = 10.0
-    """The window of a rate limit, in seconds. Keep it small if `advance` has to sleep, but not below a few calls."""
+    """The rate limit window, in seconds. Keep it small if `advance` sleeps, but long enough for a few calls."""
 
     @pytest.fixture
     def store(self) -> Store:
@@ -225,11 +224,11 @@ class StoreFixtures:
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `advance`.")
 
     def limit(self, amount: int, *, key: str = "emails", length: float | None = None, span: int = 1) -> Quota:
-        """A rate limit of `amount` starts in a window."""
+        """A rate limit of `amount` job starts per window."""
         return Quota(key, amount, self.window if length is None else length, span)
 
     def wait_for_a_window(self, advance: Advance, *, length: float | None = None) -> float:
-        """Advance the clock to the beginning of the next window, and return this instant."""
+        """Advance the clock to the start of the next window, and return that timestamp."""
         length = self.window if length is None else length
         begin = (clock.now() // length + 1) * length
         # The store's clock may be slightly behind the clock of this process.
@@ -241,7 +240,7 @@ OWNER = ids.new_id()
 
 
 def holder() -> Holder:
-    """A lock holder without a reservation: its locks expire after their own time."""
+    """A lock holder without a reservation, whose locks expire by their TTL."""
     return Holder(ids.new_id(), ids.new_id())
 
 
@@ -254,12 +253,12 @@ def next_job_holder(driver: KeepsLocks, *, token: str | None = None) -> Holder:
 def book(
     store: Store, *limits: Quota, owner: str | None = None, name: str = "emails", ahead: bool = True
 ) -> Granted | Turn:
-    """Book a start for the job `owner`, by default for a new job."""
+    """Book a rate limit slot for the job `owner`, by default for a new job."""
     return store.book(limits, owner=owner or ids.new_id(), name=name, ahead=ahead)
 
 
 def in_parallel(store: Store, other: Store, call: Callable[[Store], T]) -> Sequence[T]:
-    """Run the call in several threads at the same time, and return the results."""
+    """Run the call concurrently in several threads, and return the results."""
     stores = [store, other] * (THREADS // 2)
     with ThreadPoolExecutor(THREADS) as pool:
         return list(pool.map(call, stores))

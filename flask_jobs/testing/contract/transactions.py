@@ -41,7 +41,7 @@ class TransactionalContract(Contract):
 
     @pytest.fixture
     def app_engine(self) -> sa.Engine:
-        """The app's engine, for the database that the driver keeps its jobs in."""
+        """The app's engine, for the database in which the driver stores its jobs."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `app_engine`.")
 
     @pytest.fixture(autouse=True)
@@ -49,7 +49,7 @@ class TransactionalContract(Contract):
         driver.prepare()
         NOTES.create(app_engine, checkfirst=True)
 
-    def test_the_driver_knows_the_apps_engine(self, driver: Transactional, app_engine: sa.Engine) -> None:
+    def test_the_driver_recognizes_the_apps_engine(self, driver: Transactional, app_engine: sa.Engine) -> None:
         assert driver.shares(app_engine)
         assert not driver.shares(sa.create_engine(app_engine.url))
 
@@ -57,15 +57,15 @@ class TransactionalContract(Contract):
         ids = [envelope().id for _ in range(3)]
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="with the jobs"))
-            answers = driver.push_within(connection, [Push(envelope(id_=id_)) for id_ in ids])
+            results = driver.push_within(connection, [Push(envelope(id_=id_)) for id_ in ids])
             before = driver.size("default")
             connection.commit()
 
-        assert [answer.stored for answer in answers] == [True, True, True]
+        assert [result.stored for result in results] == [True, True, True]
         assert before == Sizes()
         assert pop_ids(driver, amount=4) == ids
 
-    def test_jobs_vanish_with_the_apps_rollback(self, driver: Transactional, app_engine: sa.Engine) -> None:
+    def test_jobs_are_discarded_by_the_apps_rollback(self, driver: Transactional, app_engine: sa.Engine) -> None:
         sent = Push(envelope())
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="never"))
@@ -109,7 +109,7 @@ class TransactionalContract(Contract):
         with app_engine.connect() as connection:
             assert connection.execute(sa.select(sa.func.count()).select_from(NOTES)).scalar() == 2
 
-    def test_a_push_that_is_all_of_the_transaction_can_be_rolled_back(
+    def test_a_transaction_with_only_a_push_can_be_rolled_back(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         with app_engine.connect() as connection:
@@ -118,19 +118,19 @@ class TransactionalContract(Contract):
 
         assert driver.size("default") == Sizes()
 
-    def test_known_ids_are_answered_within_a_transaction_too(
+    def test_duplicate_ids_are_reported_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         known, new = Push(envelope()), Push(envelope())
         driver.push([known])
 
         with app_engine.begin() as connection:
-            answers = driver.push_within(connection, [known, new, new])
+            results = driver.push_within(connection, [known, new, new])
 
-        assert [answer.stored for answer in answers] == [False, True, False]
+        assert [result.stored for result in results] == [False, True, False]
         assert driver.size("default") == Sizes(ready=2)
 
-    def test_delays_deadlines_and_the_front_hold_within_a_transaction_too(
+    def test_delay_deadline_and_front_apply_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         first, front, delayed = envelope(), envelope(), envelope()
@@ -144,7 +144,7 @@ class TransactionalContract(Contract):
         assert reservation.retry_until == pytest.approx(reservation.pushed_at + 50.0, abs=0.1)
         assert driver.size("default") == Sizes(ready=1, delayed=1, reserved=1)
 
-    def test_a_name_that_could_not_be_served_leaves_the_apps_transaction_as_it_was(
+    def test_an_invalid_queue_name_leaves_the_apps_transaction_intact(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         with app_engine.begin() as connection:
@@ -154,23 +154,23 @@ class TransactionalContract(Contract):
 
         assert driver.size("default") == Sizes()
 
-    def test_chains_and_batches_become_visible_with_the_apps_commit_in_their_order(
+    def test_chains_and_batches_become_visible_in_order_on_commit(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         chain, batch, alone = _chain_for(driver), _batch_for(driver), Push(envelope())
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="with the jobs"))
-            answers = driver.push_within(connection, [alone, chain, batch])
+            results = driver.push_within(connection, [alone, chain, batch])
             before = (driver.size("default"), _stored(driver, chain), _stored(driver, batch))
             connection.commit()
 
         assert before == (Sizes(), False, False)
         pushed = [alone, chain.links[0], *batch.members]
-        assert answers == [Pushed(push.envelope.id) for push in pushed]
+        assert results == [Pushed(push.envelope.id) for push in pushed]
         assert (_stored(driver, chain), _stored(driver, batch)) == (True, True)
         assert pop_ids(driver, amount=5) == [push.envelope.id for push in pushed]
 
-    def test_chains_and_batches_vanish_with_the_apps_rollback_and_can_be_pushed_again(
+    def test_rolled_back_chains_and_batches_can_be_pushed_again(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         chain, batch = _chain_for(driver), _batch_for(driver)
@@ -180,13 +180,13 @@ class TransactionalContract(Contract):
         after = (driver.size("default"), _stored(driver, chain), _stored(driver, batch))
 
         with app_engine.begin() as connection:
-            answers = driver.push_within(connection, [chain, batch])
+            results = driver.push_within(connection, [chain, batch])
 
         assert after == (Sizes(), False, False)
-        assert [answer.stored for answer in answers] == [True] * 4
+        assert [result.stored for result in results] == [True] * 4
         assert driver.settle([Ack(pop_one(driver))]).followed[0].envelope == chain.links[1].envelope
 
-    def test_repeated_chains_and_batches_are_answered_within_a_transaction_too(
+    def test_duplicate_chains_and_batches_are_reported_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         chain, batch = _chain_for(driver), _batch_for(driver)
@@ -194,30 +194,30 @@ class TransactionalContract(Contract):
             driver.push_within(connection, [chain, batch])
 
         with app_engine.begin() as connection:
-            answers = driver.push_within(connection, [batch, chain])
+            results = driver.push_within(connection, [batch, chain])
 
         pushed = [*batch.members, chain.links[0]]
-        assert answers == [Pushed(push.envelope.id, stored=False) for push in pushed]
+        assert results == [Pushed(push.envelope.id, stored=False) for push in pushed]
         assert driver.size("default") == Sizes(ready=4)
 
     @pytest.mark.parametrize("kind", ["ack", "fail"])
-    def test_an_id_that_was_used_up_since_the_apps_transaction_began_stores_nothing(
+    def test_the_id_of_a_job_that_finished_after_the_snapshot_is_a_duplicate(
         self, driver: Transactional, app_engine: sa.Engine, kind: str
     ) -> None:
         ended, new = Push(envelope()), Push(envelope())
-        with _with_a_snapshot(app_engine).begin() as connection:
+        with _repeatable_read(app_engine).begin() as connection:
             connection.execute(
                 sa.select(NOTES)
             ).all()  # in some isolation levels the transaction's snapshot begins here
             driver.push([ended])
             driver.settle([settle(kind, pop_one(driver), due=NOW)])
 
-            answers = driver.push_within(connection, [ended, new])
+            results = driver.push_within(connection, [ended, new])
 
-        assert [answer.stored for answer in answers] == [False, True]
+        assert [result.stored for result in results] == [False, True]
         assert pop_ids(driver, amount=2) == [new.envelope.id]
 
-    def test_an_empty_batch_within_a_transaction_finishes_with_its_commit(
+    def test_an_empty_batch_within_a_transaction_finishes_on_commit(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         batch = _batch_for(driver, size=0)
@@ -226,7 +226,7 @@ class TransactionalContract(Contract):
 
         assert driver.size("callbacks") == Sizes(ready=2)
 
-    def test_a_unique_key_is_taken_with_the_apps_commit_or_never(
+    def test_a_unique_key_is_acquired_only_if_the_app_commits(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         if not isinstance(driver, HoldsKeys):
@@ -237,19 +237,17 @@ class TransactionalContract(Contract):
             connection.rollback()
         free = driver.holder(unique_keys.digest(never))
         with app_engine.begin() as connection:
-            answers = driver.push_within(connection, [first, Push(envelope()), again])
+            results = driver.push_within(connection, [first, Push(envelope()), again])
 
         assert free is None
-        assert [(answer.stored, answer.holder) for answer in answers] == [
+        assert [(result.stored, result.holder) for result in results] == [
             (True, None),
             (True, None),
             (False, first.envelope.id),
         ]
         assert driver.holder(unique_keys.digest(first)) == first.envelope.id
 
-    def test_a_key_that_is_held_costs_the_apps_transaction_nothing(
-        self, driver: Transactional, app_engine: sa.Engine
-    ) -> None:
+    def test_a_held_key_does_not_abort_the_apps_transaction(self, driver: Transactional, app_engine: sa.Engine) -> None:
         if not isinstance(driver, HoldsKeys):
             pytest.skip("The driver holds no unique keys.")
         holder = unique_keys.keyed()
@@ -257,33 +255,33 @@ class TransactionalContract(Contract):
 
         with app_engine.begin() as connection:
             connection.execute(sa.insert(NOTES).values(text="mine"))
-            answers = driver.push_within(connection, [unique_keys.keyed(), Push(envelope())])
+            results = driver.push_within(connection, [unique_keys.keyed(), Push(envelope())])
             connection.execute(sa.insert(NOTES).values(text="mine, too"))
 
-        assert [(answer.stored, answer.holder) for answer in answers] == [(False, holder.envelope.id), (True, None)]
+        assert [(result.stored, result.holder) for result in results] == [(False, holder.envelope.id), (True, None)]
         with app_engine.connect() as connection:
             assert connection.execute(sa.select(sa.func.count()).select_from(NOTES)).scalar() == 2
 
-    def test_transactions_that_want_the_same_keys_in_another_order_both_commit(
+    def test_transactions_that_acquire_keys_in_opposite_order_do_not_deadlock(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         if not isinstance(driver, HoldsKeys):
             pytest.skip("The driver holds no unique keys.")
-        rounds, both_ready, answers = 5, threading.Barrier(2), []
+        rounds, both_ready, results = 5, threading.Barrier(2), []
 
         def commit(pushes: Sequence[Push]) -> list[Pushed]:
-            with _lenient(app_engine).begin() as connection:
+            with _read_committed(app_engine).begin() as connection:
                 both_ready.wait(10)
                 return list(driver.push_within(connection, pushes))
 
         with ThreadPoolExecutor(2) as threads:
             for number in range(rounds):
                 ours, theirs = ([unique_keys.keyed(f"{number}:{key * 7919}") for key in range(60)] for _ in range(2))
-                ending = threads.submit(commit, theirs[::-1])
-                answers += [*commit(ours), *ending.result(30)]
+                future = threads.submit(commit, theirs[::-1])
+                results += [*commit(ours), *future.result(30)]
 
-        assert sum(answer.stored for answer in answers) == rounds * 60
-        assert sum(answer.holder is not None for answer in answers) == rounds * 60
+        assert sum(result.stored for result in results) == rounds * 60
+        assert sum(result.holder is not None for result in results) == rounds * 60
 
     def test_jobs_with_unique_keys_keep_their_order_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
@@ -308,23 +306,23 @@ class CancelsWithinContract(TransactionalContract):
         driver.push([gone, stays])
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="with the jobs"))
-            answers = driver.cancel_within(connection, [gone.envelope.id, envelope().id])
+            results = driver.cancel_within(connection, [gone.envelope.id, envelope().id])
             before = driver.size("default")
             connection.commit()
 
-        assert answers == [True, False]
+        assert results == [True, False]
         assert before == Sizes(ready=1, delayed=1)
         assert driver.size("default") == Sizes(delayed=1)
         assert not driver.push([gone])[0].stored
 
-    def test_a_rollback_leaves_the_job_where_it_was(self, driver: CancelsWithin, app_engine: sa.Engine) -> None:
+    def test_a_rollback_undoes_the_cancellation(self, driver: CancelsWithin, app_engine: sa.Engine) -> None:
         first, second = Push(envelope()), Push(envelope())
         driver.push([first, second])
         with app_engine.connect() as connection:
-            answers = driver.cancel_within(connection, [first.envelope.id])
+            results = driver.cancel_within(connection, [first.envelope.id])
             connection.rollback()
 
-        assert answers == [True]
+        assert results == [True]
         assert pop_ids(driver, amount=2) == [first.envelope.id, second.envelope.id]
 
     def test_a_running_job_is_not_cancelled_within_a_transaction(
@@ -333,9 +331,9 @@ class CancelsWithinContract(TransactionalContract):
         driver.push([Push(envelope())])
         reservation = pop_one(driver)
         with app_engine.begin() as connection:
-            answers = driver.cancel_within(connection, [reservation.envelope.id])
+            results = driver.cancel_within(connection, [reservation.envelope.id])
 
-        assert answers == [False]
+        assert results == [False]
         assert driver.settle([Ack(reservation)]).stale == ()
 
     def test_keys_chains_and_batches_are_updated_with_the_apps_commit(
@@ -344,29 +342,29 @@ class CancelsWithinContract(TransactionalContract):
         if not isinstance(driver, HoldsKeys):
             pytest.skip("The driver holds no unique keys.")
         chain, batch, keyed = _chain_for(driver), _batch_for(driver, size=1), unique_keys.keyed()
-        with _lenient(app_engine).begin() as connection:
+        with _read_committed(app_engine).begin() as connection:
             # The transaction's snapshot may begin before the following jobs are stored.
             connection.execute(sa.select(NOTES)).all()
             driver.push([keyed])
             _push(driver, chain)
             _push(driver, batch)
             ids = [push.envelope.id for push in (keyed, chain.links[0], *batch.members)]
-            answers = driver.cancel_within(connection, ids)
+            results = driver.cancel_within(connection, ids)
 
-        assert answers == [True] * 3
+        assert results == [True] * 3
         assert driver.holder(unique_keys.digest(keyed)) is None
         assert not _stored(driver, chain)
         assert driver.size("default") == Sizes()
         assert driver.size("callbacks") == Sizes(ready=2)
 
 
-def _lenient(engine: sa.Engine) -> sa.Engine:
-    """The engine, with transactions that do not fail when they meet rows of other, newer transactions."""
+def _read_committed(engine: sa.Engine) -> sa.Engine:
+    """Use an isolation level at which rows from newer transactions cause no serialization failures."""
     return engine.execution_options(isolation_level="READ COMMITTED") if engine.name == "postgresql" else engine
 
 
-def _with_a_snapshot(engine: sa.Engine) -> sa.Engine:
-    """The engine, with transactions that keep the snapshot of their first read."""
+def _repeatable_read(engine: sa.Engine) -> sa.Engine:
+    """Use an isolation level at which a transaction keeps the snapshot of its first read."""
     return engine.execution_options(isolation_level="REPEATABLE READ") if engine.name == "postgresql" else engine
 
 
@@ -406,7 +404,7 @@ class KeepsTablesContract(Contract):
 
     capability = KeepsTables
 
-    def test_making_the_tables_again_keeps_what_is_stored(self, driver: KeepsTables, second: KeepsTables) -> None:
+    def test_creating_the_tables_again_preserves_jobs(self, driver: KeepsTables, second: KeepsTables) -> None:
         ids = push(driver)
 
         driver.prepare()
@@ -414,7 +412,7 @@ class KeepsTablesContract(Contract):
 
         assert pop_ids(driver, amount=1) == ids
 
-    def test_the_statements_are_told_and_not_run(self, driver: KeepsTables) -> None:
+    def test_create_sql_returns_the_ddl_without_running_it(self, driver: KeepsTables) -> None:
         ids = push(driver)
 
         first, again = driver.create_sql(), driver.create_sql()
