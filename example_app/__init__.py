@@ -14,10 +14,10 @@ from .shop import shop
 
 
 def create_app(config: Mapping[str, Any] | None = None) -> Flask:
-    """Create the shop. `config` overrides the environment variables FLASK_..., which override the defaults."""
+    """Create the app. `config` overrides the FLASK_* environment variables, which override the defaults."""
     app = Flask(__name__)
     app.config.from_mapping(
-        SECRET_KEY="dev",  # set FLASK_SECRET_KEY where others can reach the shop or its database
+        SECRET_KEY="dev",  # set FLASK_SECRET_KEY if others can reach the shop or its database
         SHOP_NAME="Lindgren & Sons",
         SHOP_FOLDER=app.instance_path,
         SHOP_MAIL="mbox",  # or smtp://host:port
@@ -34,7 +34,7 @@ def create_app(config: Mapping[str, Any] | None = None) -> Flask:
     db.init_app(app)
     jobs.init_app(app)
     app.register_blueprint(shop)
-    app.register_blueprint(jobs.dashboard(), url_prefix="/ops")  # opens only with `flask run --debug`, on this machine
+    app.register_blueprint(jobs.dashboard(), url_prefix="/ops")  # accessible only locally, with `flask run --debug`
     with app.app_context():
         create_tables()
     return app

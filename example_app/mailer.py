@@ -1,4 +1,4 @@
-"""Sending of mail, to a mailbox file or to an SMTP server."""
+"""Sends mail to a mailbox file or an SMTP server."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ def send(message: EmailMessage) -> None:
     """Send a message. Repeated messages have the same Message-ID, so that duplicates can be recognized."""
     target = current_app.config["SHOP_MAIL"]
     if target == "mbox":
-        _file(message, mailbox_path())
+        _append_to_mailbox(message, mailbox_path())
     else:
-        _post(message, target)
+        _send_smtp(message, target)
 
 
 def mailbox_path() -> Path:
@@ -27,7 +27,7 @@ def mailbox_path() -> Path:
     return Path(current_app.config["SHOP_FOLDER"]) / "mailbox.mbox"
 
 
-def _file(message: EmailMessage, path: Path) -> None:
+def _append_to_mailbox(message: EmailMessage, path: Path) -> None:
     with locked(path.with_suffix(".lock")):
         box = mailbox.mbox(path)
         if all(known["Message-ID"] != message["Message-ID"] for known in box):
@@ -35,7 +35,7 @@ def _file(message: EmailMessage, path: Path) -> None:
         box.close()
 
 
-def _post(message: EmailMessage, target: str) -> None:
+def _send_smtp(message: EmailMessage, target: str) -> None:
     server = urlsplit(target)
     with smtplib.SMTP(server.hostname or "", server.port or 25, timeout=10) as smtp:
         smtp.send_message(message)

@@ -39,7 +39,7 @@ class Customer(db.Model):
     name: Mapped[str] = mapped_column(sa.String(200))
     email: Mapped[str] = mapped_column(sa.String(200), unique=True)
     country: Mapped[str] = mapped_column(sa.String(2))
-    card: Mapped[str] = mapped_column(sa.String(40), default="works")  # the payment provider's name for the card
+    card: Mapped[str] = mapped_column(sa.String(40), default="works")  # the card's id at the payment provider
     orders: Mapped[list[Order]] = relationship(back_populates="customer")
 
 
@@ -53,7 +53,7 @@ class Order(db.Model):
     customer_id: Mapped[int] = mapped_column(sa.ForeignKey("customer.id"))
     placed_at: Mapped[dt.datetime] = mapped_column(default=now)
     status: Mapped[OrderStatus] = mapped_column(sa.Enum(OrderStatus, native_enum=False), default=OrderStatus.PLACED)
-    payment: Mapped[str | None] = mapped_column(sa.String(40))  # the payment provider's number for it
+    payment: Mapped[str | None] = mapped_column(sa.String(40))  # the payment's id at the provider
     shipped_at: Mapped[dt.datetime | None]
     customer: Mapped[Customer] = relationship(back_populates="orders")
     lines: Mapped[list[OrderLine]] = relationship(order_by="OrderLine.id", cascade="all, delete-orphan")
@@ -61,7 +61,7 @@ class Order(db.Model):
 
     @property
     def net_cents(self) -> int:
-        """What the goods cost before tax."""
+        """The total before tax."""
         return sum(line.cents for line in self.lines)
 
 

@@ -1,7 +1,7 @@
-"""A simulated payment provider: a file with one line for each charge.
+"""A simulated payment provider: a file with one line per charge.
 
-Like real providers it takes a key with each charge, and charges the card only once for the same key. So a job can
-repeat the call if its worker was killed before it stored the answer.
+Like a real provider, it takes an idempotency key and charges the card only once per key. A job can therefore repeat the
+call if its worker was killed before it stored the result.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ class CardDeclined(Exception):
 
 
 class ProviderUnavailable(Exception):
-    """The provider does not answer."""
+    """The provider is not responding."""
 
 
 def charge(key: str, cents: int, card: str) -> str:
-    """Charge the card once for each key, and return the number of the payment.
+    """Charge the card once per key, and return the payment id.
 
-    Raises `CardDeclined` and `ProviderUnavailable`.
+    Raises `CardDeclined` or `ProviderUnavailable`.
     """
-    if _outage().exists():
+    if _outage_flag().exists():
         raise ProviderUnavailable("The payment provider did not answer.")
     if card == "declined":
         raise CardDeclined(f"The bank declined a charge of {euros(cents)}.")
@@ -45,12 +45,12 @@ def charge(key: str, cents: int, card: str) -> str:
     return f"PAY-{keys.index(key) + 1:05d}"
 
 
-def set_outage(is_away: bool) -> None:
-    """Let the provider answer no charges, or answer again."""
-    if is_away:
-        _outage().touch()
+def set_outage(is_down: bool) -> None:
+    """Start or end a simulated outage of the provider."""
+    if is_down:
+        _outage_flag().touch()
     else:
-        _outage().unlink(missing_ok=True)
+        _outage_flag().unlink(missing_ok=True)
 
 
 def charges() -> list[dict[str, Any]]:
@@ -63,6 +63,6 @@ def _ledger() -> Path:
     return Path(current_app.config["SHOP_FOLDER"]) / "payments.jsonl"
 
 
-def _outage() -> Path:
-    """While this file exists, the provider does not answer."""
+def _outage_flag() -> Path:
+    """The provider is unavailable while this file exists."""
     return _ledger().with_name("payments.away")

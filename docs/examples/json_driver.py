@@ -1,4 +1,4 @@
-"""A driver that keeps jobs in one JSON file: slow, but complete, and short enough to read."""
+"""A driver that stores jobs in one JSON file: slow, but complete, and short enough to read."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ READY, DELAYED, RESERVED = "ready", "delayed", "reserved"
 
 @dataclass
 class Row:
-    """A stored job. `at` is its place if ready, its due time if delayed, and the end of its lease if reserved."""
+    """A stored job. `at` is its position if ready, its due time if delayed, and its lease expiry if reserved."""
 
     envelope: dict[str, Any]
     pushed_at: float
@@ -61,7 +61,7 @@ class Row:
         envelope, counters = Envelope(**self.envelope), Counters(**self.counters)
         return Reservation(envelope, counters, self.token, now, self.pushed_at, self.retry_until, past, self.due)
 
-    def put_back(self, state: str, at: float) -> None:
+    def requeue(self, state: str, at: float) -> None:
         """End the reservation and requeue the job."""
         self.state, self.at, self.token = state, at, ""
 
@@ -78,16 +78,16 @@ class Contents:
         self.turns: dict[str, bool] = data.get("turns", {})
 
     def dump(self) -> str:
-        """The text of the file."""
+        """Serialize the contents as JSON."""
         return json.dumps({**vars(self), "rows": {job_id: vars(row) for job_id, row in self.rows.items()}})
 
     def rows_of(self, queue: str, state: str, upto: float = float("inf")) -> list[Row]:
-        """The queue's jobs of this state, in order."""
+        """The queue's jobs in this state, in order."""
         rows = (row for row in self.rows.values() if (row.state, row.envelope["queue"]) == (state, queue))
         return sorted((row for row in rows if row.at <= upto), key=lambda row: (row.at, row.seq))
 
-    def place_at_head(self, queue: str) -> float:
-        """A place before all ready jobs."""
+    def front_position(self, queue: str) -> float:
+        """A position ahead of all ready jobs."""
         return min((row.at for row in self.rows_of(queue, READY)), default=0.0) - 1.0
 
     def held(self, reservation: Reservation) -> Row | None:
@@ -96,12 +96,12 @@ class Contents:
         return row if row is not None and row.state == RESERVED and row.token == reservation.receipt else None
 
     def held_by(self, token: str) -> list[Row]:
-        """The jobs that the pop with this token still holds, in the order of the pop."""
+        """The jobs that are still reserved with this token, in pop order."""
         rows = (row for row in self.rows.values() if row.state == RESERVED and row.token == token)
         return sorted(rows, key=lambda row: row.at)
 
     def next_due(self, queues: Sequence[str]) -> float | None:
-        """When the next delayed job or lease falls due."""
+        """The earliest time at which a delayed job becomes due or a lease expires."""
         return min(
             (row.at for queue in queues for state in (DELAYED, RESERVED) for row in self.rows_of(queue, state)),
             default=None,
@@ -109,7 +109,7 @@ class Contents:
 
 
 class JsonFileDriver(Driver):
-    """Keeps jobs in a JSON file. Each call locks, reads and replaces the whole file, and so is atomic."""
+    """Stores jobs in a JSON file. Each call locks, reads and replaces the whole file, which makes it atomic."""
 
     def __init__(self, path: Path, *, retry_after: float = 90.0, remember_ids: float = 3_600.0) -> None:
         self._path = path
@@ -119,43 +119,43 @@ class JsonFileDriver(Driver):
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the jobs, deduplicated by id."""
         queues = {queue_name(push.envelope.queue) for push in pushes}
-        with self._changing() as contents:
-            heads = {queue: contents.place_at_head(queue) for queue in queues}
+        with self._transaction() as contents:
+            heads = {queue: contents.front_position(queue) for queue in queues}
             return [Pushed(push.envelope.id, stored=self._store(contents, push, heads)) for push in pushes]
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
         """Reclaim jobs whose leases have expired, then reserve as many due jobs as `room` allows."""
         names = [queue_name(queue) for queue in queues]
-        with self._changing() as contents:
+        with self._transaction() as contents:
             now = clock.now()
             reclaimed = self._reclaim(contents, names, now)
             taken = self._choose(contents, names, room, now)
-            for place, row in enumerate(taken):
+            for index, row in enumerate(taken):
                 row.due = row.at if row.state == DELAYED else None
                 row.state, row.token, row.alone = RESERVED, token, len(taken) == 1
-                row.at = now + self._retry_after + place * 1e-6  # keeps the order of the pop
+                row.at = now + self._retry_after + index * 1e-6  # preserves pop order
                 row.counters["attempts"] += 1
             next_due = None if taken else contents.next_due(names)
             return Popped(tuple(row.reservation(now) for row in taken), now, next_due, tuple(reclaimed))
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Apply the settlements, and return the stale ones."""
-        with self._changing() as contents:
+        with self._transaction() as contents:
             now = clock.now()
             return Settled(tuple(one for one in settlements if not self._settle(contents, one, now)))
 
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
         """Requeue this pop's jobs at the front, and refund their attempts."""
-        with self._changing() as contents:
+        with self._transaction() as contents:
             lost = [row for row in contents.held_by(token) if row.envelope["id"] not in keep]
             for row in reversed(lost):  # in reverse, to preserve their order
                 row.counters["attempts"] -= 1
-                row.put_back(READY, contents.place_at_head(row.envelope["queue"]))
+                row.requeue(READY, contents.front_position(row.envelope["queue"]))
             return len(lost)
 
     def held(self, token: str) -> list[Reservation]:
-        """The reservations of this pop that are still valid, in the order of the pop."""
-        with self._changing() as contents:
+        """Return this token's valid reservations, in pop order."""
+        with self._transaction() as contents:
             return [row.reservation(clock.now()) for row in contents.held_by(token)]
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
@@ -167,7 +167,7 @@ class JsonFileDriver(Driver):
     def size(self, queue: str) -> Sizes:
         """Count the ready, delayed and reserved jobs."""
         queue_name(queue)
-        with self._changing() as contents:
+        with self._transaction() as contents:
             now = clock.now()
             ready, delayed, reserved = (len(contents.rows_of(queue, state)) for state in (READY, DELAYED, RESERVED))
             due, expired = (len(contents.rows_of(queue, state, upto=now)) for state in (DELAYED, RESERVED))
@@ -181,7 +181,7 @@ class JsonFileDriver(Driver):
         until = None if push.retry_until is None else instant(push.retry_until, now)
         row = Row(asdict(push.envelope), now, until, contents.seq, counters=asdict(Counters()))
         if push.due != After(0.0):
-            row.put_back(DELAYED, instant(push.due, now))
+            row.requeue(DELAYED, instant(push.due, now))
         elif push.front:
             row.at = heads[push.envelope.queue]
         contents.rows[job_id] = row
@@ -196,7 +196,7 @@ class JsonFileDriver(Driver):
             counters, entry = taken_in(before.counters, alone=row.alone, now=now)
             row.counters = asdict(counters)
             row.history = history.dump(history.extended(before.history, entry))
-            row.put_back(DELAYED, now)
+            row.requeue(DELAYED, now)
         return reclaimed
 
     def _choose(self, contents: Contents, queues: Sequence[str], room: Room, now: float) -> list[Row]:
@@ -227,7 +227,7 @@ class JsonFileDriver(Driver):
             case Release(due=due, counters=counters, entry=entry):
                 row.counters = asdict(counters)
                 row.history = history.dump(history.extended(reservation.history, entry))
-                row.put_back(DELAYED, instant(due, now))
+                row.requeue(DELAYED, instant(due, now))
             case Ack() | Fail():
                 del contents.rows[reservation.envelope.id]
                 contents.ended[reservation.envelope.id] = row.pushed_at + self._remember_ids
@@ -236,27 +236,27 @@ class JsonFileDriver(Driver):
         return True
 
     def _has_work(self, queues: Sequence[str]) -> bool:
-        with self._changing() as contents:
+        with self._transaction() as contents:
             due = contents.next_due(queues)
             is_due = due is not None and due <= clock.now()
             return is_due or any(contents.rows_of(queue, READY) for queue in queues)
 
     @contextmanager
-    def _changing(self) -> Iterator[Contents]:
-        """The contents of the file, under a lock. They are written back unless the block raises an error."""
+    def _transaction(self) -> Iterator[Contents]:
+        """Lock the file and yield its contents. Changes are written back unless the block raises."""
         with open(f"{self._path}.lock", "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             before = self._path.read_text("utf-8") if self._path.exists() else "{}"
             contents = Contents(json.loads(before))
             yield contents
-            self._forget(contents, clock.now())
+            self._prune(contents, clock.now())
             after = contents.dump()
             if after != before:
                 new = self._path.with_suffix(".new")
                 new.write_text(after, "utf-8")
                 os.replace(new, self._path)
 
-    def _forget(self, contents: Contents, now: float) -> None:
+    def _prune(self, contents: Contents, now: float) -> None:
         contents.ended = {job_id: until for job_id, until in contents.ended.items() if until > now}
         contents.settled = {key: at for key, at in contents.settled.items() if at > now - self._retry_after}
 

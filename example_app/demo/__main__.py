@@ -20,7 +20,7 @@ EXPORTED_ORDERS = 2_000
 
 def main() -> int:
     """Run the demo and return its exit code."""
-    signal.signal(signal.SIGTERM, _leave)
+    signal.signal(signal.SIGTERM, _raise_interrupt)
     try:
         with tempfile.TemporaryDirectory(prefix="shop-") as folder, Stage(Path(folder)) as stage:
             code = play(stage)
@@ -39,10 +39,10 @@ def play(stage: Stage) -> int:
     """Run all steps, and return the exit code."""
     shopper = open_shop(stage)
     order(stage, shopper)
-    workers = start_to_work(stage)
+    workers = start_workers(stage)
     kill_a_worker(stage, shopper, workers)
     fail(stage, shopper, workers)
-    put_right(stage, shopper)
+    correct_and_retry(stage, shopper)
     export_id = interrupt_export(stage, shopper, workers)
     code = close(stage, workers)
     return summary(stage, shopper, code, export_id)
@@ -50,7 +50,9 @@ def play(stage: Stage) -> int:
 
 def open_shop(stage: Stage) -> Shopper:
     """Start the web server."""
-    act("A shop opens", f"The app is example_app; its data and jobs are in one SQLite file in {stage.folder}.")
+    print_heading(
+        "A shop opens", f"The app is example_app; its data and jobs are in one SQLite file in {stage.folder}."
+    )
     shop = address_of(stage, stage.start("web", "run", "--port", "0", shown=False))
     dashboard = address_of(stage, stage.start("dashboard", "jobs", "dashboard", shown=False))
     say(f"The shop is open at {shop}")
@@ -60,7 +62,7 @@ def open_shop(stage: Stage) -> Shopper:
 
 def address_of(stage: Stage, server: Process) -> str:
     """Wait until a server has printed its address, and return it."""
-    stage.wait_for(lambda: server.has_ended or server.found(r"http://\S+"), what="the server answers")
+    stage.wait_for(lambda: server.has_exited or server.found(r"http://\S+"), what="the server answers")
     address = server.found(r"http://[\d.]+:\d+(/\?key=\S+)?")
     if address is None:
         raise DemoFailed("The server did not start:\n" + "\n".join(server.lines))
@@ -69,7 +71,7 @@ def address_of(stage: Stage, server: Process) -> str:
 
 def order(stage: Stage, shopper: Shopper) -> None:
     """Place the first order."""
-    act(
+    print_heading(
         "Ada orders tea over HTTP",
         "The route stores the order, and with it a chain of jobs, in one transaction:\nChargeOrder, then SendInvoice, "
         "then ShipOrder, each after the previous one succeeds.",
@@ -81,9 +83,9 @@ def order(stage: Stage, shopper: Shopper) -> None:
     stage.flask("jobs", "list")
 
 
-def start_to_work(stage: Stage) -> Process:
+def start_workers(stage: Stage) -> Process:
     """Start the workers, and wait until one is writing an invoice."""
-    act(
+    print_heading(
         "The workers start",
         "`flask jobs work` starts a worker process and supervises it. The card is charged first.\nThe printer that "
         "writes the invoice is slow on purpose.",
@@ -91,7 +93,7 @@ def start_to_work(stage: Stage) -> Process:
     slow: dict[str, Any] = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}
     workers = stage.start("workers", "jobs", "work", "--queue", "default,low", "--backoff", "1", **slow)
     stage.wait_for(
-        lambda: workers.has_ended or any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
+        lambda: workers.has_exited or any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
         what="half an invoice is written",
     )
     print()
@@ -102,7 +104,7 @@ def start_to_work(stage: Stage) -> Process:
 
 def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
     """Kill the worker while it writes the invoice, and wait until another worker has finished the order."""
-    act(
+    print_heading(
         "The worker is killed in the middle of the invoice",
         "Its supervisor notices immediately: the attempt counts, the job is retried, and a fresh worker takes "
         "over.\nSendInvoice is idempotent. ChargeOrder has already succeeded and does not run again.",
@@ -110,8 +112,8 @@ def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
     (pid,) = workers.children()
     print(f"\n  $ kill -9 {pid}")
     os.kill(pid, signal.SIGKILL)
-    stage.wait_for(lambda: workers.has_ended or shopper.is_shipped(1), what="a fresh worker ships the order")
-    if workers.has_ended:
+    stage.wait_for(lambda: workers.has_exited or shopper.is_shipped(1), what="a fresh worker ships the order")
+    if workers.has_exited:
         raise DemoFailed("The workers ended.")
     print()
     say(f"Ada's order is {shopper.order(1)['status']}; {invoice_files(stage.folder)[0]} is written and mailed.")
@@ -119,7 +121,7 @@ def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
 
 def fail(stage: Stage, shopper: Shopper, workers: Process) -> None:
     """Place an order whose job fails."""
-    act(
+    print_heading(
         "Bo's order fails",
         "He typed DR where he meant DE. The shop has no tax rate for that, and its author forgot to check.\n"
         "ChargeOrder gets three attempts, here one second apart (--backoff 1). Then the chain stops, and its `catch`,\n"
@@ -128,8 +130,8 @@ def fail(stage: Stage, shopper: Shopper, workers: Process) -> None:
     print("\n    POST /orders")
     shopper.place_order("Bo Kern", "DR", {"cup": 6})
     log_line = r"orders\.hold .* processed"
-    stage.wait_for(lambda: workers.has_ended or workers.found(log_line), what="the order is put on hold")
-    if workers.has_ended:
+    stage.wait_for(lambda: workers.has_exited or workers.found(log_line), what="the order is put on hold")
+    if workers.has_exited:
         raise DemoFailed("The workers ended.")
     print()
     say("The job is not lost: failed jobs are kept with their history.")
@@ -137,9 +139,9 @@ def fail(stage: Stage, shopper: Shopper, workers: Process) -> None:
     stage.flask("jobs", "explain", failed_jobs(stage)[0]["id"])
 
 
-def put_right(stage: Stage, shopper: Shopper) -> None:
+def correct_and_retry(stage: Stage, shopper: Shopper) -> None:
     """Correct the data and retry the failed job."""
-    act(
+    print_heading(
         "An employee corrects the country and retries the job",
         "The job sees DE because it reloads the order. The chain continues.",
     )
@@ -153,7 +155,7 @@ def put_right(stage: Stage, shopper: Shopper) -> None:
 
 def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
     """Kill the worker during an export, wait until the next one has finished it, and return the export's id."""
-    act(
+    print_heading(
         "The worker is killed in the middle of an export",
         "With last year's orders added, the export takes a while. It commits a cursor after each page, so the next\n"
         "worker resumes instead of starting over.",
@@ -166,7 +168,7 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
     say(shopper.export(job_id)["status"])
     print(f"\n  $ kill -9 {pid}")
     os.kill(pid, signal.SIGKILL)
-    stage.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", limit=60)
+    stage.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", timeout=60)
     print()
     say(shopper.export(job_id)["status"])
     stage.flask("jobs", "explain", job_id)
@@ -175,23 +177,23 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
 
 def close(stage: Stage, workers: Process) -> int:
     """Stop the workers with SIGTERM, and return their exit code."""
-    act("Closing time", "Only two follow-up emails remain, due in 14 days.")
+    print_heading("Closing time", "Only two follow-up emails remain, due in 14 days.")
     stage.flask("jobs", "status")
     print(f"\n  $ kill -TERM {workers.pid}")
-    return workers.end(signal.SIGTERM)
+    return workers.stop(signal.SIGTERM)
 
 
 def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) -> int:
-    """Compare the results with the promises, and return the exit code."""
-    act("Results", "")
+    """Check the results against the guarantees, and return the exit code."""
+    print_heading("Results", "")
     documents = invoice_files(stage.folder)
     customers = ["ada@mail.example", "bo@mail.example"]
-    sizes = stage.ask("jobs", "status", "--json")
-    promises = {
+    sizes = stage.flask_json("jobs", "status", "--json")
+    checks = {
         "One charge for each order, no double charges": charges(stage.folder) == ["order-1", "order-2"],
         "One invoice in the database for each order": invoice_rows(stage.folder) == [1, 2],
         "One document for each order, nothing half-written": documents == ["INV-00001.html", "INV-00002.html"],
-        "Both documents are complete": all(_is_whole(stage.folder / "invoices" / name) for name in documents),
+        "Both documents are complete": all(_is_complete(stage.folder / "invoices" / name) for name in documents),
         "One invoice mail for each order, none twice": mails(stage.folder, "invoice") == customers,
         "Bo was told once that his order is on hold": mails(stage.folder, "hold") == ["bo@mail.example"],
         "Both orders are shipped": all(shopper.order(number)["status"] == "shipped" for number in (1, 2)),
@@ -201,15 +203,15 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
         "No job is running or waiting, except the two follow-ups": _sizes(sizes) == (0, 2, 0),
         "The workers shut down gracefully, with exit code 0": worker_code == 0,
     }
-    for promise, kept in promises.items():
-        say(f"{'✓' if kept else '✗'} {promise}")
+    for description, passed in checks.items():
+        say(f"{'✓' if passed else '✗'} {description}")
     print()
     say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in three terminals:\n")
     print("  $ . .venv/bin/activate    # in each terminal")
     print("  $ flask --app example_app run")
     print("  $ flask --app example_app jobs work --queue default,low")
     print("  $ flask --app example_app jobs dashboard")
-    return 0 if all(promises.values()) else 1
+    return 0 if all(checks.values()) else 1
 
 
 def stay_open(stage: Stage) -> None:
@@ -218,17 +220,17 @@ def stay_open(stage: Stage) -> None:
     print()
     say("The shop and its dashboard stay open at the addresses above. Press Ctrl-C to quit.")
     with suppress(KeyboardInterrupt):
-        while not workers.has_ended:
+        while not workers.has_exited:
             time.sleep(0.5)
 
 
 def failed_jobs(stage: Stage) -> list[dict[str, Any]]:
     """The failed jobs, from the JSON output of `flask jobs failed`."""
-    found: list[dict[str, Any]] = stage.ask("jobs", "failed", "--json")["failed"]
+    found: list[dict[str, Any]] = stage.flask_json("jobs", "failed", "--json")["failed"]
     return found
 
 
-def act(title: str, text: str) -> None:
+def print_heading(title: str, text: str) -> None:
     """Print the title and the description of a step."""
     print(f"\n\n{title}\n{'-' * len(title)}", flush=True)
     if text:
@@ -248,11 +250,11 @@ def _size(path: Path) -> int:
         return 0
 
 
-def _is_whole(path: Path) -> bool:
+def _is_complete(path: Path) -> bool:
     return path.read_text(encoding="utf-8").rstrip().endswith("</html>")
 
 
-def _leave(signum: int, frame: object) -> NoReturn:
+def _raise_interrupt(signum: int, frame: object) -> NoReturn:
     raise KeyboardInterrupt
 
 

@@ -1,6 +1,6 @@
-"""A night in the shop: the payment provider stops answering, a queue is late, and a host falls silent.
+"""Simulates a bad night: the payment provider goes down, a queue falls behind, and a host stops sending heartbeats.
 
-`play` fills the store of an app with what is left of it. The tests and the pictures of the dashboard begin there.
+`play` leaves the resulting state in an app's store, as the starting point for dashboard tests and screenshots.
 """
 
 from __future__ import annotations
@@ -34,50 +34,50 @@ PEOPLE = ("Ada Holm", "Bo Kern", "Cleo Marsh", "Dag Lund", "Eva Roth", "Finn Bec
 QUEUES, VERSION = ("default", "low"), "4f2c1e"
 
 OUTAGE = 20
-"""For how many minutes the payment provider has not answered at the end."""
+"""The payment provider is down for this many minutes at the end of the simulation."""
 
 DEPLOY = 25
-"""How many minutes before the end workers with new code have started."""
+"""Workers with new code are deployed this many minutes before the end."""
 
 LATE = 16
-"""For how many minutes no job of the queue "low" has started at the end."""
+"""The queue "low" is not processed for this many minutes at the end."""
 
 
 def play(app: Flask, *, minutes: int = 56) -> None:
-    """Let the shop work through the night, by a clock that runs ahead, up to the present."""
+    """Simulate the last `minutes` minutes of the shop's activity on a fast-forwarded clock."""
     morning = dt.datetime.now(dt.UTC)
     with app.app_context():
-        sa.event.listen(db.engine, "connect", _follow_the_clock_of_python)
+        sa.event.listen(db.engine, "connect", _use_python_clock)
         db.engine.dispose()
     for left in range(minutes, 0, -1):
         with time_machine.travel(morning - dt.timedelta(minutes=left)), app.app_context():
             set_outage(left <= OUTAGE)
-            _take_orders(left)
+            _place_orders(left)
             if left == DEPLOY:
                 _deploy()
             if left == minutes - 1:
-                _order_of_an_unknown_country()
+                _order_from_unknown_country()
             if left == LATE:
                 _add_customers(60)
                 statements.send_all(dt.datetime.now(dt.UTC).date().replace(day=1))
         with time_machine.travel(morning - dt.timedelta(minutes=left - 0.5)):
             work(app, *(["default"] if left < LATE else []))
     with time_machine.travel(morning - dt.timedelta(minutes=4)), app.app_context():
-        _report(_silent_host())
-    # Dated an hour ahead, so that the dashboard does not call the host silent during a demonstration.
+        _write_heartbeat(_unresponsive_host())
+    # Dated an hour ahead, so that the dashboard does not mark the host as unresponsive during a demo.
     with time_machine.travel(morning + dt.timedelta(hours=1)), app.app_context():
-        _report(_live_host())
-        _serve()
-        sa.event.remove(db.engine, "connect", _follow_the_clock_of_python)
+        _write_heartbeat(_live_host())
+        _mark_queues()
+        sa.event.remove(db.engine, "connect", _use_python_clock)
         db.engine.dispose()
 
 
-def _follow_the_clock_of_python(connection: sqlite3.Connection, record: object) -> None:
-    """Replace the clock of SQLite, which `time_machine` does not move."""
+def _use_python_clock(connection: sqlite3.Connection, record: object) -> None:
+    """Replace SQLite's clock, which `time_machine` does not affect."""
     connection.create_function("julianday", 1, lambda _: time.time() / 86_400 + 2_440_587.5)
 
 
-def _take_orders(minute: int) -> None:
+def _place_orders(minute: int) -> None:
     for number in range(1 + minute % 2):
         name = PEOPLE[(minute + number * 4) % len(PEOPLE)]
         email = f"{name.split()[0].lower()}@mail.example"
@@ -94,7 +94,7 @@ def _add_customers(count: int) -> None:
     db.session.commit()
 
 
-def _order_of_an_unknown_country() -> None:
+def _order_from_unknown_country() -> None:
     quantities = {"cup": 6}
     orders.place(
         orders.read(name="Jo Wald", email="jo@mail.example", country="DR", card="works", quantities=quantities)
@@ -102,13 +102,13 @@ def _order_of_an_unknown_country() -> None:
 
 
 def work(app: Flask, queues: str = "default,low") -> None:
-    """Run what is due."""
+    """Run all due jobs."""
     command = ["work", "--in-process", "--stop-when-empty", "--queue", queues, "--backoff", "5"]
     result = app.test_cli_runner().invoke(jobs_cli, command)
     assert result.exit_code == 0, result.output
 
 
-def _silent_host() -> SupervisorReport:
+def _unresponsive_host() -> SupervisorReport:
     return SupervisorReport("worker-2", 4711, QUEUES, 9_000, version=VERSION, workers=(WorkerReport(1, 4713),))
 
 
@@ -128,13 +128,13 @@ def _deploy() -> None:
     DeployLog(driver).record([SupervisorReport("worker-1", 811, QUEUES, 0, version=VERSION)])
 
 
-def _report(report: SupervisorReport) -> None:
+def _write_heartbeat(report: SupervisorReport) -> None:
     driver = jobs.driver()
     assert isinstance(driver, KeepsNotes)
     driver.write_notes([Note("roster", f"{report.host}:{report.pid}", json.dumps(asdict(report)), 3_600)])
 
 
-def _serve() -> None:
+def _mark_queues() -> None:
     driver = jobs.driver()
     assert isinstance(driver, KeepsLocks)
     for queue in QUEUES:

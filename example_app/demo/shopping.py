@@ -19,18 +19,18 @@ class Shopper:
         self.address = address
 
     def place_order(self, name: str, country: str, quantities: dict[str, int]) -> dict[str, Any]:
-        """Place an order, and return the shop's answer."""
+        """Place an order, and return the shop's response."""
         order = {
             "name": name,
             "email": f"{name.split()[0].lower()}@mail.example",
             "country": country,
             "quantities": quantities,
         }
-        return self._ask("/orders", json.dumps(order).encode(), "application/json")
+        return self._request("/orders", json.dumps(order).encode(), "application/json")
 
     def order(self, number: int) -> dict[str, Any]:
         """The current state of an order."""
-        return self._ask(f"/orders/{number}")
+        return self._request(f"/orders/{number}")
 
     def is_shipped(self, number: int) -> bool:
         """Whether the order was shipped, which is the last step."""
@@ -39,26 +39,26 @@ class Shopper:
     def correct_country(self, customer: int, country: str) -> None:
         """Correct a mistyped country, as an employee does."""
         form = urllib.parse.urlencode({"country": country}).encode()
-        self._ask(f"/customers/{customer}", form, "application/x-www-form-urlencoded")
+        self._request(f"/customers/{customer}", form, "application/x-www-form-urlencoded")
 
     def start_export(self) -> str:
         """Start an export of all orders, and return its id."""
-        return str(self._ask("/exports", b"")["id"])
+        return str(self._request("/exports", b"")["id"])
 
     def export(self, job_id: str) -> dict[str, Any]:
         """The current state of an export."""
-        return self._ask(f"/exports/{job_id}")
+        return self._request(f"/exports/{job_id}")
 
     def exported_orders(self, job_id: str) -> list[int]:
         """Download an export, and return its order numbers."""
         with urllib.request.urlopen(f"{self.address}/exports/{job_id}/orders.csv", timeout=10) as download:
             return [int(line.split(b",")[0]) for line in download.readlines()[1:]]
 
-    def _ask(self, path: str, body: bytes | None = None, content_type: str = "") -> dict[str, Any]:
+    def _request(self, path: str, body: bytes | None = None, content_type: str = "") -> dict[str, Any]:
         headers = {"Accept": "application/json"} | ({"Content-Type": content_type} if body else {})
         request = urllib.request.Request(self.address + path, body, headers)
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            found: dict[str, Any] = json.load(answer)
+        with urllib.request.urlopen(request, timeout=10) as response:
+            found: dict[str, Any] = json.load(response)
             return found
 
 
@@ -85,7 +85,7 @@ def invoice_files(folder: Path) -> list[str]:
 
 
 def invoice_rows(folder: Path) -> list[int]:
-    """The order of each invoice in the database."""
+    """The order id of each invoice in the database."""
     with closing(sqlite3.connect(folder / "shop.sqlite")) as database:
         return [order for (order,) in database.execute("SELECT order_id FROM invoice ORDER BY order_id")]
 

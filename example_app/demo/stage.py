@@ -47,8 +47,8 @@ class Process:
         return self._popen.pid
 
     @property
-    def has_ended(self) -> bool:
-        """Whether the process has ended."""
+    def has_exited(self) -> bool:
+        """Whether the process has exited."""
         return self._popen.poll() is not None
 
     def children(self) -> list[int]:
@@ -57,21 +57,21 @@ class Process:
         pairs = [line.split() for line in table.splitlines()]
         return [int(child) for child, parent in pairs if int(parent) == self.pid]
 
-    def wait(self, limit: float) -> int:
-        """Wait for the end of the process and of its output, and return the exit code."""
-        code = self._popen.wait(limit)
-        self._reader.join(limit)
+    def wait(self, timeout: float) -> int:
+        """Wait until the process has exited and its output has been read, and return the exit code."""
+        code = self._popen.wait(timeout)
+        self._reader.join(timeout)
         return code
 
-    def end(self, how: signal.Signals, *, limit: float = 10) -> int:
-        """Send the signal, wait, and return the exit code. After `limit` seconds, send the signal again."""
-        if not self.has_ended:
-            self._popen.send_signal(how)
+    def stop(self, signum: signal.Signals, *, timeout: float = 10) -> int:
+        """Send the signal, wait, and return the exit code. After `timeout` seconds, send the signal again."""
+        if not self.has_exited:
+            self._popen.send_signal(signum)
         try:
-            return self.wait(limit)
+            return self.wait(timeout)
         except subprocess.TimeoutExpired:
-            self._popen.send_signal(how)
-            return self.wait(limit)
+            self._popen.send_signal(signum)
+            return self.wait(timeout)
 
     def found(self, pattern: str) -> re.Match[str] | None:
         """The first match in the output so far."""
@@ -83,7 +83,7 @@ class Process:
             for line in lines:
                 if self._shown:
                     self._show(line.rstrip())
-                self.lines.append(line.rstrip())  # added after it is printed, because other code waits for the line
+                self.lines.append(line.rstrip())  # append after printing, because other code waits for the line
 
     def _show(self, line: str) -> None:
         if line.startswith("Traceback "):
@@ -92,7 +92,7 @@ class Process:
         elif self._in_traceback:
             self._in_traceback = line.startswith(" ")
             return
-        say(line, begin=f"    {self.title}", further="  ")
+        say(line, begin=f"    {self.title}", indent="  ")
 
 
 class Stage:
@@ -118,36 +118,36 @@ class Stage:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for impatience in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(impatience, signal.SIG_IGN)  # a second Ctrl-C must not leave a process behind
+        for signum in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(signum, signal.SIG_IGN)  # a second Ctrl-C must not leave a process behind
         for process in self._processes:
-            process.end(signal.SIGTERM, limit=5)
+            process.stop(signal.SIGTERM, timeout=5)
 
     def start(self, title: str, *command: str, shown: bool = True, **settings: str) -> Process:
         """Start a flask command in the background."""
         show_command(command, settings)
-        return self._begin(f"{title} │ ", command, settings, shown=shown)
+        return self._spawn(f"{title} │ ", command, settings, shown=shown)
 
     def flask(self, *command: str) -> None:
-        """Run a flask command to its end, and show what it prints."""
+        """Run a flask command to completion, and show its output."""
         show_command(command, {})
-        self._finish(self._begin("", command, {}, shown=True), command)
+        self._finish(self._spawn("", command, {}, shown=True), command)
 
-    def ask(self, *command: str) -> Any:
+    def flask_json(self, *command: str) -> Any:
         """Run a flask command, and return its JSON output."""
-        process = self._begin("", command, {}, shown=False)
+        process = self._spawn("", command, {}, shown=False)
         self._finish(process, command)
         return json.loads("\n".join(process.lines))
 
-    def wait_for(self, condition: Callable[[], object], *, what: str, limit: float = 30) -> None:
-        """Wait until the condition is true. Raises `DemoFailed`, which names `what`, after `limit` seconds."""
-        latest = time.monotonic() + limit
+    def wait_for(self, condition: Callable[[], object], *, what: str, timeout: float = 30) -> None:
+        """Wait until the condition is true. After `timeout` seconds, raise `DemoFailed` with the description `what`."""
+        deadline = time.monotonic() + timeout
         while not condition():
-            if time.monotonic() > latest:
-                raise DemoFailed(f"Timed out after {limit:g} seconds: {what}.")
+            if time.monotonic() > deadline:
+                raise DemoFailed(f"Timed out after {timeout:g} seconds: {what}.")
             time.sleep(0.05)
 
-    def _begin(self, title: str, command: tuple[str, ...], settings: dict[str, str], *, shown: bool) -> Process:
+    def _spawn(self, title: str, command: tuple[str, ...], settings: dict[str, str], *, shown: bool) -> Process:
         popen = subprocess.Popen(
             [sys.executable, "-m", "flask", *command],
             env=self._environment | settings,
@@ -173,13 +173,13 @@ def show_command(command: tuple[str, ...], settings: dict[str, str]) -> None:
     """Print a command as typed in a shell."""
     words = [*(f"{key}={value}" for key, value in settings.items()), f"flask {shlex.join(command)}"]
     print()
-    say(" ".join(words), begin="  $ ", further="  ")
+    say(" ".join(words), begin="  $ ", indent="  ")
 
 
-def say(line: str, *, begin: str = "    ", further: str = "") -> None:
-    """Print a line with the prefix `begin`. Longer text is wrapped, and continued lines are indented by `further`."""
+def say(line: str, *, begin: str = "    ", indent: str = "") -> None:
+    """Print a line with the prefix `begin`. Longer text is wrapped, and continued lines are indented by `indent`."""
     if len(begin) + len(line) > WIDTH:
         words = textwrap.TextWrapper(WIDTH - len(begin), break_long_words=False, break_on_hyphens=False)
-        words.subsequent_indent = further
+        words.subsequent_indent = indent
         line = f"\n{begin}".join(words.wrap(line))
     print(f"{begin}{line}".rstrip(), flush=True)

@@ -45,7 +45,7 @@ def write_at(path: Path, offset: int, data: bytes) -> int:
 
 
 def write(path: Path, text: str) -> None:
-    """Write a file atomically: readers never see a part of it, even if the writer is killed.
+    """Write a file atomically: readers never see partial content, even if the writer is killed.
 
     The text is written to a temporary file in the same folder, which is then renamed.
     """

@@ -1,4 +1,4 @@
-"""Creation of invoices, one for each order."""
+"""Creates one invoice per order."""
 
 from __future__ import annotations
 

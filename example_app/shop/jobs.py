@@ -1,7 +1,7 @@
 """The shop's jobs. Importing this module registers them, without an app.
 
-A worker may be killed at any line of a job, and the job then runs again. So each step can be repeated: the payment has
-a key, the invoice's row is unique, files are replaced atomically, and a repeated mail has the same id.
+A worker may be killed at any line of a job, and the job then runs again. Each step is therefore idempotent: the payment
+has a key, the invoice's row is unique, files are replaced atomically, and a resent mail has the same id.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def fulfil(order: Order) -> Dispatched:
 
 @jobs.register("billing.charge-order")
 class ChargeOrder(Job):
-    """Charges the customer's card with the total of the invoice."""
+    """Charges the invoice total to the customer's card."""
 
     atomic = True  # the library commits the payment together with the job's success
 
@@ -45,7 +45,7 @@ class ChargeOrder(Job):
         self.order = order  # stored as a reference: the job sees the order as it is when the job runs
 
     def handle(self) -> None:
-        """Charge the card and store the payment. A declined charge is not repeated."""
+        """Charge the card and store the payment. A declined charge is not retried."""
         if self.order.payment is not None:
             return
         # Committed first, so that every attempt charges the same amount and no lock is held during the call.
@@ -77,7 +77,7 @@ class SendInvoice(MailingJob):
         self.order = order
 
     def handle(self) -> None:
-        """Write the document, mail it, and store the time of the mail."""
+        """Write the document, mail it, and record when it was sent."""
         invoice = invoice_of(self.order)
         db.session.commit()
         if invoice.mailed_at is not None:
@@ -154,7 +154,7 @@ class AskForReview(MailingJob):
 
 @jobs.task("reports.daily-sales", queue="low", max_attempts=5, unique=True, unique_id=lambda day: day.isoformat())
 def daily_sales(day: dt.date) -> None:
-    """Write the sales of one day as a table. A second dispatch for the day is dropped until the first job has ended."""
+    """Write one day's sales as CSV. A second dispatch for the same day is dropped until the first job finishes."""
     midnight = dt.datetime.combine(day, dt.time())
     within = Order.placed_at.between(midnight, midnight + dt.timedelta(days=1, microseconds=-1))
     table = io.StringIO(newline="")
@@ -168,8 +168,8 @@ def daily_sales(day: dt.date) -> None:
 @jobs.schedule("0 1 * * *")
 @jobs.task("reports.yesterday", queue="low")
 def report_yesterday() -> None:
-    """Write the sales of the day before, every night."""
-    # The night for which the job was made: a worker may come to it later.
+    """Write the previous day's sales report, every night."""
+    # Use the scheduled time rather than the current time, because the job may run late.
     daily_sales.call(current_job.scheduled_for.date() - dt.timedelta(days=1))
 
 

@@ -22,7 +22,7 @@ def invoice_page(invoice: Invoice) -> str:
 
 def invoice_mail(invoice: Invoice) -> EmailMessage:
     """The mail with the invoice."""
-    message = _about(invoice.order, kind="invoice", subject=f"Your invoice {invoice.number}")
+    message = _order_mail(invoice.order, kind="invoice", subject=f"Your invoice {invoice.number}")
     message.set_content(render_template("shop/invoice_mail.txt", invoice=invoice, order=invoice.order))
     message.add_attachment(invoice_page(invoice), subtype="html", filename=f"{invoice.number}.html")
     return message
@@ -35,14 +35,14 @@ def parcel_label(order: Order) -> str:
 
 def hold_mail(order: Order) -> EmailMessage:
     """The mail to a customer whose order could not be completed."""
-    message = _about(order, kind="hold", subject=f"Your order {order.id} is on hold")
+    message = _order_mail(order, kind="hold", subject=f"Your order {order.id} is on hold")
     message.set_content(render_template("shop/hold_mail.txt", order=order))
     return message
 
 
 def review_mail(order: Order) -> EmailMessage:
     """The mail that asks for a review."""
-    message = _about(order, kind="review", subject=f"How was your order {order.id}?")
+    message = _order_mail(order, kind="review", subject=f"How was your order {order.id}?")
     message.set_content(render_template("shop/review_mail.txt", order=order))
     return message
 
@@ -61,7 +61,7 @@ def statements_report(month: dt.date, batch: Batch) -> EmailMessage:
     return message
 
 
-def _about(order: Order, *, kind: str, subject: str) -> EmailMessage:
+def _order_mail(order: Order, *, kind: str, subject: str) -> EmailMessage:
     return _mail(order.customer.email, f"{kind}-{order.id}-{order.placed_at:%Y%m%d%H%M%S}", subject)
 
 

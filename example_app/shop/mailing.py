@@ -1,4 +1,4 @@
-"""The base class of jobs that send mail, with the rate limit of the mail provider."""
+"""The base class for jobs that send mail, and the mail provider's rate limit."""
 
 from __future__ import annotations
 

@@ -87,17 +87,17 @@ def _text(value: Any, field: str, problems: dict[str, str]) -> str:
     return text
 
 
-def _quantities(given: Mapping[str, Any], problems: dict[str, str]) -> dict[str, int]:
-    wanted: dict[str, int] = {}
-    for key, value in given.items():
+def _quantities(submitted: Mapping[str, Any], problems: dict[str, str]) -> dict[str, int]:
+    quantities: dict[str, int] = {}
+    for key, value in submitted.items():
         quantity = _quantity(value)
         if key not in PRODUCTS or quantity is None:
             problems["lines"] = f"You can order up to {MAX_QUANTITY} of each listed product."
         elif quantity:
-            wanted[key] = quantity
-    if not wanted:
+            quantities[key] = quantity
+    if not quantities:
         problems.setdefault("lines", "Choose at least one product.")
-    return wanted
+    return quantities
 
 
 def _quantity(value: Any) -> int | None:

@@ -1,4 +1,4 @@
-"""Monthly statements: one mail to each customer, counted together as a batch."""
+"""Monthly statements: one mail per customer, tracked as a batch."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class SendStatement(MailingJob):
 
 @jobs.register("statements.report")
 class ReportStatements(MailingJob):
-    """Reports the result to the office when all statements of a month have ended."""
+    """Reports the result to the office when all statement jobs of a month have finished."""
 
     queue = "low"
 

@@ -40,7 +40,7 @@ def index() -> ResponseReturnValue:
 @shop.get("/orders/new")
 def new_order() -> ResponseReturnValue:
     """Show the form for a new order."""
-    return render_template("shop/new_order.html", products=PRODUCTS, cards=CARDS, given={}, problems={})
+    return render_template("shop/new_order.html", products=PRODUCTS, cards=CARDS, submitted={}, problems={})
 
 
 @shop.post("/orders")
@@ -49,11 +49,11 @@ def place_order() -> ResponseReturnValue:
     try:
         order = orders.place(_from_json() if request.is_json else _from_form())
     except orders.InvalidOrder as error:
-        return _refused(error)
-    place = url_for(".show_order", order_id=order.id)
+        return _validation_error(error)
+    location = url_for(".show_order", order_id=order.id)
     if request.is_json:
-        return jsonify(_as_json(order)), 201, {"Location": place}
-    return redirect(place, code=303)
+        return jsonify(_as_json(order)), 201, {"Location": location}
+    return redirect(location, code=303)
 
 
 @shop.get("/orders/<int:order_id>")
@@ -65,7 +65,7 @@ def show_order(order_id: int) -> ResponseReturnValue:
 
 @shop.get("/orders/<int:order_id>/invoice")
 def download_invoice(order_id: int) -> ResponseReturnValue:
-    """Download the invoice of an order, if it is written."""
+    """Download an order's invoice, once it has been written."""
     invoice = db.get_or_404(Order, order_id).invoice
     if invoice is None or not invoice.printed:
         abort(404, "This order has no invoice yet.")
@@ -100,12 +100,12 @@ def correct_customer(customer_id: int) -> ResponseReturnValue:
 
 @shop.post("/reports")
 def order_report() -> ResponseReturnValue:
-    """Dispatch a job that writes the sales report of today. A second click shows the job that is already queued."""
-    answer = jobs.dispatch(daily_sales(now().date()))
-    if answer:
-        flash(f"A worker will write the report (job {answer.id}).")
+    """Dispatch a job that writes today's sales report. A second click shows the job that is already queued."""
+    dispatched = jobs.dispatch(daily_sales(now().date()))
+    if dispatched:
+        flash(f"A worker will write the report (job {dispatched.id}).")
     else:
-        flash(f"The report is already on its way (job {answer.holder}).")
+        flash(f"The report is already on its way (job {dispatched.holder}).")
     return redirect(url_for(".index"), code=303)
 
 
@@ -209,11 +209,11 @@ def _from_json() -> orders.Request:
     )
 
 
-def _refused(error: orders.InvalidOrder) -> ResponseReturnValue:
+def _validation_error(error: orders.InvalidOrder) -> ResponseReturnValue:
     if request.is_json:
         return jsonify(problems=error.problems), 400
     form = render_template(
-        "shop/new_order.html", products=PRODUCTS, cards=CARDS, given=request.form, problems=error.problems
+        "shop/new_order.html", products=PRODUCTS, cards=CARDS, submitted=request.form, problems=error.problems
     )
     return form, 400
 

@@ -1,4 +1,4 @@
-// Updates the progress bar, and reloads the page when the export has ended.
+// Updates the progress bar, and reloads the page when the export has finished.
 async function poll() {
   try {
     const response = await fetch(location.href, { headers: { Accept: "application/json" }, cache: "no-store" });

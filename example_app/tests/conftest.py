@@ -1,4 +1,4 @@
-"""The shop of one test, with data of its own."""
+"""Fixtures that give each test its own shop and data."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from example_app.extensions import db
 
 @pytest.fixture
 def app(tmp_path: Path) -> Iterator[Flask]:
-    """An app whose files and database are gone after the test. The fixture `jobs_fake` asks for it by this name."""
+    """An app with temporary files and database. The `jobs_fake` fixture requires the name `app`."""
     app = create_app({"TESTING": True, "SHOP_FOLDER": str(tmp_path)})
     yield app
     with app.app_context():
@@ -24,5 +24,4 @@ def app(tmp_path: Path) -> Iterator[Flask]:
 
 @pytest.fixture
 def client(app: Flask) -> FlaskClient:
-    """A browser."""
     return app.test_client()

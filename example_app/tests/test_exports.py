@@ -16,7 +16,7 @@ from flask_jobs.testing import FakeQueue
 
 
 @pytest.mark.parametrize("crash_at", ["create file", "orders"])
-def test_an_interrupted_export_has_each_order_once(app: Flask, tmp_path: Path, crash_at: str) -> None:
+def test_an_interrupted_export_lists_each_order_once(app: Flask, tmp_path: Path, crash_at: str) -> None:
     add_past_orders(tmp_path, 450)
 
     with app.app_context():

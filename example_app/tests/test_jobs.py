@@ -1,4 +1,4 @@
-"""What the jobs do: `jobs.run()` runs one as a worker would, `drain()` all that was dispatched."""
+"""The jobs: `jobs.run()` runs one job as a worker would, and `drain()` runs all dispatched jobs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ ADA = {"name": "Ada Holm", "email": "ada@mail.example", "country": "SE", "quanti
 
 @pytest.fixture
 def order(app: Flask, jobs_fake: FakeQueue) -> int:
-    """An order that no invoice has been written for."""
+    """The id of an order that has no invoice yet."""
     return stored_order(app)
 
 
@@ -75,7 +75,7 @@ def test_an_invoice_is_written_and_mailed(app: Flask, client: FlaskClient, order
         assert download.get_data(as_text=True) == document
 
 
-def test_an_invoice_is_sent_once_however_often_its_job_runs(app: Flask, order: int, tmp_path: Path) -> None:
+def test_sending_an_invoice_is_idempotent(app: Flask, order: int, tmp_path: Path) -> None:
     run_invoice(app, order)
     run_invoice(app, order)
 
@@ -84,10 +84,10 @@ def test_an_invoice_is_sent_once_however_often_its_job_runs(app: Flask, order: i
         assert len(db.session.scalars(sa.select(Invoice)).all()) == 1
 
 
-def test_a_worker_killed_after_the_mail_sends_no_second_one(app: Flask, order: int, tmp_path: Path) -> None:
+def test_a_crash_after_sending_does_not_duplicate_the_mail(app: Flask, order: int, tmp_path: Path) -> None:
     run_invoice(app, order)
     with app.app_context():
-        db.session.execute(sa.update(Invoice).values(mailed_at=None))  # as if it never came to write that down
+        db.session.execute(sa.update(Invoice).values(mailed_at=None))  # simulate a crash before the commit
         db.session.commit()
 
     run_invoice(app, order)
@@ -95,7 +95,7 @@ def test_a_worker_killed_after_the_mail_sends_no_second_one(app: Flask, order: i
     assert len(mails(tmp_path)) == 1
 
 
-def test_a_half_written_document_is_replaced_and_cleared_away(app: Flask, order: int, tmp_path: Path) -> None:
+def test_a_partial_document_is_replaced_and_cleaned_up(app: Flask, order: int, tmp_path: Path) -> None:
     (tmp_path / "invoices").mkdir()
     (tmp_path / "invoices" / "INV-00001.html.dead.part").write_text("<!doctype ht")
 
@@ -104,14 +104,14 @@ def test_a_half_written_document_is_replaced_and_cleared_away(app: Flask, order:
     assert [path.name for path in (tmp_path / "invoices").iterdir()] == ["INV-00001.html"]
 
 
-def test_the_invoice_of_an_unwritten_order_is_not_found(client: FlaskClient, order: int) -> None:
+def test_downloading_an_unwritten_invoice_returns_404(client: FlaskClient, order: int) -> None:
     assert client.get(f"/orders/{order}/invoice").status_code == 404
 
 
-def test_a_card_is_charged_once_with_the_total_of_the_invoice(app: Flask, order: int) -> None:
+def test_a_card_is_charged_the_invoice_total_once(app: Flask, order: int) -> None:
     charge(app, order)
     with app.app_context():
-        db.session.execute(sa.update(Order).values(payment=None))  # as if the worker was killed before it noted that
+        db.session.execute(sa.update(Order).values(payment=None))  # simulate a crash before the commit
         db.session.commit()
 
     charge(app, order)
@@ -121,7 +121,7 @@ def test_a_card_is_charged_once_with_the_total_of_the_invoice(app: Flask, order:
         assert db.get_or_404(Order, order).payment == "PAY-00001"
 
 
-def test_a_country_that_changes_after_the_charge_changes_no_invoice(
+def test_changing_the_country_after_the_charge_does_not_change_the_invoice(
     app: Flask, client: FlaskClient, order: int
 ) -> None:
     charge(app, order)
@@ -150,7 +150,7 @@ def test_an_order_is_charged_invoiced_and_shipped(
         assert db.session.scalars(sa.select(Order.status)).one() is OrderStatus.SHIPPED
 
 
-def test_an_order_is_shipped_once_however_often_its_job_runs(app: Flask, order: int, jobs_fake: FakeQueue) -> None:
+def test_shipping_an_order_is_idempotent(app: Flask, order: int, jobs_fake: FakeQueue) -> None:
     for _ in range(2):
         with app.app_context():
             jobs.run(ShipOrder(db.get_or_404(Order, order))).assert_done()
@@ -158,7 +158,7 @@ def test_an_order_is_shipped_once_however_often_its_job_runs(app: Flask, order: 
     jobs_fake.assert_pushed_once(AskForReview)
 
 
-def test_a_declined_card_stops_the_order_at_once_and_the_customer_is_told(
+def test_a_declined_card_holds_the_order_without_retries_and_mails_the_customer(
     app: Flask, client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path
 ) -> None:
     client.post("/orders", json=ADA | {"card": "declined"})
@@ -192,13 +192,13 @@ def test_nothing_is_charged_for_an_order_whose_tax_is_unknown(
         assert db.session.scalars(sa.select(Invoice)).all() == []
 
 
-def test_one_attempt_without_a_tax_rate_raises(app: Flask, jobs_fake: FakeQueue) -> None:
+def test_a_missing_tax_rate_releases_the_job_for_a_retry(app: Flask, jobs_fake: FakeQueue) -> None:
     order = stored_order(app, country="DR")
 
     with app.app_context():
         result = jobs.run(ChargeOrder(db.get_or_404(Order, order)))
 
-    result.assert_released()  # for another attempt
+    result.assert_released()
     assert isinstance(result.error, UnknownCountry)
 
 
@@ -212,7 +212,7 @@ def test_a_corrected_customer_can_be_charged(app: Flask, client: FlaskClient, jo
         assert len(payments.charges()) == 1
 
 
-def test_an_order_that_was_put_right_and_shipped_is_not_held_again(app: Flask, order: int, tmp_path: Path) -> None:
+def test_a_shipped_order_is_not_put_on_hold(app: Flask, order: int, tmp_path: Path) -> None:
     with app.app_context():
         jobs.run(ShipOrder(db.get_or_404(Order, order))).assert_done()
 
@@ -222,7 +222,7 @@ def test_an_order_that_was_put_right_and_shipped_is_not_held_again(app: Flask, o
     assert mails(tmp_path) == []
 
 
-def test_a_review_is_asked_for_after_two_weeks(client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path) -> None:
+def test_a_review_is_requested_after_two_weeks(client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path) -> None:
     with time_machine.travel("2030-05-01T09:00:00Z", tick=False) as clock:
         client.post("/orders", json=ADA)
         jobs_fake.drain()
@@ -235,9 +235,7 @@ def test_a_review_is_asked_for_after_two_weeks(client: FlaskClient, jobs_fake: F
     assert mails(tmp_path)[1:] == ["How was your order 1? (Lindgren & Sons)"]
 
 
-def test_no_review_is_asked_for_an_order_that_came_back(
-    client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path
-) -> None:
+def test_no_review_is_requested_for_a_returned_order(client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path) -> None:
     client.post("/orders", json=ADA)
     jobs_fake.drain()
 
@@ -261,7 +259,7 @@ def test_a_report_lists_the_orders_of_its_day(app: Flask, order: int, tmp_path: 
     assert len(empty.splitlines()) == 1
 
 
-def test_every_night_the_sales_of_the_day_before_are_written(app: Flask, order: int, tmp_path: Path) -> None:
+def test_the_nightly_report_covers_the_previous_day(app: Flask, order: int, tmp_path: Path) -> None:
     with app.app_context():
         day = db.get_or_404(Order, order).placed_at.date()
         with time_machine.travel(dt.datetime.combine(day, dt.time(1), dt.UTC) + dt.timedelta(days=1)):
@@ -270,7 +268,7 @@ def test_every_night_the_sales_of_the_day_before_are_written(app: Flask, order: 
     assert "Ada Holm" in (tmp_path / "reports" / f"sales-{day}.csv").read_text(encoding="utf-8")
 
 
-def test_every_week_old_labels_are_deleted(app: Flask, tmp_path: Path) -> None:
+def test_the_weekly_cleanup_deletes_old_labels(app: Flask, tmp_path: Path) -> None:
     labels = tmp_path / "labels"
     labels.mkdir()
     for name, age in (("old", 31), ("new", 29)):

@@ -1,4 +1,4 @@
-"""Mails keep to the provider's rate limit, and urgent mails have priority."""
+"""Mails respect the provider's rate limit, and urgent mails have priority."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MAY = dt.date(2030, 5, 1)
 
 @pytest.fixture
 def clock() -> Iterator[time_machine.Traveller]:
-    """The begin of a minute."""
+    """A clock frozen at the start of a minute."""
     with time_machine.travel("2030-05-31T09:00:00Z", tick=False) as clock:
         yield clock
 
@@ -49,7 +49,7 @@ def mails(folder: Path) -> Counter[str]:
         return Counter(str(mail["Message-ID"]).strip("<").split("-")[0] for mail in box)
 
 
-def test_a_mail_that_the_provider_does_not_take_any_more_is_sent_in_the_next_minute(
+def test_a_mail_over_the_rate_limit_is_sent_in_the_next_minute(
     app: Flask, jobs_fake: FakeQueue, clock: time_machine.Traveller, tmp_path: Path
 ) -> None:
     place_orders(app, 31)
@@ -64,7 +64,7 @@ def test_a_mail_that_the_provider_does_not_take_any_more_is_sent_in_the_next_min
     assert mails(tmp_path) == {"invoice": 31}
 
 
-def test_statements_leave_room_for_invoices(
+def test_statements_leave_rate_limit_capacity_for_invoices(
     app: Flask, jobs_fake: FakeQueue, clock: time_machine.Traveller, tmp_path: Path
 ) -> None:
     place_orders(app, 25)

@@ -1,4 +1,4 @@
-"""Placing orders: `jobs_fake` records what the routes dispatch, and nothing runs unless the test says so."""
+"""Placing orders: `jobs_fake` records what the routes dispatch, and no job runs until the test drains it."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ FORM = {"name": "Ada Holm", "email": "ada@mail.example", "country": "se", "quant
 
 
 def test_an_order_is_charged_then_invoiced_then_shipped(app: Flask, client: FlaskClient, jobs_fake: FakeQueue) -> None:
-    answer = client.post("/orders", json=ADA)
+    response = client.post("/orders", json=ADA)
 
-    assert answer.status_code == 201
+    assert response.status_code == 201
     with app.app_context():
         steps = [ChargeOrder, SendInvoice, ShipOrder]
         jobs_fake.assert_chained(steps, lambda job: job.order.customer.name == "Ada Holm")
-        jobs_fake.assert_pushed_once(ChargeOrder)  # the others follow, each with the success before it
+        jobs_fake.assert_pushed_once(ChargeOrder)  # each later link is pushed when the previous one succeeds
         jobs_fake.assert_count(1)
 
 
@@ -41,22 +41,22 @@ def test_an_order_that_cannot_be_stored_dispatches_nothing(
 ) -> None:
     app.testing = False  # the customer gets an error page
 
-    def no_room(**kwargs: Any) -> None:
+    def raise_disk_full(**kwargs: Any) -> None:
         raise sa.exc.OperationalError("COMMIT", {}, Exception("database or disk is full"))
 
     with app.app_context():
-        sa.event.listen(db.engine, "commit", no_room, named=True)
-    answer = client.post("/orders", json=ADA)
+        sa.event.listen(db.engine, "commit", raise_disk_full, named=True)
+    response = client.post("/orders", json=ADA)
 
-    assert answer.status_code == 500
+    assert response.status_code == 500
     jobs_fake.assert_nothing_pushed()
 
 
-def test_the_form_leads_to_the_page_of_the_order(client: FlaskClient, jobs_fake: FakeQueue) -> None:
-    answer = client.post("/orders", data=FORM, follow_redirects=True)
+def test_the_form_redirects_to_the_order_page(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+    response = client.post("/orders", data=FORM, follow_redirects=True)
 
-    assert "Order 1" in answer.text
-    assert "waiting for a worker" in answer.text
+    assert "Order 1" in response.text
+    assert "waiting for a worker" in response.text
     jobs_fake.assert_pushed_once("billing.charge-order")
 
 
@@ -79,28 +79,28 @@ def test_the_form_leads_to_the_page_of_the_order(client: FlaskClient, jobs_fake:
         ({"quantities": ["tea"]}, "lines"),
     ],
 )
-def test_what_is_no_order_is_refused(
+def test_an_invalid_order_is_rejected(
     app: Flask, client: FlaskClient, jobs_fake: FakeQueue, change: dict[str, Any], problem: str
 ) -> None:
-    answer = client.post("/orders", json=ADA | change)
+    response = client.post("/orders", json=ADA | change)
 
-    assert answer.status_code == 400
-    assert answer.json is not None
-    assert list(answer.json["problems"]) == [problem]
+    assert response.status_code == 400
+    assert response.json is not None
+    assert list(response.json["problems"]) == [problem]
     jobs_fake.assert_nothing_pushed()
     with app.app_context():
         assert db.session.scalars(sa.select(Order)).all() == []
 
 
-def test_the_form_shows_what_is_wrong_and_keeps_the_rest(client: FlaskClient, jobs_fake: FakeQueue) -> None:
-    answer = client.post("/orders", data=FORM | {"email": "ada"})
+def test_the_form_shows_errors_and_keeps_the_input(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+    response = client.post("/orders", data=FORM | {"email": "ada"})
 
-    assert answer.status_code == 400
-    assert "Enter a valid email address." in answer.text
-    assert 'value="Ada Holm"' in answer.text
+    assert response.status_code == 400
+    assert "Enter a valid email address." in response.text
+    assert 'value="Ada Holm"' in response.text
 
 
-def test_the_page_of_orders_shows_their_states_and_invoices(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_the_order_list_shows_statuses_and_invoices(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/orders", json=ADA)
     jobs_fake.drain()
     client.post("/orders", json=ADA | {"name": "Bo <b>Kern</b>", "email": "bo@mail.example", "country": "DR"})
@@ -115,7 +115,7 @@ def test_the_page_of_orders_shows_their_states_and_invoices(client: FlaskClient,
     assert "Bo &lt;b&gt;Kern&lt;/b&gt;" in page
 
 
-def test_a_review_is_asked_for_two_weeks_after_the_parcel_has_left(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_a_review_request_is_dispatched_with_a_delay_of_two_weeks(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/orders", json=ADA)
     jobs_fake.assert_not_pushed(AskForReview)
 
@@ -125,13 +125,13 @@ def test_a_review_is_asked_for_two_weeks_after_the_parcel_has_left(client: Flask
     jobs_fake.assert_pushed_on("low", AskForReview)
 
 
-def test_a_report_is_a_function_that_runs_later(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_the_report_route_dispatches_a_task(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/reports")
 
     jobs_fake.assert_pushed(daily_sales, lambda job: job.arguments == {"day": now().date()})
 
 
-def test_a_report_that_is_asked_for_twice_is_written_once(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_a_report_requested_twice_is_pushed_once(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     first = client.post("/reports", follow_redirects=True)
     second = client.post("/reports", follow_redirects=True)
 
@@ -142,7 +142,7 @@ def test_a_report_that_is_asked_for_twice_is_written_once(client: FlaskClient, j
     assert f"The report is already on its way (job {pushed.id})." in second.text
 
 
-def test_a_report_may_be_asked_for_again_when_it_is_written(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_a_finished_report_can_be_requested_again(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/reports")
     jobs_fake.drain()
 
