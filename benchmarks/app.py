@@ -1,4 +1,4 @@
-"""The measured app."""
+"""The app under benchmark."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ def nothing(number: int, seconds: float) -> None:
 
 @jobs.register("bench.ordered")
 class Ordered(Job):
-    """Wait for the job of the same partition that was dispatched before."""
+    """A job that runs after the previously dispatched job of its partition."""
 
     def partition_key(self) -> str:
-        """Put all into one partition."""
+        """Put all jobs in one partition."""
         return "all"
 
     def handle(self) -> None:

@@ -1,7 +1,7 @@
 """A minimal queue for each store, as a baseline: it stores the same bodies, but has no jobs and no app.
 
-Bodies are taken in order. One step deletes the previous bodies and takes the next, in one transaction or, if the store
-supports it, in one round trip.
+Bodies are fetched in order. One step deletes the previous bodies and fetches the next, in one transaction or, if the
+store supports it, in one round trip.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pymysql  # type: ignore[import-untyped]  # it has no annotations
 import redis
 import sqlalchemy as sa
 
-Taken = tuple[Sequence[Any], Sequence[str | bytes]]
+Fetched = tuple[Sequence[Any], Sequence[str | bytes]]
 
 
 class Bare(Protocol):
@@ -27,8 +27,8 @@ class Bare(Protocol):
     def insert(self, bodies: Sequence[str]) -> None:
         """Store the bodies in one step."""
 
-    def exchange(self, done: Sequence[Any], room: int) -> Taken:
-        """Delete the bodies with the ids `done`, take up to `room` others, and return their ids and bodies."""
+    def exchange(self, done: Sequence[Any], limit: int) -> Fetched:
+        """Delete the bodies with the ids `done`, fetch up to `limit` more, and return their ids and bodies."""
 
 
 def open_bare(store: str, url: str) -> Bare:
@@ -62,21 +62,21 @@ class BareSqlite:
         self._connection.executemany("INSERT INTO job (state, at, body) VALUES (0, 0, ?)", [(body,) for body in bodies])
         self._connection.execute("COMMIT")
 
-    def exchange(self, done: Sequence[Any], room: int) -> Taken:
+    def exchange(self, done: Sequence[Any], limit: int) -> Fetched:
         execute, executemany = self._connection.execute, self._connection.executemany
         if not done and not execute("SELECT 1 FROM job WHERE state = 0 LIMIT 1").fetchone():
             return (), ()  # an idle worker takes no lock
         execute("BEGIN IMMEDIATE")
         executemany("DELETE FROM job WHERE seq = ?", done)
-        found = execute("SELECT seq, body FROM job WHERE state = 0 ORDER BY at, seq LIMIT ?", (room,)).fetchall()
-        taken = [(seq,) for seq, _body in found]
-        executemany("UPDATE job SET state = 2, at = 1 WHERE seq = ?", taken)
+        found = execute("SELECT seq, body FROM job WHERE state = 0 ORDER BY at, seq LIMIT ?", (limit,)).fetchall()
+        ids = [(seq,) for seq, _body in found]
+        executemany("UPDATE job SET state = 2, at = 1 WHERE seq = ?", ids)
         execute("COMMIT")
-        return taken, [body for _seq, body in found]
+        return ids, [body for _seq, body in found]
 
 
 class BarePostgresql:
-    """Inserts are flushed as the server is configured. Exchanges do not wait for the disk, as in the library."""
+    """Inserts use the server's durability setting. Exchanges commit asynchronously, as in the library."""
 
     def __init__(self, url: str) -> None:
         self._connection = psycopg.connect(url, autocommit=True)
@@ -95,14 +95,14 @@ class BarePostgresql:
             "INSERT INTO job (state, at, body) SELECT 0, 0, unnest(%s::text[])", (list(bodies),), prepare=True
         )
 
-    def exchange(self, done: Sequence[Any], room: int) -> Taken:
+    def exchange(self, done: Sequence[Any], limit: int) -> Fetched:
         with self._connection.pipeline(), self._connection.transaction():
             self._connection.execute("SET LOCAL synchronous_commit = off", prepare=True)
             cursor = self._connection.execute(
                 "WITH gone AS (DELETE FROM job WHERE seq = ANY(%s)) UPDATE job SET state = 2, at = 1 WHERE seq = ANY("
                 "ARRAY(SELECT seq FROM job WHERE state = 0 ORDER BY at, seq LIMIT %s FOR UPDATE SKIP LOCKED)) "
                 "RETURNING seq, body",
-                (list(done), room),
+                (list(done), limit),
                 prepare=True,
             )
         found = cursor.fetchall()
@@ -135,18 +135,18 @@ class BareMysql:
         self._cursor.executemany("INSERT INTO job (state, at, body) VALUES (0, 0, %s)", [(body,) for body in bodies])
         self._connection.commit()
 
-    def exchange(self, done: Sequence[Any], room: int) -> Taken:
+    def exchange(self, done: Sequence[Any], limit: int) -> Fetched:
         if done:
             self._cursor.execute("DELETE FROM job WHERE seq IN %s", (done,))
         self._cursor.execute(
-            "SELECT seq, body FROM job WHERE state = 0 ORDER BY at, seq LIMIT %s FOR UPDATE SKIP LOCKED", (room,)
+            "SELECT seq, body FROM job WHERE state = 0 ORDER BY at, seq LIMIT %s FOR UPDATE SKIP LOCKED", (limit,)
         )
         found = self._cursor.fetchall()
-        taken = [seq for seq, _body in found]
-        if taken:
-            self._cursor.execute("UPDATE job SET state = 2, at = 1 WHERE seq IN %s", (taken,))
+        ids = [seq for seq, _body in found]
+        if ids:
+            self._cursor.execute("UPDATE job SET state = 2, at = 1 WHERE seq IN %s", (ids,))
         self._connection.commit()
-        return taken, [body for _seq, body in found]
+        return ids, [body for _seq, body in found]
 
 
 _PUSH = """
@@ -180,7 +180,7 @@ class BareRedis:
 
     def __init__(self, url: str) -> None:
         self._client = redis.Redis.from_url(url)
-        self._head = "{bare}:"
+        self._prefix = "{bare}:"
         self._push = self._client.register_script(_PUSH)
         self._exchange = self._client.register_script(_EXCHANGE)
 
@@ -188,8 +188,8 @@ class BareRedis:
         self._client.ping()
 
     def insert(self, bodies: Sequence[str]) -> None:
-        self._push(keys=[self._head], args=list(bodies))
+        self._push(keys=[self._prefix], args=list(bodies))
 
-    def exchange(self, done: Sequence[Any], room: int) -> Taken:
-        taken, bodies = self._exchange(keys=[self._head], args=[room, *done])
-        return taken, bodies
+    def exchange(self, done: Sequence[Any], limit: int) -> Fetched:
+        ids, bodies = self._exchange(keys=[self._prefix], args=[limit, *done])
+        return ids, bodies

@@ -1,11 +1,11 @@
-"""Compares how fast two or more variants of the library run jobs: `python -m benchmarks.compare FOLDER[,NAME=VALUE] …`.
+"""Compares the throughput of variants of the library: `python -m benchmarks.compare FOLDER[,NAME=VALUE] …`.
 
-A variant is the folder of a checkout, with its own `.venv` unless it is this one, and environment variables. So it
-compares releases, settings (`.,FLASK_JOBS_CONNECTIONS__redis__keep_finished=0`), and a worker beside open dashboards
+A variant is a checkout (with its own `.venv`, unless it is this one) plus environment variables. You can compare
+releases, settings (`.,FLASK_JOBS_CONNECTIONS__redis__keep_finished=0`), or the effect of open dashboards
 (`.,BENCH_TABS=20`).
 
-The speed of a shared machine changes within seconds. So the variants take turns, each with many short drains, and the
-fastest quarter of them counts.
+The speed of a shared machine drifts within seconds, so the variants alternate, each with many short drains, and only
+the fastest quarter of the drains counts.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from pathlib import Path
 TABS = "BENCH_TABS"
 """The environment variable with the number of open dashboards."""
 
-RENEWED_EVERY = 5.0
-"""After how many seconds a page of the dashboard asks for news, as its script does."""
+REFRESH_INTERVAL = 5.0
+"""Seconds between refreshes of a dashboard page, as in the dashboard's script."""
 
 
 def main() -> None:
@@ -38,14 +38,14 @@ def main() -> None:
     parser.add_argument("--drains", type=int, default=6, help="drains for each start (default 6)")
     parser.add_argument("--jobs", type=int, default=5_000, help="jobs for each drain (default 5000)")
     parser.add_argument("--processes", type=int, default=1, help="worker processes (default 1)")
-    given = parser.parse_args()
-    for store in given.store or ["Redis", "PostgreSQL", "SQLite", "MariaDB"]:
-        rates: dict[str, list[float]] = {variant: [] for variant in given.variants}
-        for number in range(given.rounds):
-            # In turn forwards and backwards, so that none is always the first.
-            for variant in given.variants[:: 1 if number % 2 else -1]:
-                rates[variant] += _measured(variant, [store, given.drains, given.jobs, given.processes])
-        reference = _fastest(rates[given.variants[0]])
+    options = parser.parse_args()
+    for store in options.store or ["Redis", "PostgreSQL", "SQLite", "MariaDB"]:
+        rates: dict[str, list[float]] = {variant: [] for variant in options.variants}
+        for number in range(options.rounds):
+            # Reverse the order in every other round, so that no variant always runs first.
+            for variant in options.variants[:: 1 if number % 2 else -1]:
+                rates[variant] += _measure_variant(variant, [store, options.drains, options.jobs, options.processes])
+        reference = _fastest(rates[options.variants[0]])
         for variant, found in rates.items():
             print(f"{store:12}{_fastest(found):8.0f} jobs/s{_fastest(found) / reference:8.3f}  {variant}", flush=True)
 
@@ -54,13 +54,13 @@ def _fastest(rates: Sequence[float]) -> float:
     return statistics.mean(sorted(rates, reverse=True)[: max(1, len(rates) // 4)])
 
 
-def _measured(variant: str, arguments: Sequence[object]) -> list[float]:
+def _measure_variant(variant: str, arguments: Sequence[object]) -> list[float]:
     """Run the drains of a variant with its own Python environment and its own benchmarks."""
     folder, *settings = variant.split(",")
     root = Path(folder).resolve()
     environment = {**os.environ, **dict(setting.split("=", 1) for setting in settings), "PYTHONPATH": str(root)}
     python = sys.executable if root == Path(__file__).parents[1] else str(root / ".venv/bin/python")
-    # `-P`, so that the modules beside this file are not found before those of the checkout.
+    # `-P` keeps the modules next to this file from shadowing the checkout's.
     command = [python, "-P", __file__, *map(str, arguments)]
     done = subprocess.run(command, cwd=root, env=environment, stdout=subprocess.PIPE, text=True, check=True)
     return list(map(float, json.loads(done.stdout.splitlines()[-1])))
@@ -68,7 +68,7 @@ def _measured(variant: str, arguments: Sequence[object]) -> list[float]:
 
 def drain(store_name: str, drains: int, amount: int, processes: int) -> list[float]:
     """Return the jobs per second of several drains by the same workers. They are paused while jobs are dispatched."""
-    # Imported here, because they are those of another checkout.
+    # Imported here, because these modules may come from another checkout.
     from benchmarks.contenders import CONTENDERS, OURS
     from benchmarks.stores import STORES
     from benchmarks.workloads import _rate, staged
@@ -97,7 +97,7 @@ def drain(store_name: str, drains: int, amount: int, processes: int) -> list[flo
 
 @contextmanager
 def _open_tabs(amount: int, environment: Mapping[str, str]) -> Iterator[None]:
-    """Keep the overview open in so many browser tabs, each of which asks for news every few seconds."""
+    """Simulate `amount` browser tabs that each refresh the overview every few seconds."""
     if not amount:
         yield
         return
@@ -111,20 +111,20 @@ def _open_tabs(amount: int, environment: Mapping[str, str]) -> Iterator[None]:
     app.register_blueprint(jobs.dashboard(authorize=lambda: Access("bench", "act")), url_prefix="/ops")
     is_closed, tabs = threading.Event(), [(Client(app), {"Accept": "text/html"}) for _ in range(amount)]
 
-    def ask(browser: Client, headers: dict[str, str]) -> None:
-        answer = browser.get("/ops/", headers=headers)
-        assert answer.status_code in (200, 304), answer.text
-        headers["If-None-Match"] = answer.headers.get("ETag", "")
+    def refresh(browser: Client, headers: dict[str, str]) -> None:
+        response = browser.get("/ops/", headers=headers)
+        assert response.status_code in (200, 304), response.text
+        headers["If-None-Match"] = response.headers.get("ETag", "")
 
-    def renew() -> None:
+    def refresh_tabs() -> None:
         for browser, headers in cycle(tabs):
-            if is_closed.wait(RENEWED_EVERY / amount):
+            if is_closed.wait(REFRESH_INTERVAL / amount):
                 return
-            ask(browser, headers)
+            refresh(browser, headers)
 
     for browser, headers in tabs:
-        ask(browser, headers)
-    thread = threading.Thread(target=renew)
+        refresh(browser, headers)
+    thread = threading.Thread(target=refresh_tabs)
     thread.start()
     try:
         yield

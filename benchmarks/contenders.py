@@ -20,15 +20,15 @@ REQUIREMENTS = Path(__file__).parent / "requirements.txt"
 OURS = "flask_jobs"
 BARE = "bare loop"
 
-ALONE = frozenset({"dispatch and drain"})
-THROUGHPUT = ALONE | {"two processes"}
+ONE_PROCESS = frozenset({"dispatch and drain"})
+THROUGHPUT = ONE_PROCESS | {"two processes"}
 PROCESSES = frozenset({"idle", "death", "ten processes"})
 COMPARED = THROUGHPUT | {"idle", "sleeping"}
 
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """A library in one configuration. In `options`, settings of flask_jobs, {} stands for the connection's name."""
+    """A library in one configuration. `options` holds flask_jobs settings, with {} for the connection's name."""
 
     name: str
     peer: str
@@ -39,7 +39,7 @@ class Contender:
 
     @property
     def python(self) -> str:
-        """The path of Python. Other libraries have a separate environment."""
+        """The path of the Python interpreter. Other libraries use a separate environment."""
         return sys.executable if self.peer in ("flask_jobs", "bare") else str(PEERS / "bin" / "python")
 
     def environment(self, store: str, place: Place, folder: Path, recorded: Path) -> dict[str, str]:
@@ -76,7 +76,7 @@ def run_side(contender: Contender, environment: Mapping[str, str], *action: obje
 
 
 def reason(printed: str) -> str:
-    """The most useful line in the output of a failed process: the last one with an exception, or the last one."""
+    """The most useful line of a failed process's output: the last exception line, or else the last line."""
     lines = [line.strip() for line in printed.splitlines() if line.strip()] or ["it printed nothing"]
     return next((line for line in reversed(lines) if re.match(r"[\w.]+(Error|Exception)\b", line)), lines[-1])
 
@@ -94,7 +94,7 @@ def version(library: str, python: str) -> str:
 
 
 def find_installed(contenders: Sequence[Contender]) -> tuple[list[Contender], dict[str, str]]:
-    """Return the contenders whose libraries are installed, and the versions of those. Print which are missing."""
+    """Return the installed contenders and their versions, and print the missing ones."""
     versions = {}
     for library, python in {each.peer: each.python for each in contenders if each.peer != "bare"}.items():
         try:
@@ -139,20 +139,20 @@ EVERYWHERE = _on("Redis", "PostgreSQL", "SQLite", "MariaDB")
 
 CONTENDERS = (
     Contender(OURS, "flask_jobs", EVERYWHERE | {"RabbitMQ"}, measures=COMPARED | PROCESSES),
-    Contender("… JOBS_SIGN off", "flask_jobs", EVERYWHERE, options={"FLASK_JOBS_SIGN": "false"}, measures=ALONE),
+    Contender("… JOBS_SIGN off", "flask_jobs", EVERYWHERE, options={"FLASK_JOBS_SIGN": "false"}, measures=ONE_PROCESS),
     Contender(
         "… prefetch 1",
         "flask_jobs",
         EVERYWHERE,
         options={"FLASK_JOBS_CONNECTIONS__{}__prefetch": "1"},
-        measures=ALONE,
+        measures=ONE_PROCESS,
     ),
     Contender(
         "… after_commit off",
         "flask_jobs",
         EVERYWHERE,
         options={"FLASK_JOBS_CONNECTIONS__{}__after_commit": "false"},
-        measures=ALONE,
+        measures=ONE_PROCESS,
     ),
     Contender("… --preload", "flask_jobs", _on("Redis", "PostgreSQL"), option="--preload", measures=PROCESSES),
     Contender(
@@ -160,16 +160,16 @@ CONTENDERS = (
         "flask_jobs",
         _on("RabbitMQ"),
         options={"FLASK_JOBS_CONNECTIONS__rabbit__queue_type": "classic"},
-        measures=ALONE,
+        measures=ONE_PROCESS,
     ),
     Contender("RQ", "rq", _on("Redis"), measures=COMPARED - {"sleeping"}),  # 32 processes would mostly measure forks
     Contender("RQ, SimpleWorker", "rq", _on("Redis"), option="rq.SimpleWorker"),
     Contender("Celery", "celery", _on("Redis", "RabbitMQ"), measures=COMPARED - {"sleeping"}),
-    Contender("Celery, solo", "celery", _on("Redis"), option="solo", measures=ALONE),
+    Contender("Celery, solo", "celery", _on("Redis"), option="solo", measures=ONE_PROCESS),
     Contender("Celery, threads", "celery", _on("Redis"), option="threads", measures=_on("sleeping")),
-    Contender("Celery, confirmed", "celery", _on("RabbitMQ"), option="confirmed", measures=ALONE),
+    Contender("Celery, confirmed", "celery", _on("RabbitMQ"), option="confirmed", measures=ONE_PROCESS),
     Contender("Dramatiq", "dramatiq", _on("Redis", "RabbitMQ")),
-    Contender("Dramatiq, confirmed", "dramatiq", _on("RabbitMQ"), option="confirmed", measures=ALONE),
+    Contender("Dramatiq, confirmed", "dramatiq", _on("RabbitMQ"), option="confirmed", measures=ONE_PROCESS),
     Contender("Huey", "huey", _on("Redis", "PostgreSQL", "SQLite")),
     Contender("Taskiq", "taskiq", _on("Redis")),
     Contender("SAQ", "saq", _on("Redis", "PostgreSQL")),

@@ -1,7 +1,7 @@
-"""How long the pages of the dashboard take with many jobs, while a worker runs them: `python -m benchmarks.dashboard`.
+"""Measures dashboard latency with many jobs and a busy worker: `python -m benchmarks.dashboard`.
 
-For each page and store the table has the 95th percentile of the time in the server, the statements or commands that the
-store gets, and the jobs that are read with their bodies.
+For each page and store, the table shows the p95 server time, the number of statements or commands sent to the store,
+and the number of job bodies read.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from .stores import STORES, Store
 
 A_MONTH = 30 * 86_400.0
 
-PORTION = 1_000
+CHUNK_SIZE = 1_000
 
 ERRORS = [ErrorRecord(f"shop.Error{number}", f"no answer {number}", "line\n" * 100) for number in range(10)]
 
 
 @dataclass(frozen=True, slots=True)
 class Amounts:
-    """How many jobs there are in each state, in all queues together."""
+    """The number of jobs in each state, across all queues."""
 
     waiting: int = 300_000
     delayed: int = 100_000
@@ -61,24 +61,24 @@ class Amounts:
 
 
 def fill(driver: Any, amounts: Amounts, body: str, name: str) -> None:
-    """Store the jobs in portions."""
+    """Store the jobs in chunks."""
     queues = cycle(amounts.names)
 
     def new(amount: int) -> list[Envelope]:
         return [Envelope(new_id(), name, next(queues), body) for _ in range(amount)]
 
-    for portion in _portions(amounts.failed):
-        _store_failed(driver, new(portion), amounts.names)
+    for size in _chunk_sizes(amounts.failed):
+        _store_failed(driver, new(size), amounts.names)
     for count, delay in ((amounts.waiting, 0.0), (amounts.delayed, A_MONTH)):
-        for portion in _portions(count):
-            driver.push([Push(envelope, due=After(delay)) for envelope in new(portion)])
+        for size in _chunk_sizes(count):
+            driver.push([Push(envelope, due=After(delay)) for envelope in new(size)])
 
 
 def _store_failed(driver: Any, envelopes: Sequence[Envelope], queues: Sequence[str]) -> None:
     errors = cycle(ERRORS)
     if not isinstance(driver, DatabaseDriver):
         driver.push([Push(envelope) for envelope in envelopes])
-        popped = driver.pop(queues, new_id(), Room(PORTION, 1e9, {envelopes[0].name: 1e-6})).reservations
+        popped = driver.pop(queues, new_id(), Room(CHUNK_SIZE, 1e9, {envelopes[0].name: 1e-6})).reservations
         driver.settle([Fail(each, next(errors), each.counters) for each in popped])
         return
     # A database records failures one by one, which would take hours.
@@ -97,12 +97,12 @@ def _store_failed(driver: Any, envelopes: Sequence[Envelope], queues: Sequence[s
         connection.execute(metadata.tables["flask_jobs_failed"].insert(), rows)
 
 
-def _portions(count: int) -> list[int]:
-    return [min(PORTION, count - start) for start in range(0, count, PORTION)]
+def _chunk_sizes(count: int) -> list[int]:
+    return [min(CHUNK_SIZE, count - start) for start in range(0, count, CHUNK_SIZE)]
 
 
 def addresses(driver: Any, queue: str) -> Mapping[str, str]:
-    """The pages by their names, with jobs that are there."""
+    """Map page names to URLs that refer to existing jobs."""
     (_, waiting), *_ = driver.jobs_in_order(queue=queue, state=State.DELAYED, limit=1)
     (failed,) = driver.failed(limit=1)
     return {
@@ -140,34 +140,34 @@ def addresses(driver: Any, queue: str) -> Mapping[str, str]:
 
 
 @dataclass(slots=True)
-class Asked:
-    """What a store was asked for: statements or commands, and jobs with their bodies."""
+class QueryCounts:
+    """The number of statements or commands sent to a store, and of job bodies read."""
 
     statements: int = 0
     bodies: int = 0
 
 
 @contextmanager
-def counted() -> Iterator[Asked]:
-    """Count what this process asks of any store within the block."""
-    asked = Asked()
+def counted() -> Iterator[QueryCounts]:
+    """Count this process's queries to any store within the block."""
+    counts = QueryCounts()
 
     def counting(method: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*arguments: Any, **named: Any) -> Any:
-            asked.statements += 1
-            return method(*arguments, **named)
+        def call(*arguments: Any, **kwargs: Any) -> Any:
+            counts.statements += 1
+            return method(*arguments, **kwargs)
 
         return call
 
-    def read(job: Envelope, job_id: str, name: str, queue: str, body: str, *rest: Any, **named: Any) -> None:
-        asked.bodies += bool(body)
-        create(job, job_id, name, queue, body, *rest, **named)
+    def read(job: Envelope, job_id: str, name: str, queue: str, body: str, *rest: Any, **kwargs: Any) -> None:
+        counts.bodies += bool(body)
+        create(job, job_id, name, queue, body, *rest, **kwargs)
 
     def sent(*_: object) -> None:
-        asked.statements += 1
+        counts.statements += 1
 
     create = Envelope.__init__
-    # The driver sends most statements past SQLAlchemy.
+    # Most of the driver's statements bypass SQLAlchemy.
     sa.event.listen(sa.Engine, "before_cursor_execute", sent)
     try:
         with (
@@ -175,20 +175,20 @@ def counted() -> Iterator[Asked]:
             mock.patch.object(Server, "run", counting(Server.run)),
             mock.patch.object(Envelope, "__init__", read),
         ):
-            yield asked
+            yield counts
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", sent)
 
 
 def open_page(app: Flask, address: str) -> str:
-    """Open a page of the dashboard as a browser does that has nothing of it."""
-    answer = Client(app).get(f"/ops/{address}")
-    assert answer.status_code == 200, f"{address}: {answer.status_code} {answer.text[-900:]}"
-    return answer.text
+    """Request a dashboard page as a browser with an empty cache would."""
+    response = Client(app).get(f"/ops/{address}")
+    assert response.status_code == 200, f"{address}: {response.status_code} {response.text[-900:]}"
+    return response.text
 
 
-def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iterator[tuple[str, float, Asked]]:
-    """Yield for each page its name, the 95th percentile of the milliseconds, and what it asks for."""
+def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iterator[tuple[str, float, QueryCounts]]:
+    """Yield each page's name, p95 latency in milliseconds, and query counts."""
     with _opened(store) as (app, driver, take_stock):
         jobs.dispatch(nothing(0, 0.0), queue="first")
         envelope = driver.jobs("first")[0].envelope
@@ -207,14 +207,14 @@ def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iter
                     began = time.perf_counter()
                     open_page(app, address)
                     seconds.append(time.perf_counter() - began)
-                with counted() as asked:
+                with counted() as counts:
                     open_page(app, address)
-                yield name, 1_000 * sorted(seconds)[int(0.95 * (times - 1))], asked
+                yield name, 1_000 * sorted(seconds)[int(0.95 * (times - 1))], counts
 
 
 @contextmanager
 def _opened(store: Store) -> Iterator[tuple[Flask, Any, Callable[[], None]]]:
-    """An app with a dashboard on an empty store, its driver, and what the server does from time to time."""
+    """Yield an app with a dashboard on an empty store, its driver, and the store's maintenance function."""
     with (
         TemporaryDirectory(prefix="bench-") as folder,
         store.opened(Path(folder)) as place,
@@ -231,7 +231,7 @@ def _opened(store: Store) -> Iterator[tuple[Flask, Any, Callable[[], None]]]:
 
 @contextmanager
 def _worker(driver: Any, queues: Sequence[str]) -> Iterator[None]:
-    """A worker for these queues, whose supervisor has counted all queues."""
+    """Run a worker for these queues, and wait until its supervisor has measured all queue sizes."""
     options = [part for name in queues for part in ("--queue", name)]
     command = [sys.executable, "-m", "flask", "--app", "benchmarks.app", "jobs", "work", *options]
     with subprocess.Popen(command, env=os.environ, stderr=subprocess.DEVNULL) as worker:
@@ -250,13 +250,15 @@ def main() -> None:
     parser.add_argument("--times", type=int, default=20, help="how often each page is opened (default 20)")
     parser.add_argument("--part", type=int, default=1, help="take only one in so many jobs")
     parser.add_argument("--idle", action="store_true", help="measure while the workers have nothing to do")
-    given = parser.parse_args()
-    whole = Amounts()
-    amounts = Amounts(*(count // given.part for count in (whole.waiting, whole.delayed, whole.failed)))
+    options = parser.parse_args()
+    full = Amounts()
+    amounts = Amounts(*(count // options.part for count in (full.waiting, full.delayed, full.failed)))
     for store in STORES:
-        if store.name != "RabbitMQ" and store.name in (given.store or [store.name]) and store.version():
-            for name, milliseconds, asked in measure(store, amounts, given.times, drains=not given.idle):
-                print(f"{store.name:12}{name:28}{milliseconds:8.0f} ms{asked.statements:6}{asked.bodies:8}", flush=True)
+        if store.name != "RabbitMQ" and store.name in (options.store or [store.name]) and store.version():
+            for name, milliseconds, counts in measure(store, amounts, options.times, drains=not options.idle):
+                print(
+                    f"{store.name:12}{name:28}{milliseconds:8.0f} ms{counts.statements:6}{counts.bodies:8}", flush=True
+                )
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""How much a partition with many waiting jobs slows the others: `python -m benchmarks.partitions`.
+"""Measures how much a large partition slows other jobs: `python -m benchmarks.partitions`.
 
-On each store, jobs without a partition are popped and acknowledged one at a time, before and after one partition has
-got its jobs. The rounds take turns, so that other load on the machine affects both alike.
+On each store, unpartitioned jobs are popped and acked one at a time, before and after one partition is filled. The two
+measurements alternate, so that background load affects both equally.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ QUEUE = "default"
 
 
 def measure(store: Store, rounds: int) -> tuple[float, float]:
-    """The µs for a job without a partition, alone and beside the partition: medians of the rounds."""
+    """Return the median µs per unpartitioned job, without and with the large partition."""
     alone, beside = [], []
     for _ in range(rounds):
         with _opened(store) as driver:
@@ -36,7 +36,7 @@ def measure(store: Store, rounds: int) -> tuple[float, float]:
             alone.append(_round(driver))
             for _ in range(WAITING // 1_000):
                 jobs.dispatch_many(Ordered() for _ in range(1_000))
-            driver.pop([QUEUE], new_id(), Room(limit=1))  # the first of the partition runs
+            driver.pop([QUEUE], new_id(), Room(limit=1))  # reserve the head of the partition
             _round(driver)
             beside.append(_round(driver))
     return statistics.median(alone), statistics.median(beside)

@@ -1,4 +1,4 @@
-"""The record of each job: its number, its start, its end and its process. All processes append to one file."""
+"""Records each job's number, start time, end time and pid. All processes append to one file."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 _LINE = struct.Struct("<qqqq")
 
-LINGERS = -1.0
-"""The `seconds` of a job that records its start, and then runs until its process ends."""
+BLOCK_FOREVER = -1.0
+"""A value of `seconds` that makes a job record its start and then block until it is killed."""
 
-_LONG = 600
+_HANG_SECONDS = 600
 
 
 class Run(NamedTuple):
@@ -28,7 +28,7 @@ class Run(NamedTuple):
 
 
 def now() -> int:
-    """The current time, in the unit of the record."""
+    """The current monotonic time in nanoseconds."""
     return time.monotonic_ns()
 
 
@@ -40,9 +40,9 @@ def record(number: int, began: int) -> None:
 def perform(number: int, seconds: float) -> None:
     """The body of the job that all libraries run."""
     began = now()
-    if seconds == LINGERS:
+    if seconds == BLOCK_FOREVER:
         record(number, began)
-        time.sleep(_LONG)
+        time.sleep(_HANG_SECONDS)
     elif seconds:
         time.sleep(seconds)
     record(number, began)
@@ -51,9 +51,9 @@ def perform(number: int, seconds: float) -> None:
 async def perform_async(number: int, seconds: float) -> None:
     """Like `perform`, as a coroutine."""
     began = now()
-    if seconds == LINGERS:
+    if seconds == BLOCK_FOREVER:
         record(number, began)
-        await asyncio.sleep(_LONG)
+        await asyncio.sleep(_HANG_SECONDS)
     elif seconds:
         await asyncio.sleep(seconds)
     record(number, began)

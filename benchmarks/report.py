@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from .contenders import BARE, OURS, Contender
-from .workloads import AGAIN, START, TEN, Figures
+from .workloads import RECOVERY, START, TEN_PROCESSES, Figures
 
 COMPARED_COLUMNS = (
     ("dispatch/s", "dispatch_many/s", "drain/s, 1 process"),
@@ -16,11 +16,11 @@ COMPARED_COLUMNS = (
 )
 """The columns of each table that compares libraries."""
 
-OWN_COLUMNS = (START, "idle, MB", TEN, AGAIN)
+OWN_COLUMNS = (START, "idle, MB", TEN_PROCESSES, RECOVERY)
 """Shown for flask_jobs only, because the peers load no app here. The shop workload compares them."""
 
 SLOW = 5.0
-"""A job that runs again after more seconds than this is killed in one run only."""
+"""If recovering a killed job takes longer than this many seconds, it is measured in one run only."""
 
 
 @dataclass(slots=True)
@@ -35,13 +35,13 @@ class Row:
         for name, value in figures.items():
             self.figures.setdefault(name, []).append(value)
 
-    def has(self, measure: str) -> bool:
-        """Whether another run would only take long, or add the same figure."""
-        slow = [value for value in self.figures.get(AGAIN, []) if isinstance(value, str) or value > SLOW]
-        return bool(slow if measure == "death" else measure == "ten processes" and self.figures.get(TEN))
+    def should_skip(self, measure: str) -> bool:
+        """Whether to skip repeating this measurement, because it is slow or would give the same result."""
+        slow = [value for value in self.figures.get(RECOVERY, []) if isinstance(value, str) or value > SLOW]
+        return bool(slow if measure == "death" else measure == "ten processes" and self.figures.get(TEN_PROCESSES))
 
     def median(self, name: str) -> float | None:
-        """The median of all runs, or None without a number."""
+        """The median of all runs, or None if no run produced a number."""
         numbers = _numbers(self.figures.get(name, []))
         return statistics.median(numbers) if numbers else None
 
@@ -83,7 +83,7 @@ def _comparisons(rows: Sequence[Row], columns: Sequence[str]) -> list[tuple[str,
         ("times the bare loop", _is_bare),
     ]
     return [
-        (who, [_beside(rows, name, is_other) for name in columns])
+        (who, [_ratio_to_best(rows, name, is_other) for name in columns])
         for who, is_other in others
         if any(is_other(row) for row in rows)
     ]
@@ -103,17 +103,17 @@ def _numbers(values: Sequence[float | str]) -> list[float]:
 
 
 def format_cell(found: Sequence[float | str]) -> str:
-    """The median, and half of the range in percent of the median; without a number the text that stands for it."""
+    """Format the median ± half the range as a percentage of it. Without any number, show the reason instead."""
     values = _numbers(found)
     if not values:
         return str(found[0]) if found else "–"
     median = statistics.median(values)
     spread = 50 * (max(values) - min(values)) / median if median else 0
     failures = "".join(f"; once {value}" for value in found if isinstance(value, str))
-    return _shown(median) + (f" ±{spread:.0f}%" if len(values) > 1 else "") + failures
+    return _format_number(median) + (f" ±{spread:.0f}%" if len(values) > 1 else "") + failures
 
 
-def _shown(value: float) -> str:
+def _format_number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
@@ -129,7 +129,7 @@ def _is_confirmed(row: Row) -> bool:
     return row.contender.option == "confirmed"
 
 
-def _beside(rows: Sequence[Row], name: str, is_other: Callable[[Row], bool]) -> str:
+def _ratio_to_best(rows: Sequence[Row], name: str, is_other: Callable[[Row], bool]) -> str:
     """The result of flask_jobs as a multiple of the best other result."""
     ours = next((row.median(name) for row in rows if row.contender.name == OURS), None)
     medians = [(row.median(name), row.contender.name) for row in rows if is_other(row)]

@@ -1,4 +1,4 @@
-"""Maintains RESULTS.md. Each section is replaced on its own, and states how it was measured."""
+"""Maintains RESULTS.md. Each section is replaced independently, and states how it was measured."""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ def _measure_once(store: Store, row: Row, arguments: argparse.Namespace, run: in
     failures = []
     took: dict[str, float] = {}
     for name in arguments.measure:
-        if name not in row.contender.measures or row.has(name):
+        if name not in row.contender.measures or row.should_skip(name):
             continue
         began = time.monotonic()
         try:

@@ -15,32 +15,32 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from .peers import NoSuchCall, Peer
+from .peers import NoBulkDispatch, Peer
 from .record import now
 
-WARM = -1
+WARM_UP = -1
 """The number of the job that opens the connections before the measurement."""
 
-EACH = 1_000
-LOOK = 50
-"""The number of single calls between two checks of the time."""
+BULK_SIZE = 1_000
+SINGLE_STEP = 50
+"""The number of single dispatches between checks of the time limit."""
 
 
 def dispatch(peer: Peer, amount: int, seconds: float, limit: float) -> dict[str, float]:
     """Dispatch jobs one by one, for at most `limit` seconds."""
-    peer.dispatch(WARM, seconds)
+    peer.dispatch(WARM_UP, seconds)
     return _each(peer, amount, seconds, limit)
 
 
 def many(peer: Peer, amount: int, seconds: float, limit: float) -> dict[str, float] | None:
-    """Dispatch jobs in bulk. Returns None if the library has no call for that."""
-    peer.dispatch(WARM, seconds)
+    """Dispatch jobs in bulk. Returns None if the library has no bulk call."""
+    peer.dispatch(WARM_UP, seconds)
     return _many(peer, amount, seconds, limit)
 
 
 def fill(peer: Peer, amount: int, seconds: float, limit: float) -> dict[str, float]:
     """Dispatch jobs in the fastest way that the library has."""
-    peer.dispatch(WARM, seconds)
+    peer.dispatch(WARM_UP, seconds)
     return _many(peer, amount, seconds, limit) or _each(peer, amount, seconds, limit)
 
 
@@ -48,13 +48,13 @@ DISPATCHES = {"dispatch": dispatch, "many": many, "fill": fill}
 
 
 def _each(peer: Peer, amount: int, seconds: float, limit: float) -> dict[str, float]:
-    return _timed(amount, limit, LOOK, lambda numbers: peer.dispatch_each(numbers, seconds))
+    return _timed(amount, limit, SINGLE_STEP, lambda numbers: peer.dispatch_each(numbers, seconds))
 
 
 def _many(peer: Peer, amount: int, seconds: float, limit: float) -> dict[str, float] | None:
     try:
-        return _timed(amount, limit, EACH, lambda numbers: peer.dispatch_many(numbers, seconds))
-    except NoSuchCall:
+        return _timed(amount, limit, BULK_SIZE, lambda numbers: peer.dispatch_many(numbers, seconds))
+    except NoBulkDispatch:
         return None
 
 
@@ -69,8 +69,8 @@ def _timed(amount: int, limit: float, step: int, store: Callable[[range], None])
 
 
 def wake(peer: Peer, amount: int) -> list[int]:
-    """Dispatch after pauses of 5 to 30 ms: the instants right before each."""
-    peer.dispatch(WARM, 0)
+    """Dispatch jobs at intervals of 5 to 30 ms, and return the timestamp just before each dispatch."""
+    peer.dispatch(WARM_UP, 0)
     pauses = random.Random(7)
     sent = []
     for number in range(amount):
@@ -81,16 +81,16 @@ def wake(peer: Peer, amount: int) -> list[int]:
 
 
 def work(peer: Peer, processes: int, threads: int) -> None:
-    """Become a worker, of jobs that were dispatched before: the store is prepared."""
+    """Exec the worker command. An earlier dispatch has already prepared the store."""
     command = peer.command(processes, threads)
     Path(os.environ["BENCH_FOLDER"], "started").write_text(str(now()))
-    for _ in range(processes - 1 if peer.apart else 0):
+    for _ in range(processes - 1 if peer.single_process else 0):
         subprocess.Popen(command)
     os.execv(command[0], command)
 
 
 def main() -> None:
-    """Do what the command line says."""
+    """Run the action given on the command line."""
     name, action, *numbers = sys.argv[1:]
     peer: Peer = importlib.import_module(f"benchmarks.peers.{name}").peer
     if action == "work":

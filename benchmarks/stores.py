@@ -30,9 +30,9 @@ _numbers = itertools.count()
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """An empty database for one measurement, with its URL or path and the environment variables of the app.
+    """An empty database for one measurement, with its URL or path and the app's environment variables.
 
-    `take_stock` lets the database update its statistics and clean up, as the server does from time to time.
+    `take_stock` updates the database's statistics and vacuums it, as the server does periodically.
     """
 
     url: str
@@ -42,7 +42,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """A store. `version` returns None if no server answers; `opened` provides an empty database for a block."""
+    """A store. `version` returns None if the server is unavailable; `opened` provides an empty database for a block."""
 
     name: str
     version: Callable[[], str | None]
@@ -83,7 +83,7 @@ def _execute(url: str, statements: Sequence[str]) -> None:
 @contextmanager
 def _in_redis(_folder: Path) -> Iterator[Place]:
     """Use an empty database of the server, because the key names of the libraries differ."""
-    client, url = _claimed()
+    client, url = _claim_redis_database()
     settings = {"DEFAULT": "redis", "CONNECTIONS__redis__url": url}
     try:
         yield Place(url, {f"FLASK_JOBS_{key}": value for key, value in settings.items()})
@@ -94,7 +94,7 @@ def _in_redis(_folder: Path) -> Iterator[Place]:
 
 @contextmanager
 def _in_rabbitmq(folder: Path) -> Iterator[Place]:
-    """Use queues with names of their own. Jobs of flask_jobs go on to an empty database of Redis."""
+    """Use uniquely named queues. flask_jobs also gets an empty Redis database as the store behind the broker."""
     settings = {"driver": "rabbitmq", "url": RABBITMQ, "store": "redis", "prefix": f"{NAME}."}
     ours = {f"FLASK_JOBS_CONNECTIONS__rabbit__{key}": value for key, value in settings.items()}
     with _in_redis(folder) as place:
@@ -117,8 +117,8 @@ def _rabbitmq() -> Iterator[Any]:
         connection.close()
 
 
-def _claimed() -> tuple[redis.Redis, str]:
-    """The last empty database. A key marks it as used for other benchmark runs."""
+def _claim_redis_database() -> tuple[redis.Redis, str]:
+    """Claim the highest-numbered empty database, with a key that marks it as in use for other benchmark runs."""
     for number in range(15, 0, -1):
         url = urlsplit(REDIS)._replace(path=f"/{number}").geturl()
         client = redis.Redis.from_url(url)

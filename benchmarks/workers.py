@@ -16,9 +16,9 @@ from .contenders import ROOT, SideError, reason
 from .record import Run, count, now, runs
 
 START_LIMIT = 20.0
-STILL_LIMIT = 5.0
-STILL = 0.03
-"""The CPU time that an idle worker uses in half a second at most, in seconds."""
+IDLE_LIMIT = 5.0
+IDLE_CPU_SECONDS = 0.03
+"""The maximum CPU time that an idle worker uses in half a second, in seconds."""
 
 
 class Workers:
@@ -74,19 +74,20 @@ class Workers:
         return self._wait(lambda: count(self._recorded) >= amount, limit)
 
     def wait_for_first(self, amount: int = 1) -> None:
-        """Wait for the first jobs. An error shows the worker's output."""
+        """Wait for the first jobs. On a timeout, the error includes the worker's output."""
         if not self.wait_for(amount, START_LIMIT):
             raise SideError(f"no job has begun within {START_LIMIT:.0f} s: {self._reason()}")
 
     @property
     def started_at(self) -> int:
-        """When the command of the library was started, in the unit of the record."""
+        """When the worker command was started, in monotonic nanoseconds."""
         return int((self._folder / "started").read_text())
 
     def kill_running(self, limit: float) -> float | None:
-        """Kill the process whose job began last, and return after how many seconds a job began again.
+        """Kill the process whose job started last, and return the seconds until a job starts again.
 
-        None: none did within `limit` seconds. If the command ends, it is started again, as a service manager does.
+        Returns None if none starts within `limit` seconds. If the command exits, it is restarted, as by a service
+        manager.
         """
         before = self.recorded()
         os.kill(before[-1].pid, signal.SIGKILL)
@@ -99,16 +100,16 @@ class Workers:
             time.sleep(0.01)
         return (self.recorded()[-1].began - killed) / 1e9
 
-    def wait_until_still(self, limit: float = STILL_LIMIT) -> None:
-        """Wait until the workers were idle for half a second, at most `limit` seconds."""
+    def wait_until_still(self, limit: float = IDLE_LIMIT) -> None:
+        """Wait until the workers have been idle for half a second, for at most `limit` seconds."""
         used = [self.used()]
 
-        def is_still() -> bool:
+        def is_idle() -> bool:
             time.sleep(0.25)
             used.append(self.used())
-            return len(used) > 2 and used[-1] - used[-3] <= STILL
+            return len(used) > 2 and used[-1] - used[-3] <= IDLE_CPU_SECONDS
 
-        self._wait(is_still, limit)
+        self._wait(is_idle, limit)
 
     def hold(self) -> None:
         """Pause all processes."""
@@ -116,7 +117,7 @@ class Workers:
             _signal(process, signal.SIGSTOP)
 
     def let_go(self) -> None:
-        """Continue all processes."""
+        """Resume all processes."""
         for process in self._processes():
             _signal(process, signal.SIGCONT)
 
@@ -144,13 +145,13 @@ class Workers:
 
     def _processes(self) -> list[psutil.Process]:
         """The processes of the commands' sessions, whose parents may have died, and all their children."""
-        everyone = list(psutil.process_iter(["ppid", "status", "cpu_times"]))
-        found = {process.pid for process in everyone if _session(process.pid) in self._sessions}
-        below = found
-        while below:
-            below = {process.pid for process in everyone if process.info["ppid"] in found} - found
-            found |= below
-        return [each for each in everyone if each.pid in found and each.info["status"] != psutil.STATUS_ZOMBIE]
+        processes = list(psutil.process_iter(["ppid", "status", "cpu_times"]))
+        found = {process.pid for process in processes if _session(process.pid) in self._sessions}
+        children = found
+        while children:
+            children = {process.pid for process in processes if process.info["ppid"] in found} - found
+            found |= children
+        return [each for each in processes if each.pid in found and each.info["status"] != psutil.STATUS_ZOMBIE]
 
     def _reason(self) -> str:
         return reason(self._log.read_text(errors="replace"))

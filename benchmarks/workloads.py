@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import cast
 
 from .contenders import Contender, SideError, run_side
-from .record import LINGERS
+from .record import BLOCK_FOREVER
 from .stores import Place, Store
 from .workers import Workers
 
@@ -20,10 +20,10 @@ DISPATCH_LIMIT = 3.0
 DRAIN_LIMIT = 4.0
 READY_LIMIT = 60.0
 
-START, TEN, AGAIN = "start to first job, s", "10 idle processes, MB", "killed job runs again, s"
+START, TEN_PROCESSES, RECOVERY = "start to first job, s", "10 idle processes, MB", "killed job runs again, s"
 
 Figures = dict[str, float | str]
-"""The results by column. A text says why there is no number."""
+"""The results by column. A string explains why there is no number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,15 +91,15 @@ def dispatch_and_drain(stage: Stage, amounts: Amounts) -> Figures:
 
 def two_processes(stage: Stage, amounts: Amounts) -> Figures:
     """Run jobs with two worker processes that have already started."""
-    return {"drain/s, 2 processes": _held(stage, 2, 1, amount=amounts.jobs)}
+    return {"drain/s, 2 processes": _measure_warm_drain(stage, 2, 1, amount=amounts.jobs)}
 
 
 def sleeping(stage: Stage, amounts: Amounts) -> Figures:
     """Run jobs that sleep 10 ms, 32 at a time."""
-    return {"10 ms jobs/s, 32 at once": _held(stage, 2, 16, amount=amounts.sleeping, seconds=0.01)}
+    return {"10 ms jobs/s, 32 at once": _measure_warm_drain(stage, 2, 16, amount=amounts.sleeping, seconds=0.01)}
 
 
-def _held(stage: Stage, processes: int, threads: int, *, amount: int, seconds: float = 0) -> float:
+def _measure_warm_drain(stage: Stage, processes: int, threads: int, *, amount: int, seconds: float = 0) -> float:
     """Jobs per second. The workers are paused during the dispatch, so that their start is not measured."""
     first = stage.fill(4 * processes * threads, seconds)
     with stage.workers(processes, threads) as workers:
@@ -124,7 +124,7 @@ def _rate(workers: Workers, amount: int) -> float:
 
 
 def idle(stage: Stage, amounts: Amounts) -> Figures:
-    """Measure how soon a worker runs its first job, and when it is idle its CPU time, its memory and the next jobs."""
+    """Measure a worker's time to its first job, then its idle CPU use, memory and pick-up latency."""
     stage.dispatch("dispatch", 1)
     with stage.workers(1) as workers:
         workers.wait_for_first()
@@ -151,12 +151,12 @@ def idle(stage: Stage, amounts: Amounts) -> Figures:
 
 def death(stage: Stage, amounts: Amounts) -> Figures:
     """Kill one of two processes while it runs a job, and measure how soon that job runs again."""
-    stage.fill(0, LINGERS)
+    stage.fill(0, BLOCK_FOREVER)
     with stage.workers(2) as workers:
         workers.wait_for_first()
         workers.wait_until_still()  # until the other process is ready, too
         seconds = workers.kill_running(amounts.killed)
-    return {AGAIN: f"> {amounts.killed:.0f}" if seconds is None else seconds}
+    return {RECOVERY: f"> {amounts.killed:.0f}" if seconds is None else seconds}
 
 
 def ten_processes(stage: Stage, _amounts: Amounts) -> Figures:
@@ -165,7 +165,7 @@ def ten_processes(stage: Stage, _amounts: Amounts) -> Figures:
     with stage.workers(10) as workers:
         workers.wait_for_first()
         workers.wait_until_still(READY_LIMIT)
-        return {TEN: workers.memory()}
+        return {TEN_PROCESSES: workers.memory()}
 
 
 MEASURES: Mapping[str, Callable[[Stage, Amounts], Figures]] = {

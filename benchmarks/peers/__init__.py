@@ -1,7 +1,7 @@
-"""One module for each that is measured, imported only where its library is installed. Each has a `peer`.
+"""One module per benchmarked library, imported only where that library is installed. Each defines a `peer`.
 
-The environment says where the jobs go: BENCH_STORE and BENCH_URL, and BENCH_OPTION where there is more than one way.
-BENCH_QUEUE names the queue where the store has others.
+BENCH_STORE and BENCH_URL select the store, and BENCH_OPTION selects a variant if the library has several. BENCH_QUEUE
+names the queue if the store is shared.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ OPTION = os.environ.get("BENCH_OPTION", "")
 QUEUE = os.environ.get("BENCH_QUEUE", "default")
 
 
-class NoSuchCall(Exception):
+class NoBulkDispatch(Exception):
     """The library has no call that dispatches many jobs."""
 
 
 class Peer(ABC):
     """A library's queue and workers. All other settings are the library's defaults."""
 
-    apart: bool = False
+    single_process: bool = False
     """Whether a command starts only one process, so that two processes need two commands."""
 
     def prepare(self) -> None:
@@ -41,7 +41,7 @@ class Peer(ABC):
 
     def dispatch_many(self, numbers: Sequence[int], seconds: float) -> None:
         """Dispatch these jobs with the library's bulk call."""
-        raise NoSuchCall
+        raise NoBulkDispatch
 
     @abstractmethod
     def command(self, processes: int, threads: int) -> list[str]:

@@ -1,4 +1,4 @@
-"""The bare loop on each store, without jobs, app or guarantees. Each step deletes 50 bodies and takes the next 50."""
+"""The bare loop on each store, without jobs, app or guarantees. Each step deletes 50 bodies and fetches 50 more."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from ..bare import Bare, open_bare
 from ..record import perform
 from . import STORE, URL, Peer
 
-AT_ONCE = 50
-PADDING = "x" * 120  # with the rest as long as the body of the same job of the library
+BATCH_SIZE = 50
+PADDING = "x" * 120  # pads the body to the size of the same job in flask_jobs
 
 
 class BareLoop(Peer):
-    apart = True
+    single_process = True
 
     def __init__(self) -> None:
         self._bare: Bare = open_bare(STORE, URL)
@@ -34,10 +34,10 @@ class BareLoop(Peer):
         return [sys.executable, "-m", __name__]
 
     def loop(self) -> None:
-        """Run all jobs, without end."""
+        """Run jobs forever."""
         done: Sequence[object] = ()
         while True:
-            done, bodies = self._bare.exchange(done, AT_ONCE)
+            done, bodies = self._bare.exchange(done, BATCH_SIZE)
             for body in bodies:
                 number, seconds, _padding = json.loads(body)
                 perform(number, seconds)

@@ -1,6 +1,6 @@
-"""Celery on Redis or RabbitMQ, without results. Its unit is a process; BENCH_OPTION names another pool.
+"""Celery on Redis or RabbitMQ, without results. It uses the prefork pool unless BENCH_OPTION names another.
 
-With "confirmed" a dispatch waits until RabbitMQ has confirmed the message.
+With "confirmed", a dispatch waits until RabbitMQ has confirmed the message.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import uvloop
 
-from . import NoSuchCall, Peer
+from . import NoBulkDispatch, Peer
 
 
 class AsyncPeer(Peer):
@@ -37,7 +37,7 @@ class AsyncPeer(Peer):
 
     async def dispatch_many_async(self, numbers: Sequence[int], seconds: float) -> None:
         """Dispatch many jobs with the library's bulk call."""
-        raise NoSuchCall
+        raise NoBulkDispatch
 
     async def _dispatch_each(self, numbers: Sequence[int], seconds: float) -> None:
         for number in numbers:

@@ -1,8 +1,8 @@
 """Dramatiq on Redis or RabbitMQ.
 
-BENCH_OPTION "confirmed" lets a dispatch wait until RabbitMQ has confirmed the message.
+With BENCH_OPTION "confirmed", a dispatch waits until RabbitMQ has confirmed the message.
 
-With fewer threads than its default of 8 a process mostly waits, so it is never given fewer.
+It always gets at least its default of 8 threads, because with fewer a process is mostly idle.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dramatiq.brokers.redis import RedisBroker
 from ..record import perform
 from . import OPTION, QUEUE, STORE, URL, Peer
 
-LEAST_THREADS = 8
+MIN_THREADS = 8
 
 if STORE == "RabbitMQ":
     dramatiq.set_broker(RabbitmqBroker(url=URL, confirm_delivery=OPTION == "confirmed"))
@@ -34,7 +34,7 @@ class Dramatiq(Peer):
         job.send(number, seconds)
 
     def command(self, processes: int, threads: int) -> list[str]:
-        options = ["--processes", str(processes), "--threads", str(max(threads, LEAST_THREADS))]
+        options = ["--processes", str(processes), "--threads", str(max(threads, MIN_THREADS))]
         return [sys.executable, "-m", "dramatiq", __name__, *options]
 
 

@@ -1,4 +1,4 @@
-"""Huey on each of its stores. What a worker takes is gone from the store before it runs."""
+"""Huey on each of its stores. A worker removes a job from the store before running it."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""PgQueuer on PostgreSQL, with jobs that are coroutines. A worker takes ten jobs at a time and begins them together.
+"""PgQueuer on PostgreSQL, with async jobs. A worker fetches ten jobs at a time and runs them concurrently.
 
-Its worker is started from code, under the event loop that its own command line uses.
+Its worker is started from code, on the event loop that its own command line uses.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from . import URL
 from .coroutines import AsyncPeer
 
 NAME = "bench.job"
-AT_ONCE = 10  # its default
+BATCH_SIZE = 10  # its default
 
 
 class PgQueuerPeer(AsyncPeer):
-    apart = True
+    single_process = True
 
     async def open(self) -> None:
         self._queries = Queries(AsyncpgDriver(await asyncpg.connect(URL)))
@@ -48,7 +48,7 @@ def _payload(number: int, seconds: float) -> bytes:
 
 
 async def work(threads: int) -> None:
-    """Run jobs without end. There is no setting for one job at a time, so one thread means one batch at a time."""
+    """Run jobs forever. There is no setting for one job at a time, so one thread means one batch at a time."""
     application = PgQueuer(AsyncpgDriver(await asyncpg.connect(URL)))
 
     @application.entrypoint(NAME)
@@ -57,9 +57,9 @@ async def work(threads: int) -> None:
         await perform_async(*json.loads(found.payload))
 
     if threads == 1:
-        await application.run(batch_size=AT_ONCE)
+        await application.run(batch_size=BATCH_SIZE)
     else:
-        # The most that may run at once must be twice what is taken in one step.
+        # The concurrency limit must be at least twice the batch size.
         await application.run(batch_size=threads // 2, max_concurrent_tasks=threads)
 
 

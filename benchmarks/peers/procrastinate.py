@@ -1,4 +1,4 @@
-"""Procrastinate on PostgreSQL, with jobs that are coroutines. It keeps the rows of finished jobs."""
+"""Procrastinate on PostgreSQL, with async jobs. It keeps the rows of finished jobs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def job(number: int, seconds: float) -> None:
 
 
 class Procrastinate(Peer):
-    apart = True
+    single_process = True
 
     def prepare(self) -> None:
         app.open()

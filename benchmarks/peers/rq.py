@@ -1,4 +1,4 @@
-"""RQ on Redis. Its unit is a process; its default forks one for each job, BENCH_OPTION names another class."""
+"""RQ on Redis, with one job per process. The default worker forks for each job; BENCH_OPTION names another class."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SAQ on Redis and on PostgreSQL, with jobs that are coroutines. It keeps finished jobs for ten minutes."""
+"""SAQ on Redis or PostgreSQL, with async jobs. It keeps finished jobs for ten minutes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def job(_context: Any, *, number: int, seconds: float) -> None:
 
 
 class Saq(AsyncPeer):
-    apart = True
+    single_process = True
 
     async def open(self) -> None:
         await queue.connect()
@@ -33,7 +33,7 @@ class Saq(AsyncPeer):
 
 
 async def work(threads: int) -> None:
-    """Run jobs without end."""
+    """Run jobs forever."""
     await queue.connect()
     await Worker(queue, functions=[job], concurrency=threads).start()
 

@@ -1,4 +1,4 @@
-"""Taskiq on Redis, with a list and without results; jobs are coroutines. What is taken is gone from the list."""
+"""Taskiq on a Redis list, with async jobs and no results. Fetching a job removes it from the list."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ LIBRARIES = (
     Contender("Procrastinate", "procrastinate", frozenset({"PostgreSQL"})),
 )
 
-# What follows `python -m`. The modules of the other libraries start a worker themselves.
+# The arguments after `python -m`. For the other libraries, the `with_*` module starts the worker itself.
 _WORKERS = {
     "flask_jobs": "flask --app {} jobs work",
     "huey": "huey.bin.huey_consumer {}.queue --quiet",
@@ -85,13 +85,13 @@ class Shop:
             yield
 
     def stop_producer(self) -> None:
-        """End the web process. Idempotent."""
+        """Kill the web process. Idempotent."""
         with self._producer:
             self._producer.kill()
 
 
 def database_for(store: Store) -> Store:
-    """Return the store with the app's tables: PostgreSQL if the jobs are in Redis, otherwise that of the jobs."""
+    """Return the store for the app's tables: PostgreSQL if the jobs are in Redis, otherwise the jobs' store."""
     return next(each for each in STORES if each.name == "PostgreSQL") if store.name == "Redis" else store
 
 

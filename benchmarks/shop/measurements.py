@@ -1,6 +1,6 @@
 """The measurements of the shop workload. Each function measures one run, and yields samples.
 
-A machine's speed drifts within seconds, so whatever is compared takes turns in short slices.
+A machine's speed drifts within seconds, so the compared variants alternate in short slices.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def measure_throughput(lineup: Lineup, size: Size) -> Iterator[Sample]:
 
 
 def measure_features(lineup: Lineup, size: Size) -> Iterator[Sample]:
-    """Let the variants of the job take turns in one web process and one worker."""
+    """Alternate between the job variants in one web process and one worker."""
     for store, (library,) in lineup.items():
         rates = defaultdict(list)
         with deploy(library, store) as shop:
