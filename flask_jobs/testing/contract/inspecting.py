@@ -209,9 +209,7 @@ class MeasuresQueuesContract(InspectableContract):
         }
         assert driver.levels_of([], upto=100) == {}
 
-    def test_queue_latency_is_measured_from_the_earliest_due_time(
-        self, driver: MeasuresQueues, advance: Advance
-    ) -> None:
+    def test_queue_latency_counts_from_the_earliest_due_time(self, driver: MeasuresQueues, advance: Advance) -> None:
         driver.push([Push(envelope(), due=After(self.delay))])
         assert driver.levels("default", upto=9).oldest == 0.0
         advance(3 * self.delay)

@@ -194,9 +194,7 @@ class RenewableContract(Contract):
         assert driver.renew(held) == [held[0], held[1]]
         assert driver.renew([]) == []
 
-    def test_a_stale_reservation_cannot_be_renewed(
-        self, driver: Renewable, second: Renewable, advance: Advance
-    ) -> None:
+    def test_renew_rejects_a_stale_reservation(self, driver: Renewable, second: Renewable, advance: Advance) -> None:
         push(driver)
         late = pop_one(driver)
         advance(self.lease + 0.01)

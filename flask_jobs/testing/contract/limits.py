@@ -57,9 +57,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, limit), Turn)
         assert isinstance(book(store, limit, owner=OWNER), Granted)
 
-    def test_a_job_that_misses_its_turn_is_checked_against_the_limit_again(
-        self, store: Store, advance: Advance
-    ) -> None:
+    def test_a_job_that_misses_its_turn_is_checked_again(self, store: Store, advance: Advance) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)

@@ -44,9 +44,7 @@ class SettleContract(Contract):
     def test_settling_nothing_changes_nothing(self, driver: Driver) -> None:
         assert driver.settle([]).stale == ()
 
-    def test_a_released_job_is_redelivered_when_it_is_due(
-        self, driver: Driver, second: Driver, advance: Advance
-    ) -> None:
+    def test_a_released_job_is_redelivered_when_due(self, driver: Driver, second: Driver, advance: Advance) -> None:
         ids = push(driver)
         driver.settle([release(pop_one(driver), After(self.delay))])
 
@@ -141,9 +139,7 @@ class SettleContract(Contract):
     @pytest.mark.parametrize(
         ("done", "other"), [("ack", "release"), ("ack", "fail"), ("release", "ack"), ("fail", "ack")]
     )
-    def test_a_conflicting_settlement_of_a_settled_delivery_is_stale(
-        self, driver: Driver, done: str, other: str
-    ) -> None:
+    def test_a_conflicting_second_settlement_is_stale(self, driver: Driver, done: str, other: str) -> None:
         push(driver)
         reservation = pop_one(driver)
         driver.settle([settle(done, reservation, due=After(self.delay))])

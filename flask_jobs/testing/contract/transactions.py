@@ -118,9 +118,7 @@ class TransactionalContract(Contract):
 
         assert driver.size("default") == Sizes()
 
-    def test_duplicate_ids_are_reported_within_a_transaction(
-        self, driver: Transactional, app_engine: sa.Engine
-    ) -> None:
+    def test_duplicate_ids_are_reported_in_a_transaction(self, driver: Transactional, app_engine: sa.Engine) -> None:
         known, new = Push(envelope()), Push(envelope())
         driver.push([known])
 
@@ -226,9 +224,7 @@ class TransactionalContract(Contract):
 
         assert driver.size("callbacks") == Sizes(ready=2)
 
-    def test_a_unique_key_is_acquired_only_if_the_app_commits(
-        self, driver: Transactional, app_engine: sa.Engine
-    ) -> None:
+    def test_a_unique_key_is_acquired_only_on_commit(self, driver: Transactional, app_engine: sa.Engine) -> None:
         if not isinstance(driver, HoldsKeys):
             pytest.skip("The driver holds no unique keys.")
         never, first, again = unique_keys.keyed(), unique_keys.keyed(), unique_keys.keyed()

@@ -192,9 +192,7 @@ class HoldsKeysContract(Contract):
 
         assert [keys.holder(digest(push)) for push in (first, following)] == [None, None]
 
-    def test_a_job_keeps_its_key_when_its_lease_expires(
-        self, driver: Driver, keys: HoldsKeys, advance: Advance
-    ) -> None:
+    def test_lease_expiry_does_not_release_the_key(self, driver: Driver, keys: HoldsKeys, advance: Advance) -> None:
         push = keyed()
         driver.push([push])
         pop(driver)
