@@ -20,8 +20,8 @@ from tests.support.watchdog import Watchdog
 
 _run = ExitStack()
 
-# Without these, a client of AWS would look for credentials and a region in files and at the address of the metadata
-# service, and would use the real service if a test gave no endpoint.
+# Without these, an AWS client would look for credentials and a region in files and at the metadata service, and would
+# use the real service if a test set no endpoint.
 os.environ.update(
     AWS_ACCESS_KEY_ID="test",
     AWS_SECRET_ACCESS_KEY="test",
@@ -32,7 +32,7 @@ os.environ.update(
     AWS_ENDPOINT_URL="http://127.0.0.1:9",
 )
 
-# Some shells export the width of their window, at which the tables of commands would wrap.
+# Some shells export their window width, which would make the tables in command output wrap.
 os.environ.pop("COLUMNS", None)
 
 # By default Hypothesis fails a test whose examples are slow, as they are on a busy machine.
@@ -46,7 +46,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(SystemTests())
     config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))
     _keep_files_in_memory()
-    if not hasattr(config, "workerinput"):  # one of several processes shares the servers of the one that started it
+    if not hasattr(config, "workerinput"):  # xdist workers share the servers of the controller
         _run.enter_context(running_tests())
 
 
@@ -55,7 +55,7 @@ def pytest_unconfigure() -> None:
 
 
 def _keep_files_in_memory() -> None:
-    """Put `tmp_path` into memory, if there is plenty: on a disk each commit of SQLite takes some milliseconds."""
+    """Put `tmp_path` in memory if there is enough: on disk, each SQLite commit takes several milliseconds."""
     memory = "/dev/shm"
     if os.access(memory, os.W_OK) and shutil.disk_usage(memory).free > 2**30:
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", memory)
@@ -63,7 +63,7 @@ def _keep_files_in_memory() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Spare the garbage collector the thousands of collected tests: a quarter of the tests' time went into them."""
+    """Hide the thousands of collected tests from the garbage collector. Scanning them takes a quarter of the run."""
     gc.disable()
     try:
         return (yield)
@@ -74,7 +74,7 @@ def pytest_collection() -> Iterator[None]:
 
 
 def pytest_collection_finish() -> None:
-    """Keep the options of this run from tests that start pytest themselves, with other plugins."""
+    """Hide this run's options from tests that start pytest themselves, with other plugins."""
     os.environ.pop("PYTEST_ADDOPTS", None)
 
 
@@ -101,7 +101,7 @@ def open_shop(tmp_path: Path) -> Iterator[Callable[..., InProcessShop]]:
 
 @pytest.fixture
 def jobs_shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
-    """A shop, within an app context."""
+    """A shop with an active app context."""
     shop = open_shop()
     with shop.context():
         yield shop
@@ -109,7 +109,7 @@ def jobs_shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop
 
 @pytest.fixture(params=KINDS)
 def each_shop(request: pytest.FixtureRequest, open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
-    """A shop on each kind of session, within an app context."""
+    """A shop for each kind of session, with an active app context."""
     shop = open_shop(request.param)
     with shop.context():
         yield shop
@@ -117,13 +117,13 @@ def each_shop(request: pytest.FixtureRequest, open_shop: Callable[..., InProcess
 
 @pytest.fixture(scope="session")
 def all_databases() -> Iterator[Databases]:
-    """Databases of our own, one on each server that is asked for."""
+    """One private database per server, created on first use."""
     with Databases() as found:
         yield found
 
 
 @pytest.fixture
 def databases(all_databases: Databases) -> Databases:
-    """The same, each without a row when the test first asks for it."""
+    """Like `all_databases`, but each database is emptied when the test first uses it."""
     all_databases.begin_test()
     return all_databases

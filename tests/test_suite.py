@@ -1,4 +1,4 @@
-"""The test suite itself: it always ends, leaves no process behind, and rotates through all tests."""
+"""The test suite itself: it always terminates, leaves no process behind, and rotates through all tests."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def start_pytest(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["test_in_the_call", "test_after_a_failure"])
-def test_a_hang_that_no_signal_interrupts_fails_with_its_stack_and_the_run_continues(start_pytest, name):
+def test_an_uninterruptible_hang_fails_with_a_stack_dump_and_the_run_continues(start_pytest, name):
     run = start_pytest(HANGS, "-p", "xdist", "-n", "1", "-k", f"{name} or test_next")
 
     output, _ = run.communicate(timeout=90)
@@ -132,7 +132,7 @@ def test_a_hang_that_no_signal_interrupts_fails_with_its_stack_and_the_run_conti
 
 
 @pytest.mark.parametrize("number", [0, signal.SIGTERM, signal.SIGKILL], ids=["finished", "terminated", "killed"])
-def test_servers_and_their_files_end_with_the_run(start_pytest, number):
+def test_servers_and_their_files_are_cleaned_up_after_the_run(start_pytest, number):
     run = start_pytest(SERVES, "-s")
     pid, folder = json.loads(run.stdout.readline())
     server = psutil.Process(pid)

@@ -1,4 +1,4 @@
-"""Small shops with jobs, on each kind of session, and what their tests look at."""
+"""Small in-process test apps (shops) for each kind of session, with their models, jobs and inspection helpers."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ class Order(Base):
 
 
 class Draft(Base):
-    """Jobs whose draft is gone end quietly."""
+    """Jobs whose draft was deleted are discarded without an error."""
 
     __tablename__ = "drafts"
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
 class Note(Job):
-    """Writes its word into the ledger."""
+    """Appends its word to the ledger."""
 
     def __init__(self, word: str) -> None:
         self.word = word
@@ -57,7 +57,7 @@ class Note(Job):
 
 
 class Ship(Job):
-    """Writes the state of its order, as the worker finds it, into the ledger."""
+    """Appends the state of its order, as loaded by the worker, to the ledger."""
 
     def __init__(self, order: Order) -> None:
         self.order = order
@@ -67,7 +67,7 @@ class Ship(Job):
 
 
 class Tidy(Job):
-    """Needs a draft that may be gone."""
+    """Needs a draft that may have been deleted."""
 
     def __init__(self, draft: Draft) -> None:
         self.draft = draft
@@ -77,7 +77,7 @@ class Tidy(Job):
 
 
 class Burst(Job):
-    """Raises so many times, then succeeds."""
+    """Raises `times` times, then succeeds."""
 
     max_attempts = 3
     backoff = 0
@@ -106,13 +106,13 @@ def note(word: str) -> None:
 
 
 def noted(app: Flask) -> list[str]:
-    """All that jobs wrote into the app's ledger."""
+    """Return everything that jobs wrote to the app's ledger."""
     ledger = Path(app.config["LEDGER"])
     return [json.loads(line) for line in ledger.read_text().splitlines()] if ledger.exists() else []
 
 
 def attempts(word: str) -> int:
-    """How often the word stands in the current app's ledger."""
+    """Count the occurrences of the word in the current app's ledger."""
     return noted(current_app).count(word)
 
 
@@ -129,7 +129,7 @@ def build_template_database() -> bytes:
 
 
 class InProcessShop:
-    """One app on a database file, with one kind of session and jobs of its own."""
+    """An app with its own database file and `Jobs` instance, using one kind of session."""
 
     def __init__(self, kind: str, folder: Path, *, url: str | None = None, **config: Any) -> None:
         self.kind = kind
@@ -167,18 +167,18 @@ class InProcessShop:
             self.app.config["SQLALCHEMY_ENGINES"] = {"default": self.url}
             db = SQLAlchemyLite(self.app)
         self._db: Any = db
-        # Asked of the extension and not of `Jobs`, whose own finding is what is tested.
+        # Get the engine from the extension, because how `Jobs` finds it is under test.
         with self.app.app_context():
             self.engine = db.engine
 
     @property
     def session(self) -> Any:
-        """The session of the current context, as the app's own code would come by it."""
+        """The session of the current context, as the app's own code would get it."""
         return self._scoped if self._scoped is not None else self._db.session
 
     @contextmanager
     def context(self) -> Iterator[None]:
-        """An app context, as a request has one."""
+        """Push an app context, as a request does."""
         with self.app.app_context():
             yield
 
@@ -190,7 +190,7 @@ class InProcessShop:
         return self.state.connections.driver(connection)
 
     def add_order(self, state: str = "new") -> Order:
-        """A committed order, in the current context's session."""
+        """Add and commit an order in the current context's session."""
         order = Order(state=state)
         self.session.add(order)
         self.session.commit()
@@ -201,11 +201,11 @@ class InProcessShop:
         metadata.drop_all(self.engine)
 
     def stored(self, file: Path | None = None) -> list[str]:
-        """The names of the stored jobs as another connection sees them, in order of their push; none without tables."""
+        """Return the names of the committed jobs in push order, or an empty list if the tables are missing."""
         return [row[0] for row in self.rows("SELECT name FROM flask_jobs ORDER BY seq", file)]
 
     def rows(self, query: str, file: Path | None = None) -> list[tuple[Any, ...]]:
-        """What another connection sees."""
+        """Run the query on a separate connection, which sees only committed data."""
         connection = sqlite3.connect(file or self.file)
         try:
             return connection.execute(query).fetchall()
@@ -220,13 +220,13 @@ class InProcessShop:
     def noted(self) -> list[str]:
         return noted(self.app)
 
-    def worker(self, connection: str | None = None, **given: Any) -> Worker:
-        """A worker of this shop, which ends when nothing is due unless it is told otherwise."""
-        return worker(self.app, connection, **given)
+    def worker(self, connection: str | None = None, **options: Any) -> Worker:
+        """Build a worker for this shop. By default it stops when no job is due."""
+        return worker(self.app, connection, **options)
 
-    def work(self, connection: str | None = None, **given: Any) -> StopReason:
+    def work(self, connection: str | None = None, **options: Any) -> StopReason:
         """Run jobs until nothing is due."""
-        return self.worker(connection, **given).run()
+        return self.worker(connection, **options).run()
 
     def close(self) -> None:
         self.state.connections.close()
@@ -242,9 +242,9 @@ def worker(
     sleep: float = 0.05,
     timeout: float = 30.0,
     context: WorkerContext | None = None,
-    **given: Any,
+    **options: Any,
 ) -> Worker:
-    """A worker of the app's connection."""
+    """Build a worker for one of the app's connections."""
     state: AppState = app.extensions["flask_jobs"]
     name = state.connections.settings(connection).name
     settings = WorkerSettings(
@@ -252,7 +252,7 @@ def worker(
         defaults=WorkerDefaults(timeout=timeout),
         stop_when_empty=stop_when_empty,
         sleep=sleep,
-        **given,
+        **options,
     )
     return build_worker(
         state.connections.driver(name),

@@ -1,4 +1,4 @@
-"""RabbitMQ for tests: the server that is there, with queues of a test's own."""
+"""RabbitMQ for tests: an existing server, with separate queues for each test."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.ran_where import note_used
 
 RABBITMQ = "JOBS_TEST_RABBITMQ"
 
-_STANDARD = "amqp://guest:guest@127.0.0.1:5672"
+_DEFAULT_URL = "amqp://guest:guest@127.0.0.1:5672"
 
 
 @cache
@@ -32,10 +32,10 @@ def _version(url: str) -> str | None:
 
 
 def required_rabbitmq() -> str:
-    """The URL of the RabbitMQ server for tests: the given one, or that at the standard port."""
-    url = os.environ.get(RABBITMQ) or (_STANDARD if "port" in STEPS else "")
+    """Return the URL of the RabbitMQ test server, from the environment or at the default port."""
+    url = os.environ.get(RABBITMQ) or (_DEFAULT_URL if "port" in STEPS else "")
     if not url or _version(url) is None:
-        missing("RabbitMQ", f"no RabbitMQ server answers at {url or _STANDARD}; set {RABBITMQ}")
+        missing("RabbitMQ", f"no RabbitMQ server answers at {url or _DEFAULT_URL}; set {RABBITMQ}")
     note_used(f"RabbitMQ {_version(url)}")
     return url
 
@@ -44,7 +44,7 @@ class LentRabbitMq(RabbitMq):
     """Stays connected when a driver closes it, because connecting takes longer than most tests."""
 
     def close(self) -> None:
-        """Leave the connections open. A driver has confirmed by now what it has received, or given it back."""
+        """Leave the connections open. By now the driver has acked or requeued every message it received."""
 
     def end(self) -> None:
         """Close the connections."""
@@ -52,7 +52,7 @@ class LentRabbitMq(RabbitMq):
 
 
 class OwnQueues:
-    """The queues of a test, whose names no other test uses."""
+    """The queues of one test, under a unique prefix."""
 
     def __init__(self, url: str) -> None:
         self.prefix = f"test-{secrets.token_hex(6)}."
@@ -68,26 +68,26 @@ class OwnQueues:
         return self._address.port
 
     def url_by(self, port: int) -> str:
-        """The server's URL with another port."""
+        """Return the server's URL with a different port."""
         return self._url.replace(f":{self.port}", f":{port}")
 
     def transport(
         self, *, port: int | None = None, queue_type: str = "classic", of: type[LentRabbitMq] = LentRabbitMq
     ) -> LentRabbitMq:
-        """A transport to these queues, which may lead through another port. Classic queues are made sooner."""
+        """Return a transport to these queues, optionally through another port. Classic queues are faster to create."""
         address = self._address if port is None else replace(self._address, port=port)
         self._transports.append(of(address, _Names(self.prefix, self._used), queue_type=queue_type))
         return self._transports[-1]
 
     def was_delivered(self, queue: str) -> bool:
-        """Whether the next message of the queue was handed out before."""
+        """Whether the next message in the queue is a redelivery."""
         self._connection.open()
         message = self._connection.channel.basic_get(f"{self.prefix}{queue}")
         self._connection.channel.basic_reject(message.delivery_tag, requeue=True)
         return bool(message.delivery_info["redelivered"])
 
     def empty(self) -> None:
-        """Delete what is in the queues."""
+        """Purge the queues."""
         self._connection.open()
         for name in self._used:
             if self._connection.depth(name) is not None:
@@ -108,7 +108,7 @@ class OwnQueues:
 
 
 class _Names(QueueNames):
-    """Notes the names that are used."""
+    """Records which queue names are used."""
 
     def __init__(self, prefix: str, used: set[str]) -> None:
         super().__init__(prefix, {})
@@ -123,7 +123,7 @@ class _Names(QueueNames):
 
 @contextmanager
 def own_queues() -> Iterator[OwnQueues]:
-    """Queues on the RabbitMQ server for tests, which are deleted in the end."""
+    """Yield queues on the RabbitMQ test server, and delete them afterwards."""
     queues = OwnQueues(required_rabbitmq())
     try:
         yield queues

@@ -1,4 +1,4 @@
-"""The system's Chromium, and servers for it on this machine."""
+"""Runs the system's Chromium, and local web servers for it to visit."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ _QUIET = ["--disable-background-networking", "--disable-component-update", "--di
 
 
 class _Silent(WSGIRequestHandler):
-    def log_request(self, *answer: object) -> None:
+    def log_request(self, *response: object) -> None:
         """Log no requests."""
 
 
 def find_chromium() -> str | None:
-    """The path of the program, or None if there is none."""
+    """Return the path of the executable, or None if it is not installed."""
     return next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 
 
 @contextmanager
 def running_chromium(program: str) -> Iterator[Browser]:
-    """A browser without a window."""
+    """Yield a headless browser."""
     with sync_playwright() as playwright:
-        # A container has no room for the sandbox of its own.
+        # Chromium's sandbox does not work in a container.
         browser = playwright.chromium.launch(executable_path=program, args=_QUIET, chromium_sandbox=False)
         yield browser
         browser.close()

@@ -1,4 +1,4 @@
-"""Database servers for tests, and databases on them that no other test uses."""
+"""Finds or starts database servers for tests, and creates isolated databases on them."""
 
 from __future__ import annotations
 
@@ -19,48 +19,48 @@ from tests.support.programs import STEPS
 POSTGRESQL = "JOBS_TEST_POSTGRESQL"
 MARIADB = "JOBS_TEST_MARIADB"
 
-_STANDARD = {
+_DEFAULT_URLS = {
     POSTGRESQL: ["postgresql://postgres@127.0.0.1:5432/postgres", f"postgresql://{getpass.getuser()}@/postgres"],
     MARIADB: ["mariadb://root@127.0.0.1:3306/"],
 }
 
 
 _NAMES = {POSTGRESQL: "PostgreSQL", MARIADB: "MariaDB"}
-_OWN: dict[str, type[DatabaseServer]] = {POSTGRESQL: PostgresqlServer, MARIADB: MariadbServer}
+_SERVER_CLASSES: dict[str, type[DatabaseServer]] = {POSTGRESQL: PostgresqlServer, MARIADB: MariadbServer}
 
 
 @cache
 def found_server(variable: str) -> tuple[sa.URL | None, str]:
-    """The URL of the server, or why there is none.
+    """Return the server's URL, or None and the reason why there is none.
 
-    It is the one that the environment names, that at the standard port, or one of this run's own.
+    Uses the server named in the environment, else one at the default port, else starts one for this test run.
     """
-    given, name = os.environ.get(variable), _NAMES[variable]
+    configured, name = os.environ.get(variable), _NAMES[variable]
     why = f"no {name} server is installed; set {variable}"
-    for candidate in [given] if given else _STANDARD[variable] if "port" in STEPS else []:
+    for candidate in [configured] if configured else _DEFAULT_URLS[variable] if "port" in STEPS else []:
         url = sa.make_url(candidate)
         engine = open_engine(url)
         try:
             with engine.connect():
                 return engine.url, ""
         except sa.exc.DBAPIError as error:
-            said = str(error.orig).splitlines()[0]
-            why = f"no server answers at {url.render_as_string()} ({said}), and none is installed; set {variable}"
+            message = str(error.orig).splitlines()[0]
+            why = f"no server answers at {url.render_as_string()} ({message}), and none is installed; set {variable}"
         finally:
             engine.dispose()
-    if given or not _OWN[variable].is_installed():
+    if configured or not _SERVER_CLASSES[variable].is_installed():
         return None, why
     return sa.make_url(shared(name, lambda folder: _start(variable, folder))), ""
 
 
 def _start(variable: str, folder: Path) -> tuple[str, ServerProcess]:
-    server = _OWN[variable](folder)
+    server = _SERVER_CLASSES[variable](folder)
     server.start()
     return server.url.render_as_string(hide_password=False), server
 
 
 def required_server(variable: str) -> sa.URL:
-    """The server's URL; without one that answers the test is skipped, or fails where all servers must be."""
+    """Return the server's URL. If none is available, skip the test, or fail it in CI."""
     url, why = found_server(variable)
     if url is None:
         missing(_NAMES[variable], why)
@@ -68,34 +68,34 @@ def required_server(variable: str) -> sa.URL:
 
 
 def new_server(variable: str, folder: Path, *settings: str) -> DatabaseServer:
-    """A server that the test may stop and break, not yet started."""
-    if not _OWN[variable].is_installed():
+    """Return a server that the test may stop and break. It is not started yet."""
+    if not _SERVER_CLASSES[variable].is_installed():
         missing(_NAMES[variable], f"no {_NAMES[variable]} server is installed that a test could stop")
-    return _OWN[variable](folder, *settings)
+    return _SERVER_CLASSES[variable](folder, *settings)
 
 
 @contextmanager
 def own_database(server: sa.URL, name: str, **settings: object) -> Iterator[sa.URL]:
-    """A database that is made for this and dropped in the end. `settings` are defaults of a PostgreSQL database."""
+    """Create a database, and drop it afterwards. `settings` become the defaults of a PostgreSQL database."""
     try:
         url = make_database(server, name)
         for setting, value in settings.items():
             _run(server, f"ALTER DATABASE {name} SET {setting} = {value}")
         yield url
     finally:
-        _run(server, *_dropping(server, name))
+        _run(server, *_drop_statements(server, name))
 
 
 def make_database(server: sa.URL, name: str, *, lasting: bool = False) -> sa.URL:
-    """A new database, in place of one of this name. If it is `lasting`, it keeps what it says when its server dies."""
-    making = [text.format(name=name) for text in _MAKING[server.get_backend_name()]]
-    _run(server, *_dropping(server, name), *making)
+    """Create or replace a database. If it is `lasting`, its commits survive a server crash."""
+    statements = [text.format(name=name) for text in _CREATE_STATEMENTS[server.get_backend_name()]]
+    _run(server, *_drop_statements(server, name), *statements)
     if lasting and server.get_backend_name() == "postgresql":
         _run(server, f"ALTER DATABASE {name} SET synchronous_commit = on")
-    return open_engine(server).url.set(database=name)  # with the Python driver that serves it
+    return open_engine(server).url.set(database=name)  # the URL now names the DBAPI driver
 
 
-def _dropping(server: sa.URL, name: str) -> list[str]:
+def _drop_statements(server: sa.URL, name: str) -> list[str]:
     drop = f"DROP DATABASE IF EXISTS {name}"
     if server.get_backend_name() != "postgresql":
         return [drop]
@@ -112,9 +112,9 @@ def _run(server: sa.URL, *statements: str) -> None:
     engine.dispose()
 
 
-# The database's own defaults must play no part; and tests have no time for the disk.
+# Unusual defaults, to show that nothing depends on them, and asynchronous commits for speed.
 _LATIN = ["CREATE DATABASE {name} CHARACTER SET latin1 COLLATE latin1_swedish_ci"]
-_MAKING = {
+_CREATE_STATEMENTS = {
     "postgresql": [
         "CREATE DATABASE {name}",
         "ALTER DATABASE {name} SET synchronous_commit = off",
@@ -127,7 +127,7 @@ _MAKING = {
 
 
 class Databases:
-    """A database on each server that is asked for, with tables; made at the first use and dropped in the end."""
+    """One database with job tables per server, created on first use and dropped on exit."""
 
     def __init__(self) -> None:
         self._stack = ExitStack()
@@ -144,11 +144,11 @@ class Databases:
         self._stack.close()
 
     def begin_test(self) -> None:
-        """Empty each database when it is next asked for."""
+        """Have each database emptied on its next use."""
         self._in_use.clear()
 
     def url(self, server: str) -> sa.URL:
-        """The database's URL. There are no rows in it when a test first asks."""
+        """Return the database's URL. The database is emptied on its first use in each test."""
         if server not in self._urls:
             name = f"flask_jobs_test_{os.getpid()}"
             self._urls[server] = self._stack.enter_context(own_database(required_server(server), name))
@@ -158,31 +158,31 @@ class Databases:
         return self._urls[server]
 
     def __call__(
-        self, server: str, opening: Callable[[sa.URL], sa.Engine], python_driver: str | None = None
+        self, server: str, engine_factory: Callable[[sa.URL], sa.Engine], python_driver: str | None = None
     ) -> sa.Engine:
-        """An engine for the database, opened by this function and kept open."""
+        """Return a cached engine for the database, created by `engine_factory`."""
         url = self.url(server)
-        key = (server, opening, python_driver)
+        key = (server, engine_factory, python_driver)
         if key not in self._engines:
-            wanted = url if python_driver is None else url.set(drivername=python_driver)
-            self._engines[key] = opening(wanted)
+            engine_url = url if python_driver is None else url.set(drivername=python_driver)
+            self._engines[key] = engine_factory(engine_url)
         return self._engines[key]
 
 
 def an_apps_engine(url: sa.URL) -> sa.Engine:
-    """An engine as an app makes it, which outlives the sessions that other tests end."""
+    """Create an engine as an app would. It reconnects after other tests terminate its sessions."""
     return sa.create_engine(url, pool_pre_ping=True)
 
 
 def empty(engine: sa.Engine) -> None:
-    """Delete the rows of all tables, and make the tables of jobs that are missing."""
+    """Delete the rows of all tables, and create any missing job tables."""
     tables = sa.inspect(engine).get_table_names()
     if not metadata.tables.keys() <= set(tables):
         driver = DatabaseDriver(engine, owns_engine=False)
         driver.prepare()
         driver.close()
     deletions = [f"DELETE FROM {name}" for name in tables if name != "flask_jobs_schema"]
-    if engine.dialect.name == "postgresql":  # it takes them in one message
+    if engine.dialect.name == "postgresql":  # accepts several statements in one message
         deletions = ["; ".join(deletions)]
     with engine.begin() as connection:
         for deletion in filter(None, deletions):

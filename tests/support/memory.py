@@ -1,4 +1,4 @@
-"""How much memory a process has needed at most."""
+"""Measures the peak memory use of a process."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from pathlib import Path
 
 
 def peak_of(process: int | str = "self") -> float:
-    """The process's peak so far in megabytes; of another process only where /proc tells, else 0.
+    """Return the process's peak RSS in megabytes. For another process this needs /proc, and is 0 without it.
 
-    The kernel's other account, `ru_maxrss`, starts with the size of the parent that it was forked from.
+    `ru_maxrss` is only the fallback, because it starts at the size of the parent process.
     """
     status = Path(f"/proc/{process}/status")
     if status.exists():

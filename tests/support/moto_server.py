@@ -1,7 +1,7 @@
-"""The server mode of moto for tests with hundreds of messages.
+"""Runs moto's server, patched to cope with hundreds of messages.
 
-For each message that is received, moto counts all messages of the queue several times, to learn how long it keeps them.
-Here no message becomes too old.
+For each received message, moto counts the whole queue several times just to look up the retention period. The patch
+skips that check, so messages never expire.
 """
 
 import time

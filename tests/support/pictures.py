@@ -1,4 +1,4 @@
-"""Renews the pictures of the dashboard in the documentation: ``python -m tests.support.pictures``."""
+"""Regenerates the dashboard screenshots in the documentation: ``python -m tests.support.pictures``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.browsers import find_chromium, running_chromium, served
 
 FOLDER = Path(__file__).parents[2] / "docs" / "pictures"
 
-# By the name of the file: the page, the width and height of the window, and the colours.
+# File name -> page, viewport width, viewport height and colour scheme.
 PICTURES = {
     "overview": ("", 1080, 940, "light"),
     "failures": ("failures", 1080, 438, "light"),
@@ -22,7 +22,7 @@ PICTURES = {
 
 
 def main() -> int:
-    """Let the example shop have a bad night, and take the pictures."""
+    """Run the example shop's failure scenario, and take the screenshots."""
     program = find_chromium()
     if program is None:
         print("There is no Chromium. Debian has it: apt-get install chromium", file=sys.stderr)

@@ -9,7 +9,7 @@ from flask_jobs.drivers.redis.scripts import load
 
 
 def script_names() -> list[str]:
-    """The names of all scripts, without the parts that scripts share."""
+    """Return the names of all scripts, excluding their shared parts."""
     files = resources.files("flask_jobs.drivers.redis").joinpath("lua").iterdir()
     return sorted(file.name.removesuffix(".lua") for file in files if file.name.endswith(".lua"))
 

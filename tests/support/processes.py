@@ -1,4 +1,4 @@
-"""Server processes that tests start, and waiting for them; those that one run of the tests shares end with it."""
+"""Starts server processes for tests and waits for them. Shared servers are stopped at the end of the test run."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ LIMIT = 15.0
 """Timeout in seconds for operations on a server."""
 
 _RUN = "JOBS_TEST_RUN"
-"""Names the folder of this run of the tests to all of its processes. It is no setting of Flask's, as FLASK_... are."""
+"""Passes the test run's folder to its subprocesses. It avoids the prefix FLASK_, which marks Flask settings."""
 
 
 def missing(server: str, why: str) -> NoReturn:
-    """Skip the test with one clear line; where all servers must be there, fail it."""
+    """Skip the test because a server is unavailable. In CI, where all servers are required, fail it."""
     note_missing(server, why)
     if os.environ.get("CI") == "true":
         pytest.fail(why)
@@ -54,20 +54,20 @@ def wait_until(
 
 
 def free_port() -> int:
-    """A port of the loopback that no process listens on."""
+    """Return an unused port on the loopback interface."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
 
 
 class ServerProcess(ABC):
-    """A server of a test's own, with its data in a folder: it may be stopped, and started again where it was."""
+    """A server process with its own data folder. It can be stopped, and restarted with the same data and address."""
 
     stopping = signal.SIGTERM
-    """Asks it to end politely."""
+    """The signal for a graceful shutdown."""
 
     killing = signal.SIGKILL
-    """Ends it at once."""
+    """The signal for an immediate shutdown."""
 
     def __init__(self, folder: Path, command: Sequence[str | Path], *, user: str | None = None) -> None:
         self.folder = folder
@@ -77,18 +77,18 @@ class ServerProcess(ABC):
 
     @property
     def pid(self) -> int:
-        """The process, which runs."""
+        """The id of the running process."""
         assert self._process is not None
         return self._process.pid
 
     @abstractmethod
     def answers(self) -> bool:
-        """Whether it serves."""
+        """Whether the server accepts connections."""
 
     def start(self) -> None:
-        """Start, or start again with the data that was kept, and wait until it answers."""
+        """Start or restart the server, and wait until it is ready."""
         with (self.folder / "log").open("ab") as log:
-            # A session of its own, so that Ctrl-C ends the tests first.
+            # Use a new session, so that Ctrl-C interrupts the tests before the server.
             self._process = subprocess.Popen(
                 self._command,
                 stdin=subprocess.DEVNULL,
@@ -100,27 +100,27 @@ class ServerProcess(ABC):
             )
         if _RUN in os.environ:
             reaper.register_server(Path(os.environ[_RUN]), self.pid, self.killing)
-        wait_until(self._has_begun, what=f"the first answer of {self._command[0]}", within=60)
+        wait_until(self._has_started, what=f"the first answer of {self._command[0]}", within=60)
 
     def stop(self) -> None:
-        """Stop politely: what it has accepted is kept."""
-        self._end(self.stopping)
+        """Shut down gracefully, preserving all accepted writes."""
+        self._terminate(self.stopping)
 
     def kill(self) -> None:
-        """Stop at once, as a crash does."""
-        self._end(self.killing)
+        """Stop immediately, as in a crash."""
+        self._terminate(self.killing)
 
     def signal(self, number: int) -> None:
-        """Send the server's process a signal."""
+        """Send a signal to the server process."""
         os.kill(self.pid, number)
 
-    def _end(self, number: int) -> None:
+    def _terminate(self, number: int) -> None:
         if self._process is not None:
             self._process.send_signal(number)
             self._process.wait(2 * LIMIT)
             self._process = None
 
-    def _has_begun(self) -> bool:
+    def _has_started(self) -> bool:
         assert self._process is not None
         assert self._process.poll() is None, (self.folder / "log").read_text()[-2_000:]
         return self.answers()
@@ -128,8 +128,8 @@ class ServerProcess(ABC):
 
 @contextmanager
 def running_tests() -> Iterator[None]:
-    """A run of the tests: the processes that it starts end with it, even if it is killed."""
-    # Servers run as another user than root, who has to reach the folder.
+    """Wrap a test run, so that the processes it starts are terminated with it, even if it is killed."""
+    # Servers run as an unprivileged user, who needs access to the folder.
     folder = Path(tempfile.mkdtemp(prefix="flask_jobs-"))
     folder.chmod(0o755)
     os.environ[_RUN] = str(folder)
@@ -143,19 +143,19 @@ def running_tests() -> Iterator[None]:
 
 
 def shared(name: str, start: Callable[[Path], tuple[str, ServerProcess]]) -> str:
-    """The URL of the server that this run of the tests shares, started by the first process that asks for it."""
+    """Return the URL of a server shared by the whole test run. The first process that needs the server starts it."""
     run = Path(os.environ[_RUN])
-    note = run / f"{name}.url"
+    url_file = run / f"{name}.url"
     with (run / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not note.exists():
+        if not url_file.exists():
             folder = run / name
             folder.mkdir()
             url, server = start(folder)
-            note.write_text(url)
+            url_file.write_text(url)
             _children.append(server)
-    return note.read_text()
+    return url_file.read_text()
 
 
-# Kept, for Python warns of a child that is forgotten while it runs.
+# Keep references, because Python warns when a running subprocess is garbage collected.
 _children: list[ServerProcess] = []

@@ -1,9 +1,9 @@
-"""A small TCP proxy before a server, which can cut, halt, freeze, delay, and lead elsewhere.
+"""A small TCP proxy that injects faults: it can cut, halt, freeze, delay and redirect connections.
 
-It reads what clients send command by command, so that it can cut at an exact one, or halt there while a test kills
-the client: before it reaches the server, or after the server has carried it out and before the answer comes back. Or
-it lets one be late, while all others pass. It knows the commands of Redis; of what others send, each message counts as
-one.
+It parses client traffic into commands, so it can cut the connection at a specific command, or halt there while a test
+kills the client. It does so either before the command reaches the server, or after the server has executed it and
+before the reply is delivered. It can also delay one command while all others pass. It parses only the Redis protocol.
+For other protocols, each message counts as one command.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from dataclasses import dataclass
 
 
 @dataclass
-class _Cut:
-    """Lets so many matching commands pass, and cuts or halts at the next one, or holds it back."""
+class _Fault:
+    """Forwards `skip` matching commands, then cuts at, halts at or holds back the next one."""
 
-    pass_on: int
+    skip: int
     matching: bytes
     carry_out: bool
     halt: bool = False
@@ -29,17 +29,17 @@ class _Cut:
 
 
 class Proxy:
-    """Listens on a port of its own and passes everything on to `target`, a port of the loopback."""
+    """Listens on a free port and forwards all traffic to `target`, a loopback port."""
 
     def __init__(self, target: int, *, is_redis: bool = True) -> None:
         self._is_redis = is_redis
         self.target = target
         self.delay = 0.0
         self.cuts_made = 0
-        self._cut: _Cut | None = None
+        self._cut: _Fault | None = None
         self.halted = threading.Event()
         self.carried_out = threading.Event()
-        self._let_go = threading.Event()
+        self._released = threading.Event()
         self._clients: list[socket.socket] = []
         self._frozen = threading.Event()
         self._closing = threading.Event()
@@ -51,35 +51,35 @@ class Proxy:
         self._threads[0].start()
 
     def cut_before(self, number: int, *, matching: bytes = b"EVAL") -> None:
-        """Let `number` commands that begin with `matching` pass, and cut the connection instead of the next."""
-        self._cut = _Cut(number, matching, carry_out=False)
+        """Forward `number` commands that match `matching`, then cut the connection before the next one."""
+        self._cut = _Fault(number, matching, carry_out=False)
 
     def lose_answer(self, number: int, *, matching: bytes = b"EVAL") -> None:
-        """Let `number` such commands pass; the next one is carried out, and its answer lost with the connection."""
-        self._cut = _Cut(number, matching, carry_out=True)
+        """Forward `number` matching commands. Let the server execute the next one, then cut before its reply."""
+        self._cut = _Fault(number, matching, carry_out=True)
 
     def halt_at(self, number: int, *, carry_out: bool, matching: bytes = b"") -> None:
-        """Let `number` such commands pass, and pass on nothing of any client from the next one until `thaw`.
+        """Forward `number` matching commands, then block the traffic of all clients at the next one until `thaw`.
 
-        `halted` is set when that one is there; with `carry_out`, when the server has carried it out and no client has
-        been told. It goes no further, and its connection is cut by `thaw`.
+        `halted` is set when that command arrives or, with `carry_out`, once the server has executed it. The client
+        never gets a reply, and `thaw` cuts its connection.
         """
         self.halted.clear()
-        self._cut = _Cut(number, matching, carry_out, halt=True)
+        self._cut = _Fault(number, matching, carry_out, halt=True)
 
     def hold_back(self, number: int, *, matching: bytes) -> None:
-        """Let `number` such commands pass, and keep the next one until `let_go`, while others pass.
+        """Forward `number` matching commands, then hold back the next one until `let_go`, while others pass.
 
-        `halted` is set when it is there. It reaches the server also if its client is gone by then.
+        `halted` is set when that command arrives. It reaches the server even if its client has disconnected.
         """
         self.halted.clear()
         self.carried_out.clear()
-        self._let_go.clear()
-        self._cut = _Cut(number, matching, carry_out=True, hold_back=True)
+        self._released.clear()
+        self._cut = _Fault(number, matching, carry_out=True, hold_back=True)
 
     def let_go(self) -> None:
-        """Pass on what was held back; `carried_out` is set when the server has answered."""
-        self._let_go.set()
+        """Forward the command that was held back. `carried_out` is set when the server has replied."""
+        self._released.set()
 
     def tell_clients(self, data: bytes) -> None:
         """Send this to all connected clients, as if it came from the server."""
@@ -88,15 +88,15 @@ class Proxy:
                 client.sendall(data)
 
     def heal(self) -> None:
-        """Cut nothing more, and halt nowhere."""
+        """Cancel the planned fault."""
         self._cut = None
 
     def freeze(self) -> None:
-        """Keep all connections open and pass nothing on."""
+        """Keep all connections open, but forward nothing."""
         self._frozen.set()
 
     def thaw(self) -> None:
-        """Pass on what has waited, and what comes."""
+        """Resume forwarding, starting with the buffered traffic."""
         self._frozen.clear()
 
     def close(self) -> None:
@@ -123,31 +123,31 @@ class Proxy:
         with client:
             try:
                 with socket.create_connection(("127.0.0.1", self.target)) as server:
-                    self._pass_on(client, server)
+                    self._forward(client, server)
             except OSError:
                 return
 
-    def _pass_on(self, client: socket.socket, server: socket.socket) -> None:
+    def _forward(self, client: socket.socket, server: socket.socket) -> None:
         unread = b""
-        is_losing = False
+        drop_reply = False
         while not self._closing.is_set():
             readable, _, _ = select.select([client, server], [], [], 0.05)
             if self._frozen.is_set():
                 time.sleep(0.01)
                 continue
             if server in readable:
-                answer = server.recv(1 << 20)
-                if not answer or is_losing:
+                reply = server.recv(1 << 20)
+                if not reply or drop_reply:
                     return
                 time.sleep(self.delay)
-                client.sendall(answer)
+                client.sendall(reply)
             if client in readable:
                 received = client.recv(1 << 20)
                 if not received:
                     return
                 commands, unread = _split(unread + received) if self._is_redis else ([received], b"")
                 for command in commands:
-                    cut = self._falls_on(command)
+                    cut = self._fault_for(command)
                     if cut is None:
                         server.sendall(command)
                     elif cut.hold_back:
@@ -157,14 +157,14 @@ class Proxy:
                         return
                     elif cut.carry_out:
                         server.sendall(command)
-                        is_losing = True
+                        drop_reply = True
                     else:
                         return
 
-    def _halt(self, cut: _Cut, command: bytes, server: socket.socket) -> None:
+    def _halt(self, cut: _Fault, command: bytes, server: socket.socket) -> None:
         if cut.carry_out:
             server.sendall(command)
-            select.select([server], [], [], 5.0)  # it answers as soon as it is done; if it never does, nothing is lost
+            select.select([server], [], [], 5.0)  # wait for the reply; a timeout is harmless
         self._frozen.set()
         self.halted.set()
         while self._frozen.is_set() and not self._closing.is_set():
@@ -172,33 +172,33 @@ class Proxy:
 
     def _hold_back(self, command: bytes, server: socket.socket) -> None:
         self.halted.set()
-        while not self._let_go.is_set() and not self._closing.is_set():
+        while not self._released.is_set() and not self._closing.is_set():
             time.sleep(0.01)
         server.sendall(command)
         select.select([server], [], [], 5.0)
         self.carried_out.set()
 
-    def _falls_on(self, command: bytes) -> _Cut | None:
-        """The cut that is to be made at this command, if one is."""
+    def _fault_for(self, command: bytes) -> _Fault | None:
+        """Return the fault to inject at this command, if any."""
         with self._lock:
             cut = self._cut
             if cut is None or not self._matches(command, cut.matching):
                 return None
-            if cut.pass_on > 0:
-                cut.pass_on -= 1
+            if cut.skip > 0:
+                cut.skip -= 1
                 return None
             self._cut = None
             self.cuts_made += 1
             return cut
 
-    def _matches(self, command: bytes, wanted: bytes) -> bool:
+    def _matches(self, command: bytes, pattern: bytes) -> bool:
         if self._is_redis:
-            return command.split(b"\r\n", 3)[2].upper().startswith(wanted)
-        return wanted in command
+            return command.split(b"\r\n", 3)[2].upper().startswith(pattern)
+        return pattern in command
 
 
 def _split(stream: bytes) -> tuple[list[bytes], bytes]:
-    """The complete commands at the beginning of a stream, and the rest."""
+    """Split a stream into its complete commands and the remaining bytes."""
     commands: list[bytes] = []
     start = 0
     while (end := _end_of_command(stream, start)) is not None:
@@ -224,7 +224,7 @@ def _end_of_command(stream: bytes, start: int) -> int | None:
 
 @contextmanager
 def proxy_to(port: int, *, is_redis: bool = True) -> Iterator[Proxy]:
-    """A proxy before the server on this port."""
+    """Yield a proxy in front of the server on this port."""
     proxy = Proxy(port, is_redis=is_redis)
     try:
         yield proxy

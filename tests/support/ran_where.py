@@ -1,4 +1,4 @@
-"""Shows in a table at the end which tests ran on which server, by the connections that they used."""
+"""A pytest plugin that reports how many tests ran on each server, based on the connections they used."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ _reasons: dict[str, str] = {}
 
 
 def note_used(server: str) -> None:
-    """The test that runs has used this server: its name and version."""
+    """Record that the current test used this server, given as its name and version."""
     _used.add(server)
 
 
 def note_missing(server: str, why: str) -> None:
-    """Tests that are skipped for this reason are so for want of the server."""
+    """Record that this skip reason means the server is unavailable."""
     _reasons[why] = server
 
 
 @sa.event.listens_for(sa.pool.Pool, "connect")
-def _name(connection: Any, entry: ConnectionPoolEntry) -> None:
-    entry.info[_SERVER] = _database(connection)
+def _label_connection(connection: Any, entry: ConnectionPoolEntry) -> None:
+    entry.info[_SERVER] = _describe_database(connection)
 
 
 @sa.event.listens_for(sa.pool.Pool, "checkout")
-def _note(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
+def _record_checkout(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
     server = entry.info.get(_SERVER)
     if server is not None:
         note_used(server)
@@ -41,25 +41,25 @@ def _note(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> No
 _SERVER = "tests.server"
 
 
-def _database(connection: Any) -> str | None:
+def _describe_database(connection: Any) -> str | None:
     match type(connection).__module__.partition(".")[0]:
         case "sqlite3":
             return f"SQLite {sqlite3.sqlite_version}"
         case "psycopg":
-            return f"PostgreSQL {_numbered(connection.info.server_version)} (psycopg)"
+            return f"PostgreSQL {_format_version(connection.info.server_version)} (psycopg)"
         case "psycopg2":
-            return f"PostgreSQL {_numbered(connection.server_version)} (psycopg2)"
+            return f"PostgreSQL {_format_version(connection.server_version)} (psycopg2)"
         case "pymysql":
-            return _of_mysql(str(connection.get_server_info()))
+            return _describe_mysql(str(connection.get_server_info()))
     return None
 
 
-def _numbered(version: int) -> str:
+def _format_version(version: int) -> str:
     return f"{version // 10_000}.{version % 10_000}"
 
 
-def _of_mysql(said: str) -> str:
-    parts = said.split("-")
+def _describe_mysql(info: str) -> str:
+    parts = info.split("-")
     if "MariaDB" in parts:
         return f"MariaDB {parts[parts.index('MariaDB') - 1]}"
     return f"MySQL {parts[0]}"
@@ -70,14 +70,14 @@ KINDS = ("contract", "faults", "others")
 
 @dataclass
 class Row:
-    """How the tests on one server ended, by their kind."""
+    """The test outcomes on one server, counted by kind of test."""
 
     passed: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
     skipped: Counter[str] = field(default_factory=Counter)
 
     def cells(self) -> list[str]:
-        """What the table shows of each kind."""
+        """Return the table cell for each kind of test."""
         return [self._cell(kind) for kind in KINDS]
 
     def _cell(self, kind: str) -> str:
@@ -86,28 +86,28 @@ class Row:
 
 
 class RanWhere:
-    """Collects from all processes of the tests what ran where. A plugin of pytest."""
+    """Collects the servers used by each test from all test processes, and prints the summary."""
 
     def __init__(self) -> None:
         self._rows: dict[str, Row] = {}
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self) -> Iterator[None]:
-        """Count from here what the next test uses."""
+        """Reset the set of used servers before each test."""
         _used.clear()
         return (yield)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Iterator[None]:
-        """Let the report tell, which comes from the process of the test to the one that prints."""
+        """Attach the servers to the report, which xdist sends from the worker to the controller."""
         report: Any = yield
         if report.when == "call" or not report.passed:
-            report.servers = _most_telling(_used)
+            report.servers = _relevant_servers(_used)
             report.missing = _reasons.get(_reason(report))
         return report
 
     def pytest_runtest_logreport(self, report: Any) -> None:
-        """Count a test's end."""
+        """Count the test's outcome."""
         kind = _kind(report.nodeid)
         for server in getattr(report, "servers", ()):
             row = self._rows.setdefault(server, Row())
@@ -121,16 +121,16 @@ class RanWhere:
             return
         terminalreporter.section("which tests ran where")
         lines = [["", *KINDS], *([server, *row.cells()] for server, row in sorted(self._rows.items()))]
-        widths = [max(len(line[place]) for line in lines) for place in range(len(lines[0]))]
+        widths = [max(len(line[column]) for line in lines) for column in range(len(lines[0]))]
         for line in lines:
             first, *cells = zip(line, widths, strict=True)
             terminalreporter.write_line("  ".join([first[0].ljust(first[1]), *(text.rjust(to) for text, to in cells)]))
 
 
 def _reason(report: Any) -> str:
-    """Why the test was skipped, or failed where none may be skipped."""
-    said = report.longrepr
-    return str(said[2] if isinstance(said, tuple) else said).removeprefix("Skipped: ")
+    """Return why the test was skipped, or why it failed in CI, where skips are not allowed."""
+    info = report.longrepr
+    return str(info[2] if isinstance(info, tuple) else info).removeprefix("Skipped: ")
 
 
 def _kind(nodeid: str) -> str:
@@ -138,7 +138,7 @@ def _kind(nodeid: str) -> str:
     return folder if folder in KINDS else "others"
 
 
-def _most_telling(used: set[str]) -> list[str]:
-    """The servers; SQLite, where most tests keep the app's own data, only when there is no other."""
+def _relevant_servers(used: set[str]) -> list[str]:
+    """Omit SQLite unless it is the only server, because most tests store the app's own data in it."""
     others = [server for server in used if not server.startswith("SQLite")]
     return sorted(others or used)

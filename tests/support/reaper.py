@@ -1,4 +1,4 @@
-"""Cleans up after a test run, even a killed one: ends its processes and deletes its folder.
+"""Cleans up after a test run, even a killed one: terminates its processes and deletes its folder.
 
 `python reaper.py PID FOLDER` waits until its parent, PID, exits or writes to its standard input.
 """
@@ -22,7 +22,7 @@ _SERVERS = "servers.jsonl"
 
 
 def register_server(folder: Path, pid: int, stop_signal: int) -> None:
-    """Have the reaper of this folder send the server this signal, if it still runs then."""
+    """Have this folder's reaper send `stop_signal` to the server, if it is still running at cleanup."""
     with (folder / _SERVERS).open("a") as servers:
         servers.write(json.dumps([pid, psutil.Process(pid).create_time(), stop_signal]) + "\n")
 

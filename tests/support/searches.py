@@ -1,11 +1,11 @@
-"""Texts that people type into the search of the dashboard."""
+"""A Hypothesis strategy for dashboard search queries."""
 
 from __future__ import annotations
 
 from hypothesis import strategies as st
 
-_BEGINNINGS = ("", "name:", "queue:", "error:", "tag:", "since:", "until:", "word=", "word.deep=", "=", ":", '"')
-_ENDS = (
+_PREFIXES = ("", "name:", "queue:", "error:", "tag:", "since:", "until:", "word=", "word.deep=", "=", ":", '"')
+_SUFFIXES = (
     "",
     "2h",
     "14:30",
@@ -20,6 +20,6 @@ _ENDS = (
 
 
 def any_search() -> st.SearchStrategy[str]:
-    """Words of any shape, many of them with a qualifier, or half of one."""
-    word = st.builds(str.__add__, st.sampled_from(_BEGINNINGS), st.sampled_from(_ENDS) | st.text(max_size=20))
+    """Generate queries of arbitrary words, many of them with a complete or partial qualifier."""
+    word = st.builds(str.__add__, st.sampled_from(_PREFIXES), st.sampled_from(_SUFFIXES) | st.text(max_size=20))
     return st.lists(word, max_size=4).map(" ".join)

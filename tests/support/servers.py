@@ -1,4 +1,4 @@
-"""Redis servers for tests: the one that is there, or one of a test's own that may be stopped, filled and broken."""
+"""Redis servers for tests: a shared one, or a private one that a test may stop, fill and break."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ __all__ = ["LIMIT", "free_port", "missing", "wait_until"]
 
 REDIS = "JOBS_TEST_REDIS"
 
-_STANDARD = "redis://127.0.0.1:6379/0"
+_DEFAULT_URL = "redis://127.0.0.1:6379/0"
 
 _SLOTS = 16_384
 
@@ -32,18 +32,18 @@ _BUS_OFFSET = 10_000
 
 
 def plain_client(url: str) -> redis.Redis:
-    """A client to look at a server with, which tries everything once."""
+    """Return a client for inspecting a server. It never retries."""
     return redis.Redis.from_url(url, retry=Retry(NoBackoff(), 0), socket_timeout=5, socket_connect_timeout=2)
 
 
 @cache
 def found_redis() -> str | None:
-    """The URL of the Redis server for tests: the given one, that at the standard port, or one of this run's own."""
-    given = os.environ.get(REDIS)
-    for url in [given] if given else [_STANDARD] if "port" in STEPS else []:
+    """Return the URL of the Redis test server: from the environment, at the default port, or started for this run."""
+    configured = os.environ.get(REDIS)
+    for url in [configured] if configured else [_DEFAULT_URL] if "port" in STEPS else []:
         if version(url) is not None:
             return url
-    if given or _binary() is None:
+    if configured or _binary() is None:
         return None
     return shared("redis", _start)
 
@@ -60,44 +60,44 @@ def _binary() -> Path | None:
 
 @cache
 def speaks_tls() -> bool:
-    """Whether servers of a test's own can: one without a certificate complains of that, and ends."""
+    """Whether the installed server supports TLS. If so, it exits with an error when it has no certificate."""
     command = [_binary() or "redis-server", "--port", "0", "--bind", "127.0.0.1", "--tls-port", str(free_port())]
-    told = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
-    return "No tls-cert-file configured" in told.stdout
+    result = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
+    return "No tls-cert-file configured" in result.stdout
 
 
 def required_redis() -> str:
-    """The URL of the Redis server for tests."""
+    """Return the URL of the Redis test server. If none is available, skip the test, or fail it in CI."""
     url = found_redis()
     if url is None:
-        where = os.environ.get(REDIS, _STANDARD)
+        where = os.environ.get(REDIS, _DEFAULT_URL)
         missing("Redis", f"no Redis server answers at {where}, and none is installed; set {REDIS}")
-    note_used(_called(url))
+    note_used(_server_name(url))
     return url
 
 
 @cache
-def _called(url: str) -> str:
+def _server_name(url: str) -> str:
     return version(url) or "Redis"
 
 
 def version(url: str) -> str | None:
-    """What kind of server answers there and its version; None if none does."""
+    """Return the product name and version of the server, or None if it is unreachable."""
     client = plain_client(url)
     try:
-        facts = client.info("server")
+        info = client.info("server")
     except redis.RedisError:
         return None
     finally:
         client.close()
-    if "valkey_version" in facts:
-        return f"Valkey {facts['valkey_version']}"
-    return f"Redis {facts['redis_version']}"
+    if "valkey_version" in info:
+        return f"Valkey {info['valkey_version']}"
+    return f"Redis {info['redis_version']}"
 
 
 @contextmanager
 def own_prefix(url: str) -> Iterator[str]:
-    """A prefix that no other test uses; what was stored under it is deleted in the end."""
+    """Yield a unique key prefix, and delete its keys afterwards."""
     prefix = f"test-{secrets.token_hex(6)}"
     try:
         yield prefix
@@ -108,7 +108,7 @@ def own_prefix(url: str) -> Iterator[str]:
 
 
 def delete_keys(client: redis.Redis, prefix: str) -> None:
-    """Delete every key of the prefix."""
+    """Delete all keys under the prefix."""
     keys: list[bytes] = []
     for key in client.scan_iter(match=f"{{{prefix}:*", count=1_000):
         keys.append(key)
@@ -120,15 +120,15 @@ def delete_keys(client: redis.Redis, prefix: str) -> None:
 
 
 def keys_of(client: redis.Redis, prefix: str) -> set[str]:
-    """The names of all keys of the prefix."""
+    """Return the names of all keys under the prefix."""
     return {key.decode() for key in client.scan_iter(match=f"{{{prefix}:*", count=1_000)}
 
 
 class RedisServer(ServerProcess):
-    """A Redis server of a test's own, on a free port, with its data in a temporary folder."""
+    """A private Redis server on a free port, with its data in a temporary folder."""
 
     kind = ""
-    """What is said of it beside its version."""
+    """Appended to the server's version in the test summary."""
 
     def __init__(self, folder: Path, *options: str, sentinel: Path | None = None) -> None:
         binary = _binary()
@@ -136,7 +136,7 @@ class RedisServer(ServerProcess):
             missing("Redis", "no redis-server or valkey-server is installed")
         self.port = self._choose_port()
         address = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(folder)]
-        # With a configuration of its own it is a Sentinel, which writes down there what it finds.
+        # A Sentinel needs its own configuration file, to which it writes its state.
         super().__init__(folder, [binary, *([str(sentinel), "--sentinel"] if sentinel else []), *address, *options])
 
     def _choose_port(self) -> int:
@@ -144,18 +144,18 @@ class RedisServer(ServerProcess):
 
     @property
     def url(self) -> str:
-        """Where it is; who asks for it is about to use it."""
+        """The server's URL. Reading it records the server as used by the current test."""
         url = f"redis://127.0.0.1:{self.port}/0"
         if self._process is not None:
-            note_used(f"{_called(url)}{self.kind}")
+            note_used(f"{_server_name(url)}{self.kind}")
         return url
 
     def client(self) -> redis.Redis:
-        """A client of the server."""
+        """Return a new client for the server."""
         return plain_client(self.url)
 
     def answers(self) -> bool:
-        """Whether it serves."""
+        """Whether the server responds to PING."""
         client = plain_client(f"redis://127.0.0.1:{self.port}/0")
         try:
             return bool(client.ping())
@@ -167,7 +167,7 @@ class RedisServer(ServerProcess):
 
 @contextmanager
 def redis_server(folder: Path, *options: str, sentinel: Path | None = None) -> Iterator[RedisServer]:
-    """A running server of one's own; with a configuration for it, a Sentinel."""
+    """Yield a running private server. With a `sentinel` configuration file, it is a Sentinel."""
     server = RedisServer(folder, *options, sentinel=sentinel)
     server.start()
     try:
@@ -177,7 +177,7 @@ def redis_server(folder: Path, *options: str, sentinel: Path | None = None) -> I
 
 
 class ClusterNode(RedisServer):
-    """A node of a Cluster, which the other nodes reach at its `bus`."""
+    """A Cluster node. The other nodes connect to its `bus` port."""
 
     kind = " Cluster"
 
@@ -195,7 +195,7 @@ class ClusterNode(RedisServer):
 
 @contextmanager
 def redis_cluster(folder: Path) -> Iterator[list[ClusterNode]]:
-    """A Cluster of three primaries on the loopback."""
+    """Yield a local Cluster of three primaries."""
     nodes: list[ClusterNode] = []
     try:
         for name in ("a", "b", "c"):
@@ -213,7 +213,7 @@ def _join(nodes: list[ClusterNode]) -> None:
     clients = [node.client() for node in nodes]
     for number, client in enumerate(clients):
         client.execute_command("CLUSTER SET-CONFIG-EPOCH", number + 1)
-        first, end = (_SLOTS * place // len(nodes) for place in (number, number + 1))
+        first, end = (_SLOTS * index // len(nodes) for index in (number, number + 1))
         client.execute_command("CLUSTER ADDSLOTS", *range(first, end))
     for client in clients[1:]:
         client.execute_command("CLUSTER MEET", "127.0.0.1", nodes[0].port, nodes[0].bus)
@@ -223,6 +223,6 @@ def _join(nodes: list[ClusterNode]) -> None:
 
 
 def _is_up(client: redis.Redis) -> bool:
-    answer = client.execute_command("CLUSTER INFO")
-    facts = answer if isinstance(answer, dict) else dict(line.split(":") for line in answer.decode().split())
-    return facts["cluster_state"] == "ok" and facts["cluster_known_nodes"] == "3"
+    reply = client.execute_command("CLUSTER INFO")
+    info = reply if isinstance(reply, dict) else dict(line.split(":") for line in reply.decode().split())
+    return info["cluster_state"] == "ok" and info["cluster_known_nodes"] == "3"

@@ -1,4 +1,4 @@
-"""A stand-in for Amazon SQS on the loopback, with queues of a test's own."""
+"""A local stand-in for Amazon SQS (moto), with separate queues for each test."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.ran_where import note_used
 
 
 class MotoServer(ServerProcess):
-    """The server mode of moto."""
+    """moto in server mode."""
 
     def __init__(self, folder: Path) -> None:
         self.url = f"http://127.0.0.1:{(port := free_port())}"
@@ -30,9 +30,9 @@ class MotoServer(ServerProcess):
         )
 
     def answers(self) -> bool:
-        """Whether it serves."""
-        with suppress(OSError), urllib.request.urlopen(f"{self.url}/moto-api/", timeout=5) as answer:
-            return bool(answer.status == 200)
+        """Whether the server responds."""
+        with suppress(OSError), urllib.request.urlopen(f"{self.url}/moto-api/", timeout=5) as response:
+            return bool(response.status == 200)
         return False
 
 
@@ -43,7 +43,7 @@ def _start(folder: Path) -> tuple[str, ServerProcess]:
 
 
 class OwnSqsQueues:
-    """The queues of a test. Each is created when its name is first used, which the library leaves to its users."""
+    """The queues of one test. Each is created on first use, because the library does not create SQS queues."""
 
     def __init__(self, endpoint: str, *, suffix: str = "") -> None:
         self.endpoint = endpoint
@@ -51,11 +51,11 @@ class OwnSqsQueues:
         self.names = _Names(self.client, suffix)
 
     def transport(self, *, poll: int = 1) -> Sqs:
-        """A transport to these queues, whose requests wait for so many seconds."""
+        """Return a transport to these queues that long-polls for `poll` seconds."""
         return Sqs(self.names, endpoint=self.endpoint, poll=poll)
 
     def empty(self) -> None:
-        """Delete what is in the queues."""
+        """Delete all messages in the queues."""
         note_used("moto (SQS)")
         for url in self.names.urls.values():  # SQS purges a queue only once a minute
             while found := self.client.receive_message(QueueUrl=url, MaxNumberOfMessages=10).get("Messages"):
@@ -69,7 +69,7 @@ class OwnSqsQueues:
 
 
 class _Names(QueueNames):
-    """SQS knows fewer names than jobs may use, so each gets a hash."""
+    """Hashes queue names, because SQS allows fewer characters than job queues do."""
 
     def __init__(self, client: Any, suffix: str) -> None:
         super().__init__(f"test-{secrets.token_hex(6)}-", {})
@@ -77,7 +77,7 @@ class _Names(QueueNames):
             object.__setattr__(self, name, value)
 
     def of(self, queue: str) -> str:
-        """Return the name of the queue in SQS, which exists then."""
+        """Return the SQS name of the queue, creating the queue if necessary."""
         name = self.prefix + hashlib.sha256(queue.encode()).hexdigest()[:20] + self.suffix
         if name not in self.urls:
             attributes = {"FifoQueue": "true"} if self.suffix else {}
@@ -87,7 +87,7 @@ class _Names(QueueNames):
 
 @contextmanager
 def own_sqs_queues(*, suffix: str = "") -> Iterator[OwnSqsQueues]:
-    """Queues on the stand-in, which are deleted in the end."""
+    """Yield queues on the moto server, and delete them afterwards."""
     queues = OwnSqsQueues(shared("moto", _start), suffix=suffix)
     try:
         yield queues

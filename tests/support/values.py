@@ -1,4 +1,4 @@
-"""Values that a job may hold, for every test that sends them somewhere and looks at what comes back."""
+"""Sample job arguments for serialization round-trip tests."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Bill:
 
 
 class Echo(Job):
-    """Holds one value. Tests that need to see it run subclass it."""
+    """Holds one value. Tests that need to observe its execution subclass it."""
 
     def __init__(self, value: Status | Level | Permission | Colour | Line | Bill | object) -> None:
         self.value = value
@@ -66,7 +66,7 @@ class Echo(Job):
 
 
 def nested(levels: int) -> object:
-    """Something in so many lists and dicts."""
+    """Return a value nested in `levels` lists and dicts."""
     value: object = "core"
     for level in range(levels):
         value = [value] if level % 2 else {"in": value}
@@ -98,7 +98,7 @@ class NamelessZone(dt.tzinfo):
 
 
 def cycle() -> list[object]:
-    """A list that holds itself."""
+    """Return a list that contains itself."""
     value: list[object] = []
     value.append(value)
     return value
@@ -179,7 +179,7 @@ VALUES: list[tuple[str, Callable[[], object]]] = [
     ("dataclasses in containers", lambda: [{"bill": Bill(())}, (Line("b", Decimal(2)),)]),
     ("32 levels", lambda: nested(32)),
 ]
-"""A label and what makes the value, for each kind that comes back as it was from a field like that of `Echo`."""
+"""A label and a factory for each kind of value that survives a round trip in a field like `Echo.value`."""
 
 REFUSED: list[tuple[str, Callable[[], object]]] = [
     ("infinity", lambda: float("inf")),
@@ -201,16 +201,16 @@ REFUSED: list[tuple[str, Callable[[], object]]] = [
     ("cycle", cycle),
     ("open file", lambda: sys.stdout),
 ]
-"""A label and what makes the value, for what is refused where it is dispatched."""
+"""A label and a factory for each kind of value that is rejected at dispatch."""
 
 
 def no_session() -> Session:
-    """Where a session is given for jobs that hold no rows: it must not be asked for."""
+    """A session getter for jobs without model arguments. It must never be called."""
     raise AssertionError("no job here holds a row")
 
 
 def same(left: object, right: object) -> bool:
-    """Whether two values are equal in value and type, down to what ``==`` does not look at."""
+    """Whether two values are equal in value and type, including details that ``==`` ignores."""
     if type(left) is not type(right):
         return False
     match left:

@@ -1,4 +1,4 @@
-"""A pytest plugin that ends a stuck test process, after printing the stacks of all its threads.
+"""A pytest plugin that terminates a stuck test process, after printing the stacks of all its threads.
 
 pytest-timeout fails a single test, but it needs SIGALRM and an interpreter that still runs Python code, and its error
 can be caught. This watchdog is the native thread of `faulthandler`, which needs neither signals nor the GIL.
@@ -18,7 +18,7 @@ from pytest_timeout import Settings, is_debugging
 class Watchdog:
     """Allows a test its timeout plus `grace` seconds, and any other step, such as collection, `idle` plus `grace`.
 
-    xdist reports the test of a worker that was ended as failed, and replaces the worker.
+    xdist reports the test of a terminated worker as failed, and replaces the worker.
     """
 
     def __init__(self, *, grace: float = 30, idle: float = 600) -> None:
