@@ -1,7 +1,7 @@
-"""What a driver promises that depends on the time, by the clock of its store, so that the tests wait for it.
+"""Runs the time-dependent driver contract against the store's own clock, so these tests really wait.
 
-A test class takes a clock, what opens the driver, and what is tested, in this order:
-``class TestX(StoresClock, OnX, Timed)``, and with `StoresClockForLocks` and `TimedLocks` the same for locks.
+A test class inherits a clock, the driver's fixtures and the tests, in this order: ``class TestX(StoreClock, OnX,
+Timed)``. For locks, use `StoreClockForLocks` and `TimedLocks`.
 """
 
 import time
@@ -13,11 +13,11 @@ from flask_jobs.driver.rate_limits import Quota
 from flask_jobs.testing import contract
 
 
-class StoresClock:
+class StoreClock:
     clock = "store"
     lease = 1.2
     delay = 0.5
-    # Longer than a busy machine lets a test wait that is not about forgetting.
+    # Long enough that ids do not expire during unrelated tests on a busy machine.
     remember_ids = 3.0
 
     @pytest.fixture
@@ -25,13 +25,13 @@ class StoresClock:
         return time.sleep
 
 
-class StoresClockForLocks(StoresClock):
+class StoreClockForLocks(StoreClock):
     lease = 2.0
     remember_ids = 60.0
 
 
-class AllByTheStoresClock(StoresClock):
-    """For the whole contract, most of which knows nothing of time."""
+class StoreClockForFullContract(StoreClock):
+    """Settings for the whole contract, most of which does not depend on time."""
 
     hold = 1.5
     window = 2.0
@@ -45,32 +45,32 @@ class Timed(
     contract.RenewableContract,
     contract.PausableContract,
 ):
-    """What depends on the time."""
+    """The time-dependent parts of the job contract."""
 
 
 class TimedLocks:
-    """What depends on the time beside the jobs."""
+    """Time-dependent tests of locks, rate limits and tallies."""
 
-    def test_a_lock_ends_with_the_lease_of_its_holder(self, driver, second):
+    def test_a_lock_expires_with_the_lease_of_its_holder(self, driver, second):
         contract.support.push(driver)
         first = contract.support.next_job_holder(driver)
-        began = time.time()
+        start = time.time()
         driver.store.acquire("k", first, seconds=0)
 
-        contract.support.until(lambda: takes(second.store))
+        contract.support.until(lambda: try_acquire(second.store))
 
-        assert time.time() - began > 0.5 * self.lease
+        assert time.time() - start > 0.5 * self.lease
         assert not driver.store.release("k", first)
 
-    def test_a_lock_ends_after_its_own_time(self, driver, second):
-        began = time.time()
+    def test_a_lock_expires_after_its_own_timeout(self, driver, second):
+        start = time.time()
         driver.store.acquire("k", contract.support.holder(), seconds=1)
 
-        contract.support.until(lambda: takes(second.store))
+        contract.support.until(lambda: try_acquire(second.store))
 
-        assert time.time() - began > 0.9
+        assert time.time() - start > 0.9
 
-    def test_a_turn_begins_with_a_window(self, driver, second):
+    def test_a_booked_turn_starts_at_a_window_boundary(self, driver, second):
         limit = Quota("emails", 1, 2.0)
         turns = [contract.support.book(driver.store, limit, owner=owner) for owner in ("a", "b", "c")]
         last = turns[-1]
@@ -83,7 +83,7 @@ class TimedLocks:
         assert last.at % 2.0 == 0
         assert time.time() > last.at - 0.1
 
-    def test_a_count_ends_after_its_time(self, driver, second):
+    def test_a_tally_expires_after_its_timeout(self, driver, second):
         ends = driver.store.tally("errors", seconds=1).ends
 
         contract.support.until(lambda: second.store.tally("errors", 0, seconds=1).count == 0)
@@ -91,5 +91,5 @@ class TimedLocks:
         assert time.time() > ends - 0.1
 
 
-def takes(store):
+def try_acquire(store):
     return store.acquire("k", contract.support.holder(), seconds=60) == Held()

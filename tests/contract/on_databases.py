@@ -1,4 +1,4 @@
-"""What the contract's test classes for databases share: two drivers for each class, whose tables each test empties."""
+"""Shared fixtures for the database contract tests: two drivers per class, with the tables emptied for each test."""
 
 import datetime as dt
 
@@ -11,7 +11,7 @@ from tests.support.databases import an_apps_engine, empty
 
 
 class OnDatabase:
-    """A subclass names its server, or overrides `engines`."""
+    """A subclass sets `server`, or overrides `engines`."""
 
     server: str
     python_driver: str | None = None
@@ -27,7 +27,7 @@ class OnDatabase:
     @pytest.fixture(scope="class")
     @classmethod
     def engines(cls, all_databases):
-        """The app's engine, and those of the two drivers."""
+        """The app's engine, followed by the engines of the two drivers."""
         engine = all_databases(cls.server, open_engine, cls.python_driver)
         return all_databases(cls.server, an_apps_engine, cls.python_driver), engine, engine
 
@@ -69,10 +69,10 @@ class OnDatabase:
 
     @pytest.fixture
     def _notes(self):
-        """The table is there."""
+        """Does nothing, because `drivers` has already created the table."""
 
 
-class AllOfTheContract(
+class FullContract(
     OnDatabase,
     contract.Core,
     contract.RenewableContract,
@@ -98,4 +98,4 @@ class AllOfTheContract(
     contract.GroupsFailedJobsContract,
     contract.CancelsWithinContract,
 ):
-    """What the driver promises, by a test clock."""
+    """The full driver contract, with a test clock."""

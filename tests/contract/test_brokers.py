@@ -1,4 +1,4 @@
-"""The contract is kept by jobs that come by a broker, on each kind of store."""
+"""Drivers that deliver jobs through a broker satisfy the contract, with each kind of store."""
 
 import pytest
 
@@ -16,8 +16,8 @@ from tests.support.databases import POSTGRESQL, empty
 from tests.support.sqs import own_sqs_queues
 
 
-class ByBroker:
-    """Two drivers, as in two workers, whose queues no other test uses."""
+class WithBroker:
+    """Two drivers, as in two workers, that share a private set of queues."""
 
     answers_repeats = False
     own_queues = staticmethod(own_queues)
@@ -35,7 +35,7 @@ class ByBroker:
 
     @pytest.fixture
     def connect(self, queues, transports, monkeypatch):
-        """Connect drivers to the broker, one after the other. They wait for its answer even on a busy machine."""
+        """Connect each driver to the next transport, with timeouts that are long enough for a busy machine."""
         monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
         monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
         monkeypatch.setattr(sqs, "_PATIENCE", 5.0)
@@ -54,8 +54,8 @@ class ByBroker:
             driver.close()
 
 
-class WhatTheBrokerChanges(
-    ByBroker,
+class BrokerContracts(
+    WithBroker,
     contract.PushContract,
     contract.PopContract,
     contract.RoomContract,
@@ -65,11 +65,11 @@ class WhatTheBrokerChanges(
     contract.ClearableContract,
     contract.PausableContract,
 ):
-    """The promises about jobs that have not started. All others are kept by the same code as without a broker."""
+    """The contracts about jobs that have not started. The others run the same code with or without a broker."""
 
 
-class AllButTheStore(
-    WhatTheBrokerChanges,
+class CommonContracts(
+    BrokerContracts,
     contract.Core,
     contract.RenewableContract,
     contract.HoldsKeysContract,
@@ -86,7 +86,7 @@ class AllButTheStore(
     contract.SpreadsRetriesContract,
     contract.ListsInOrderContract,
 ):
-    """What the driver of either store promises."""
+    """The contracts common to the database and Redis drivers."""
 
 
 class OverDatabase(OnDatabase):
@@ -94,8 +94,8 @@ class OverDatabase(OnDatabase):
     @classmethod
     def drivers(cls, engines):
         driver_class = through_broker(TableDriver)
-        lasting = {"retry_after": cls.lease, "remember_ids": cls.remember_ids}
-        drivers = [driver_class(engine, **lasting, clock=cls.clock, owns_engine=False) for engine in engines[1:]]
+        durations = {"retry_after": cls.lease, "remember_ids": cls.remember_ids}
+        drivers = [driver_class(engine, **durations, clock=cls.clock, owns_engine=False) for engine in engines[1:]]
         drivers[0].prepare()
         return drivers
 
@@ -109,7 +109,7 @@ class OverDatabase(OnDatabase):
         return connect(drivers[1])
 
 
-class TestRabbitMqOverSqlite(OverDatabase, OnSqlite, WhatTheBrokerChanges):
+class TestRabbitMqOverSqlite(OverDatabase, OnSqlite, BrokerContracts):
     pass
 
 
@@ -117,7 +117,7 @@ class TestRabbitMqOverSqlite(OverDatabase, OnSqlite, WhatTheBrokerChanges):
 class TestAllOfRabbitMqOverSqlite(
     OverDatabase,
     OnSqlite,
-    AllButTheStore,
+    CommonContracts,
     contract.ListsAllJobsContract,
     contract.KeepsTablesContract,
     contract.WritesRecordsWithinContract,
@@ -128,7 +128,7 @@ class TestAllOfRabbitMqOverSqlite(
 @pytest.mark.slow
 class TestAllOfRabbitMqOverPostgresql(
     OverDatabase,
-    AllButTheStore,
+    CommonContracts,
     contract.ListsAllJobsContract,
     contract.KeepsTablesContract,
     contract.WritesRecordsWithinContract,
@@ -137,13 +137,13 @@ class TestAllOfRabbitMqOverPostgresql(
 
 
 @pytest.mark.slow
-class TestAllOfRabbitMqOverRedis(OnRedis, AllButTheStore):
+class TestAllOfRabbitMqOverRedis(OnRedis, CommonContracts):
     @pytest.fixture
     def open_driver(self, redis_url, prefix, connect):
         def open_driver():
-            lasting = {"retry_after": self.lease, "remember_ids": self.remember_ids}
+            durations = {"retry_after": self.lease, "remember_ids": self.remember_ids}
             driver = through_broker(RedisDriver)(
-                redis_url, prefix=prefix, connection="redis", clock=self.clock, **lasting
+                redis_url, prefix=prefix, connection="redis", clock=self.clock, **durations
             )
             return connect(driver)
 
@@ -154,7 +154,7 @@ class TestAllOfRabbitMqOverRedis(OnRedis, AllButTheStore):
 class TestAllOfSqsOverSqlite(
     OverDatabase,
     OnSqlite,
-    AllButTheStore,
+    CommonContracts,
     contract.ListsAllJobsContract,
     contract.KeepsTablesContract,
     contract.WritesRecordsWithinContract,

@@ -1,4 +1,4 @@
-"""The driver that the documentation shows keeps the contract."""
+"""The example driver in the documentation satisfies the contract."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ CLASSES = {None: Probe, "until_finished": UntilFinished, "until_processing": Unt
 script = []
 
 
-def real(job):
+def build_job(job):
     probe = CLASSES[job.traits.unique](job.number, job.traits.partition, job.traits.is_limited)
     probe.queue, probe.partition_stops = job.queue, job.traits.stops
     return probe
@@ -150,14 +150,16 @@ class FeaturesMachine(RuleBasedStateMachine):
     @rule(traits=traits, delay=delays, deferred=st.booleans())
     def dispatch(self, traits, delay, deferred):
         job, delay = self.model.plan(traits), 0 if traits.partition else delay
-        self.expect_push(job, self.jobs.dispatch(real(job), delay=delay, **self.options(deferred)), delay, deferred)
+        self.expect_push(
+            job, self.jobs.dispatch(build_job(job), delay=delay, **self.options(deferred)), delay, deferred
+        )
 
     @rule(all_traits=st.lists(traits, min_size=1, max_size=3), deferred=st.booleans())
     def chain(self, all_traits, deferred):
         links, catch = [self.model.plan(each) for each in all_traits], self.model.plan_callback()
         for link, following in itertools.pairwise([*links, None]):
             link.next_link, link.catch = following, catch
-        result = self.jobs.chain(list(map(real, links)), catch=real(catch), **self.options(deferred))
+        result = self.jobs.chain(list(map(build_job, links)), catch=build_job(catch), **self.options(deferred))
         self.expect_push(links[0], result, 0, deferred)
 
     @rule(all_traits=st.lists(traits, max_size=3), allow_failures=st.booleans(), deferred=st.booleans())
@@ -166,8 +168,13 @@ class FeaturesMachine(RuleBasedStateMachine):
         batch = ModelBatch([self.model.plan(each) for each in all_traits], then, finally_, allow_failures)
         for job in batch.members:
             job.batch, job.catch = batch, catch
-        options = {"then": real(then), "catch": real(catch), "finally_": real(finally_), **self.options(deferred)}
-        result = self.jobs.batch(map(real, batch.members), allow_failures=allow_failures, **options)
+        options = {
+            "then": build_job(then),
+            "catch": build_job(catch),
+            "finally_": build_job(finally_),
+            **self.options(deferred),
+        }
+        result = self.jobs.batch(map(build_job, batch.members), allow_failures=allow_failures, **options)
         self.apply(lambda: self.model.push_batch(batch), deferred)
         self.apply(lambda: self.batches.append((batch, result)), deferred)
 

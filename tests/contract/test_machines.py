@@ -1,4 +1,4 @@
-"""Unique keys and batches in any order of events, on every driver that has them."""
+"""Runs the state machines for unique keys and batches on every driver that supports them."""
 
 import datetime as dt
 
@@ -98,9 +98,9 @@ on_each = pytest.mark.parametrize(
 
 def run(machine, stage, capability, examples):
     first = stage()
-    is_offered = isinstance(first.driver, capability)
+    is_supported = isinstance(first.driver, capability)
     first.close()
-    if not is_offered:
+    if not is_supported:
         pytest.skip(f"{type(first.driver).__name__} is no {capability.__name__}")
     run_state_machine_as_test(
         lambda: machine(stage()),
@@ -112,11 +112,11 @@ def run(machine, stage, capability, examples):
 
 @pytest.mark.parametrize("examples", EXAMPLES)
 @on_each
-def test_a_key_never_has_two_holders_and_none_that_is_gone(request, where, examples):
+def test_a_unique_key_has_at_most_one_holder_and_the_holder_exists(request, where, examples):
     run(KeysMachine, request.getfixturevalue(where), HoldsKeys, examples)
 
 
 @pytest.mark.parametrize("examples", EXAMPLES)
 @on_each
-def test_the_counters_of_a_batch_always_add_up_and_its_callbacks_are_stored_once(request, where, examples):
+def test_batch_counters_add_up_and_callbacks_are_stored_once(request, where, examples):
     run(BatchesMachine, request.getfixturevalue(where), RunsBatches, examples)

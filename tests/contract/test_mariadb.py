@@ -1,21 +1,21 @@
-"""The database driver keeps the contract on MariaDB and MySQL, by a test clock and by the server's own."""
+"""The database driver satisfies the contract on MariaDB and MySQL, with a test clock and the server's clock."""
 
 import pytest
 
-from tests.contract.by_the_stores_clock import StoresClock, StoresClockForLocks, Timed, TimedLocks
-from tests.contract.on_databases import AllOfTheContract, OnDatabase
+from tests.contract.by_the_stores_clock import StoreClock, StoreClockForLocks, Timed, TimedLocks
+from tests.contract.on_databases import FullContract, OnDatabase
 from tests.support.databases import MARIADB
 
 
-class TestMariadb(AllOfTheContract):
+class TestMariadb(FullContract):
     server = MARIADB
 
 
 @pytest.mark.slow
-class TestMariadbByItsOwnClock(StoresClock, OnDatabase, Timed):
+class TestMariadbWithStoreClock(StoreClock, OnDatabase, Timed):
     server = MARIADB
 
 
 @pytest.mark.slow
-class TestMariadbLocksByItsOwnClock(StoresClockForLocks, OnDatabase, TimedLocks):
+class TestMariadbLocksWithStoreClock(StoreClockForLocks, OnDatabase, TimedLocks):
     server = MARIADB

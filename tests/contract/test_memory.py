@@ -1,4 +1,4 @@
-"""The memory driver keeps the contract."""
+"""The memory driver satisfies the contract."""
 
 import datetime as dt
 

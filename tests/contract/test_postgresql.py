@@ -1,20 +1,20 @@
-"""The database driver keeps the contract on PostgreSQL: with psycopg and psycopg2, and by the server's clock."""
+"""The database driver satisfies the contract on PostgreSQL: with psycopg, psycopg2, and the server's clock."""
 
 import pytest
 
 from flask_jobs.testing import contract
-from tests.contract.by_the_stores_clock import StoresClock, StoresClockForLocks, Timed, TimedLocks
-from tests.contract.on_databases import AllOfTheContract, OnDatabase
+from tests.contract.by_the_stores_clock import StoreClock, StoreClockForLocks, Timed, TimedLocks
+from tests.contract.on_databases import FullContract, OnDatabase
 from tests.support.databases import POSTGRESQL
 
 
-class TestPostgresqlWithPsycopg(AllOfTheContract):
+class TestPostgresqlWithPsycopg(FullContract):
     server = POSTGRESQL
     python_driver = "postgresql+psycopg"
 
 
 @pytest.mark.system
-class TestPostgresqlWithPsycopg2(AllOfTheContract):
+class TestPostgresqlWithPsycopg2(FullContract):
     server = POSTGRESQL
     python_driver = "postgresql+psycopg2"
 
@@ -25,10 +25,10 @@ class TestPostgresqlWithoutNotify(OnDatabase, contract.WaitContract):
 
 
 @pytest.mark.slow
-class TestPostgresqlByItsOwnClock(StoresClock, OnDatabase, Timed):
+class TestPostgresqlWithStoreClock(StoreClock, OnDatabase, Timed):
     server = POSTGRESQL
 
 
 @pytest.mark.slow
-class TestPostgresqlLocksByItsOwnClock(StoresClockForLocks, OnDatabase, TimedLocks):
+class TestPostgresqlLocksWithStoreClock(StoreClockForLocks, OnDatabase, TimedLocks):
     server = POSTGRESQL

@@ -1,4 +1,4 @@
-"""The Redis driver keeps the contract: by this host's clock, by the server's own, and on a Cluster."""
+"""The Redis driver satisfies the contract: with the local clock, with the server's clock, and on a Cluster."""
 
 import datetime as dt
 import secrets
@@ -9,7 +9,13 @@ import time_machine
 
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.testing import contract
-from tests.contract.by_the_stores_clock import AllByTheStoresClock, StoresClock, StoresClockForLocks, Timed, TimedLocks
+from tests.contract.by_the_stores_clock import (
+    StoreClock,
+    StoreClockForFullContract,
+    StoreClockForLocks,
+    Timed,
+    TimedLocks,
+)
 from tests.support.servers import own_prefix, redis_cluster, redis_server, required_redis
 
 
@@ -28,8 +34,8 @@ def full_server(tmp_path_factory):
 class OnRedis:
     clock = "local"
 
-    def way_to(self, url):
-        """What the driver is given."""
+    def url_or_client(self, url):
+        """Return the URL or client to pass to the driver."""
         return url
 
     @pytest.fixture
@@ -52,7 +58,7 @@ class OnRedis:
 
         def open_driver():
             driver = RedisDriver(
-                self.way_to(redis_url),
+                self.url_or_client(redis_url),
                 prefix=prefix,
                 connection="redis",
                 retry_after=self.lease,
@@ -75,7 +81,7 @@ class OnRedis:
         return open_driver()
 
 
-class AllOnRedis(
+class FullContractOnRedis(
     OnRedis,
     contract.Core,
     contract.RenewableContract,
@@ -98,15 +104,15 @@ class AllOnRedis(
     contract.SpreadsRetriesContract,
     contract.GroupsFailedJobsContract,
 ):
-    """All that the driver promises."""
+    """The full driver contract."""
 
 
-class TestRedis(AllOnRedis):
+class TestRedis(FullContractOnRedis):
     pass
 
 
 @pytest.mark.system
-class TestRedisByAClientThatSpeaksTheNewerProtocol(
+class TestRedisWithResp3(
     OnRedis,
     contract.RunsChainsContract,
     contract.RunsBatchesContract,
@@ -117,15 +123,15 @@ class TestRedisByAClientThatSpeaksTheNewerProtocol(
     contract.SpreadsRetriesContract,
     contract.GroupsFailedJobsContract,
 ):
-    """Some answers have another shape in RESP3, which redis-py speaks by itself since version 8."""
+    """Some replies have a different shape in RESP3, the default of redis-py since version 8."""
 
-    def way_to(self, url):
+    def url_or_client(self, url):
         return redis.Redis.from_url(url, protocol=3)
 
 
 @pytest.mark.system
-class TestTheStoreOfAFullRedis(OnRedis, contract.StoreContract):
-    """Locks, limits and counts are kept while the server refuses jobs, so that workers can go on and free memory."""
+class TestRedisStoreOutOfMemory(OnRedis, contract.StoreContract):
+    """Locks, limits and tallies still work while the server rejects jobs, so workers can continue and free memory."""
 
     lease = 60.0
     remember_ids = 60.0
@@ -144,22 +150,22 @@ class TestTheStoreOfAFullRedis(OnRedis, contract.StoreContract):
 
 
 @pytest.mark.slow
-class TestRedisByItsOwnClock(StoresClock, OnRedis, Timed):
+class TestRedisWithStoreClock(StoreClock, OnRedis, Timed):
     pass
 
 
 @pytest.mark.slow
-class TestRedisLocksByItsOwnClock(StoresClockForLocks, OnRedis, TimedLocks):
+class TestRedisLocksWithStoreClock(StoreClockForLocks, OnRedis, TimedLocks):
     pass
 
 
 @pytest.mark.volume
-class TestAllOfRedisByItsOwnClock(AllByTheStoresClock, AllOnRedis):
+class TestAllOfRedisWithStoreClock(StoreClockForFullContract, FullContractOnRedis):
     pass
 
 
 @pytest.mark.slow
-class TestRedisCluster(AllOnRedis):
+class TestRedisCluster(FullContractOnRedis):
     @pytest.fixture
     def redis_url(self, cluster):
         return cluster[0].url.replace("redis://", "redis+cluster://")

@@ -1,16 +1,22 @@
-"""The database driver keeps the contract on SQLite: with its write-ahead log, without it, and by its own clock."""
+"""The database driver satisfies the contract on SQLite: with and without WAL, and with SQLite's clock."""
 
 import pytest
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import open_engine
 from flask_jobs.testing import contract
-from tests.contract.by_the_stores_clock import AllByTheStoresClock, StoresClock, StoresClockForLocks, Timed, TimedLocks
-from tests.contract.on_databases import AllOfTheContract, OnDatabase
+from tests.contract.by_the_stores_clock import (
+    StoreClock,
+    StoreClockForFullContract,
+    StoreClockForLocks,
+    Timed,
+    TimedLocks,
+)
+from tests.contract.on_databases import FullContract, OnDatabase
 
 
-def leave_it_to_the_system(connection, _entry):
-    """Tests have no time for the disk."""
+def disable_fsync(connection, _entry):
+    """Skip fsync to make the tests faster."""
     connection.execute("PRAGMA synchronous = OFF")
 
 
@@ -21,52 +27,50 @@ class OnSqlite(OnDatabase):
         app_engine = sa.create_engine(f"sqlite:///{tmp_path_factory.mktemp('sqlite') / 'app.db'}")
         own = [open_engine(app_engine.url) for _ in range(2)]
         for engine in (app_engine, *own):
-            sa.event.listen(engine, "connect", leave_it_to_the_system)
+            sa.event.listen(engine, "connect", disable_fsync)
         yield app_engine, *own
         for engine in (app_engine, *own):
             engine.dispose()
 
 
-class InItsJournal:
-    def test_the_journal_is_the_one_this_class_is_about(self, driver, app_engine):
+class JournalModeCheck:
+    def test_the_expected_journal_mode_is_active(self, driver, app_engine):
         with app_engine.connect() as connection:
             mode = connection.exec_driver_sql("PRAGMA journal_mode").scalar()
 
         assert mode == ("wal" if self.wal else "delete")
 
 
-class AllOnSqlite(OnSqlite, AllOfTheContract, InItsJournal):
-    """All that the driver promises."""
+class FullContractOnSqlite(OnSqlite, FullContract, JournalModeCheck):
+    """The full driver contract."""
 
 
-class TestSqliteWithItsWriteAheadLog(AllOnSqlite):
+class TestSqliteWithWal(FullContractOnSqlite):
     pass
 
 
 @pytest.mark.system
-class TestSqliteInItsDefaultJournalMode(
-    OnSqlite, Timed, contract.SettleContract, contract.CancelsWithinContract, InItsJournal
-):
-    """What workers and producers do side by side, for the journal decides who keeps whom waiting."""
+class TestSqliteWithoutWal(OnSqlite, Timed, contract.SettleContract, contract.CancelsWithinContract, JournalModeCheck):
+    """The tests of concurrent workers and producers, because the journal mode determines who blocks whom."""
 
     wal = False
 
 
 @pytest.mark.volume
-class TestAllOfSqliteInItsDefaultJournalMode(AllOnSqlite):
+class TestAllOfSqliteWithoutWal(FullContractOnSqlite):
     wal = False
 
 
 @pytest.mark.slow
-class TestSqliteByItsOwnClock(StoresClock, OnSqlite, Timed):
+class TestSqliteWithStoreClock(StoreClock, OnSqlite, Timed):
     pass
 
 
 @pytest.mark.slow
-class TestSqliteLocksByItsOwnClock(StoresClockForLocks, OnSqlite, TimedLocks):
+class TestSqliteLocksWithStoreClock(StoreClockForLocks, OnSqlite, TimedLocks):
     pass
 
 
 @pytest.mark.volume
-class TestAllOfSqliteByItsOwnClock(AllByTheStoresClock, AllOnSqlite):
+class TestAllOfSqliteWithStoreClock(StoreClockForFullContract, FullContractOnSqlite):
     pass

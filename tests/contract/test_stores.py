@@ -1,4 +1,4 @@
-"""The store that stands beside no driver keeps the contract."""
+"""The standalone memory store satisfies the contract."""
 
 import datetime as dt
 

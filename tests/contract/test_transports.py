@@ -1,4 +1,4 @@
-"""What every transport to a message broker promises, so that no job is lost or changed on its way."""
+"""The contract of broker transports, which ensures that no job is lost or altered in transit."""
 
 import threading
 
@@ -24,38 +24,38 @@ def transport(queues):
     transport.close()
 
 
-def parcels(amount, queue="default"):
+def make_messages(amount, queue="default"):
     return [Parcel(queue, f"id-{number}", f"{number}: é 漢 \U0001f600 \\ \" '\n\t") for number in range(amount)]
 
 
-def received(transport, *queues, most=50):
-    return transport.receive(queues or ("default",), most)
+def received(transport, *queues, limit=50):
+    return transport.receive(queues or ("default",), limit)
 
 
-def test_what_is_sent_arrives_unchanged_and_in_order(transport):
-    sent = parcels(25)
+def test_messages_arrive_unchanged_and_in_order(transport):
+    sent = make_messages(25)
 
     transport.send(sent)
 
     assert transport.depth("default") == 25
-    assert [parcel.text for parcel in received(transport)] == [parcel.text for parcel in sent]
+    assert [message.text for message in received(transport)] == [message.text for message in sent]
 
 
-def test_no_more_is_received_than_is_wanted(transport):
-    transport.send(parcels(15))
+def test_receive_respects_its_limit(transport):
+    transport.send(make_messages(15))
 
-    assert len(received(transport, most=12)) == 12
+    assert len(received(transport, limit=12)) == 12
 
 
-def test_the_first_queue_comes_first(transport):
-    transport.send([*parcels(2, "low"), *parcels(2, "high")])
+def test_queues_are_read_in_priority_order(transport):
+    transport.send([*make_messages(2, "low"), *make_messages(2, "high")])
 
-    assert [parcel.queue for parcel in received(transport, "high", "low")] == ["high", "high", "low", "low"]
+    assert [message.queue for message in received(transport, "high", "low")] == ["high", "high", "low", "low"]
     assert received(transport, "empty") == []
 
 
-def test_what_is_confirmed_does_not_come_again(queues, transport):
-    transport.send(parcels(3))
+def test_acked_messages_are_not_redelivered(queues, transport):
+    transport.send(make_messages(3))
     transport.done(received(transport))
     transport.give_back()
 
@@ -63,23 +63,23 @@ def test_what_is_confirmed_does_not_come_again(queues, transport):
     assert transport.depth("default") == 0
 
 
-def test_what_is_not_confirmed_comes_again(queues, transport):
-    transport.send(parcels(3))
+def test_unacked_messages_are_redelivered(queues, transport):
+    transport.send(make_messages(3))
     first = received(transport)
     transport.done(first[:1])
     transport.give_back()
 
     other = queues.transport()
-    again = []
-    wait_until(lambda: again.extend(received(other)) or len(again) == 2, what="the other parcels")
+    redelivered = []
+    wait_until(lambda: redelivered.extend(received(other)) or len(redelivered) == 2, what="the other parcels")
 
-    assert sorted(parcel.text for parcel in again) == sorted(parcel.text for parcel in first[1:])
+    assert sorted(message.text for message in redelivered) == sorted(message.text for message in first[1:])
     other.give_back()
 
 
-def test_listening_ends_with_the_first_parcel(queues, transport):
+def test_listen_returns_with_the_first_message(queues, transport):
     found = []
-    sending = threading.Timer(0.1, queues.transport().send, [parcels(1)])
+    sending = threading.Timer(0.1, queues.transport().send, [make_messages(1)])
     sending.start()
 
     wait_until(lambda: found.extend(transport.listen(["default"], 10, lambda: False)) or found, what="the parcel")
@@ -88,12 +88,12 @@ def test_listening_ends_with_the_first_parcel(queues, transport):
     assert len(found) == 1
 
 
-def test_listening_ends_when_it_is_told_to(transport):
+def test_listen_returns_when_stopping(transport):
     assert transport.listen(["default"], 10, lambda: True) == []
 
 
-def test_a_closed_transport_opens_again(transport):
-    transport.send(parcels(1))
+def test_a_closed_transport_reconnects(transport):
+    transport.send(make_messages(1))
     transport.close()
 
     assert len(received(transport)) == 1
