@@ -1,4 +1,4 @@
-"""Drivers on PostgreSQL and MariaDB, in an empty database, for the tests of this folder."""
+"""Fixtures for drivers on an empty PostgreSQL or MariaDB database."""
 
 import pytest
 
@@ -13,19 +13,19 @@ def server(request):
 
 @pytest.fixture
 def engine(server, databases):
-    """Our engine for the database, which has tables and no jobs."""
+    """The library's engine for the database, which has job tables but no jobs."""
     return databases(server, open_engine)
 
 
 @pytest.fixture
 def app_engine(server, engine, databases):
-    """An engine as an app has it."""
+    """An engine configured like an app's."""
     return databases(server, an_apps_engine)
 
 
 @pytest.fixture
 def open_driver(engine):
-    """Makes drivers with engines of their own, for this database or another url."""
+    """A factory for drivers with separate engines, for this database or another URL."""
     opened = []
 
     def open_(url=None, **options):

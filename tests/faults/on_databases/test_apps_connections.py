@@ -1,4 +1,4 @@
-"""The app's engine may connect in another way than its URL says, and its transactions may use another schema."""
+"""The app's engine may connect differently than its URL suggests, and its transactions may use another schema."""
 
 from contextlib import ExitStack
 
@@ -22,8 +22,8 @@ on_mariadb = pytest.mark.parametrize("server", [MARIADB], ids=["mariadb"], indir
 
 
 @pytest.fixture
-def elsewhere(engine):
-    """A schema of PostgreSQL's, or another database of MariaDB's, in which there are no tables yet."""
+def other_schema(engine):
+    """An empty PostgreSQL schema, or a second, empty MariaDB database."""
     name = f"{engine.url.database}_elsewhere"
     with engine.begin() as connection:
         connection.exec_driver_sql(f"CREATE SCHEMA {name}")
@@ -34,8 +34,8 @@ def elsewhere(engine):
 
 
 @pytest.fixture
-def beside():
-    """Makes drivers beside engines of an app's."""
+def driver_for():
+    """A factory for drivers whose engine is derived from an app's engine."""
     with ExitStack() as closing:
 
         def open_(app_engine):
@@ -47,41 +47,41 @@ def beside():
         yield open_
 
 
-def by_arguments(url, place):
-    return sa.create_engine(url, connect_args=leading_to(url, place))
+def with_connect_args(url, schema):
+    return sa.create_engine(url, connect_args=connect_args_for(url, schema))
 
 
-def by_a_listener_before_it_connects(url, place):
+def with_do_connect_listener(url, schema):
     app_engine = sa.create_engine(url)
-    sa.event.listen(app_engine, "do_connect", lambda *given: given[3].update(leading_to(url, place)))
+    sa.event.listen(app_engine, "do_connect", lambda *event: event[3].update(connect_args_for(url, schema)))
     return app_engine
 
 
-def by_a_listener_once_it_is_connected(url, place):
-    change = f"SET search_path TO {place}" if url.get_backend_name() == "postgresql" else f"USE {place}"
+def with_connect_listener(url, schema):
+    change = f"SET search_path TO {schema}" if url.get_backend_name() == "postgresql" else f"USE {schema}"
     app_engine = sa.create_engine(url)
     sa.event.listen(app_engine, "connect", lambda connection, _: connection.cursor().execute(change))
     return app_engine
 
 
-def by_a_creator(url, place):
-    given = url.translate_connect_args(username="user")
+def with_creator(url, schema):
+    params = url.translate_connect_args(username="user")
     if url.get_backend_name() == "postgresql":
-        given["dbname"] = given.pop("database")
-        return sa.create_engine(url, creator=lambda: psycopg.connect(**given, **leading_to(url, place)))
-    return sa.create_engine(url, creator=lambda: pymysql.connect(**{**given, **leading_to(url, place)}))
+        params["dbname"] = params.pop("database")
+        return sa.create_engine(url, creator=lambda: psycopg.connect(**params, **connect_args_for(url, schema)))
+    return sa.create_engine(url, creator=lambda: pymysql.connect(**{**params, **connect_args_for(url, schema)}))
 
 
-def leading_to(url, place):
-    return {"options": f"-csearch_path={place}"} if url.get_backend_name() == "postgresql" else {"database": place}
+def connect_args_for(url, schema):
+    return {"options": f"-csearch_path={schema}"} if url.get_backend_name() == "postgresql" else {"database": schema}
 
 
 @pytest.mark.parametrize(
-    "told", [by_arguments, by_a_listener_before_it_connects, by_a_listener_once_it_is_connected, by_a_creator]
+    "make_engine", [with_connect_args, with_do_connect_listener, with_connect_listener, with_creator]
 )
-def test_jobs_are_where_the_apps_engine_leads_and_not_where_its_url_does(engine, elsewhere, beside, told):
-    app_engine = told(engine.url, elsewhere)
-    driver = beside(app_engine)
+def test_jobs_are_stored_where_the_apps_engine_connects_not_at_its_url(engine, other_schema, driver_for, make_engine):
+    app_engine = make_engine(engine.url, other_schema)
+    driver = driver_for(app_engine)
 
     driver.prepare()
     driver.push([job(), job()])
@@ -89,60 +89,62 @@ def test_jobs_are_where_the_apps_engine_leads_and_not_where_its_url_does(engine,
         driver.push_within(connection, [job()])
 
     assert driver.size("default").ready == 3
-    assert count(driver, f"{elsewhere}.flask_jobs") == 3
+    assert count(driver, f"{other_schema}.flask_jobs") == 3
     with engine.connect() as connection:
         assert connection.exec_driver_sql("SELECT count(*) FROM flask_jobs").scalar() == 0
 
 
-def test_who_listens_later_to_how_the_app_connects_is_heard_too(engine, elsewhere, beside):
+def test_a_connect_listener_added_later_also_applies_to_the_driver(engine, other_schema, driver_for):
     app_engine = sa.create_engine(engine.url)
-    driver = beside(app_engine)
-    sa.event.listen(app_engine, "do_connect", lambda *given: given[3].update(leading_to(engine.url, elsewhere)))
+    driver = driver_for(app_engine)
+    sa.event.listen(
+        app_engine, "do_connect", lambda *event: event[3].update(connect_args_for(engine.url, other_schema))
+    )
 
     driver.prepare()
 
-    assert count(driver, f"{elsewhere}.flask_jobs") == 0
+    assert count(driver, f"{other_schema}.flask_jobs") == 0
 
 
-def test_what_an_app_sets_for_one_request_is_not_set_for_the_library(engine, elsewhere, beside):
+def test_the_apps_checkout_listeners_do_not_apply_to_the_driver(engine, other_schema, driver_for):
     app_engine = sa.create_engine(engine.url)
     sa.event.listen(
-        app_engine, "checkout", lambda connection, *_: connection.cursor().execute(going_to(engine, elsewhere))
+        app_engine, "checkout", lambda connection, *_: connection.cursor().execute(use_schema_sql(engine, other_schema))
     )
-    driver = beside(app_engine)
+    driver = driver_for(app_engine)
 
     driver.push([job()])
 
     assert driver.size("default").ready == 1
 
 
-def going_to(engine, place):
-    return f"SET search_path TO {place}" if engine.dialect.name == "postgresql" else f"USE {place}"
+def use_schema_sql(engine, schema):
+    return f"SET search_path TO {schema}" if engine.dialect.name == "postgresql" else f"USE {schema}"
 
 
 @pytest.mark.parametrize("has_tables", [False, True])
-def test_a_tenants_transaction_pushes_to_where_workers_look_and_stays_the_tenants(
-    engine, elsewhere, app_engine, beside, has_tables
+def test_a_tenant_transaction_pushes_to_the_shared_tables_and_keeps_its_schema(
+    engine, other_schema, app_engine, driver_for, has_tables
 ):
     if has_tables:
-        beside(by_arguments(engine.url, elsewhere)).prepare()
-    driver = beside(app_engine)
+        driver_for(with_connect_args(engine.url, other_schema)).prepare()
+    driver = driver_for(app_engine)
     where = "SELECT current_schema()" if engine.dialect.name == "postgresql" else "SELECT DATABASE()"
 
     with app_engine.connect() as connection:
-        connection.exec_driver_sql(going_to(engine, elsewhere))
+        connection.exec_driver_sql(use_schema_sql(engine, other_schema))
         driver.push_within(connection, [job(), job(), keyed(), chain(), batch()])
         connection.commit()
         after = connection.exec_driver_sql(where).scalar()
         connection.invalidate()
 
     assert driver.size("default").ready == 7
-    assert after == elsewhere
+    assert after == other_schema
 
 
 @pytest.mark.parametrize("owns_engine", [True, False])
-def test_a_schema_for_the_apps_own_tables_is_none_for_those_of_jobs(engine, elsewhere, owns_engine):
-    app_engine = sa.create_engine(engine.url, execution_options={"schema_translate_map": {None: elsewhere}})
+def test_the_apps_schema_translate_map_does_not_apply_to_job_tables(engine, other_schema, owns_engine):
+    app_engine = sa.create_engine(engine.url, execution_options={"schema_translate_map": {None: other_schema}})
     own = engine_beside(app_engine) if owns_engine else app_engine
     driver = DatabaseDriver(own, app_engine=app_engine, owns_engine=owns_engine)
 
@@ -152,27 +154,27 @@ def test_a_schema_for_the_apps_own_tables_is_none_for_those_of_jobs(engine, else
         driver.push_within(connection, [job()])
 
     assert driver.size("default").ready == 2
-    assert not sa.inspect(engine).get_table_names(schema=elsewhere)
+    assert not sa.inspect(engine).get_table_names(schema=other_schema)
     driver.close()
     app_engine.dispose()
 
 
-def test_a_pool_of_one_connection_is_enough_for_jobs_in_its_transaction(engine):
-    given = sa.create_engine(engine.url, pool_size=1, max_overflow=0, pool_timeout=1)
-    driver = DatabaseDriver(given, app_engine=given, owns_engine=False)
+def test_a_pool_of_one_connection_suffices_to_push_in_a_transaction(engine):
+    app_engine = sa.create_engine(engine.url, pool_size=1, max_overflow=0, pool_timeout=1)
+    driver = DatabaseDriver(app_engine, app_engine=app_engine, owns_engine=False)
 
-    with given.begin() as connection:
+    with app_engine.begin() as connection:
         driver.push_within(connection, [job(has_new_id=True)])
 
     assert driver.size("default").ready == 1
     driver.close()
-    given.dispose()
+    app_engine.dispose()
 
 
 @on_mariadb
-def test_what_the_app_wants_of_its_transactions_is_not_wanted_of_the_librarys(engine, beside):
+def test_the_apps_autocommit_setting_does_not_apply_to_the_driver(engine, driver_for):
     app_engine = sa.create_engine(engine.url, connect_args={"autocommit": True, "read_timeout": 3_600})
-    driver = beside(app_engine)
+    driver = driver_for(app_engine)
 
     with pytest.raises(ZeroDivisionError):
         pause_and_fail(driver)
@@ -187,21 +189,21 @@ def pause_and_fail(driver):
 
 
 @on_postgresql
-def test_a_transaction_of_another_python_driver_takes_in_jobs(engine, beside):
+def test_jobs_can_be_pushed_in_a_transaction_of_another_dbapi_driver(engine, driver_for):
     pytest.importorskip("pg8000")
     app_engine = sa.create_engine(engine.url.set(drivername="postgresql+pg8000"))
-    driver = beside(app_engine)
+    driver = driver_for(app_engine)
 
     with app_engine.begin() as connection:
-        answers = driver.push_within(connection, [job(body='{"a": "50% \'x\'"}'), keyed(), chain(), batch()])
+        results = driver.push_within(connection, [job(body='{"a": "50% \'x\'"}'), keyed(), chain(), batch()])
     popped = driver.pop(["default"], new_id(), Room(1)).reservations[0]
 
-    assert all(answer.stored for answer in answers)
+    assert all(result.stored for result in results)
     assert popped.envelope.body == '{"a": "50% \'x\'"}'
 
 
 @on_postgresql
-def test_what_another_python_driver_alone_can_do_is_refused_with_advice(engine):
+def test_connect_args_specific_to_another_dbapi_driver_are_rejected_with_advice(engine):
     pytest.importorskip("pg8000")
     url = engine.url.set(drivername="postgresql+pg8000")
     secure = sa.create_engine(url, connect_args={"ssl_context": True, "timeout": 5})

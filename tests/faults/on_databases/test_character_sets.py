@@ -1,4 +1,4 @@
-"""The error of a job is recorded also if the database or the connection cannot hold all of its characters."""
+"""A job's error is recorded even if the database or connection charset cannot represent all its characters."""
 
 import os
 
@@ -14,7 +14,7 @@ from tests.faults.on_databases.test_what_servers_do_differently import execute
 from tests.faults.support import job
 from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
 
-SAYING = "für 🐎 → \x00 \ud800"
+TEXT = "für 🐎 → \x00 \ud800"
 ESCAPED = {
     "utf8mb4": r"für 🐎 → \x00 \ud800",
     "utf8": r"für \U0001f40e → \x00 \ud800",
@@ -32,13 +32,13 @@ def charset(request):
 
 @pytest.fixture
 def url(charset):
-    """A database with this character set, or one that is reached through it."""
+    """The URL of a database (PostgreSQL) or connection (MariaDB) with this character set."""
     server = required_server(POSTGRESQL if charset.isupper() else MARIADB)
     name = f"flask_jobs_letters_{os.getpid()}"
     with own_database(server, name) as url:
         if charset.isupper():
-            letters = f"ENCODING '{charset}' TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'"
-            execute(server, f"DROP DATABASE {name}", f"CREATE DATABASE {name} {letters}")
+            encoding = f"ENCODING '{charset}' TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'"
+            execute(server, f"DROP DATABASE {name}", f"CREATE DATABASE {name} {encoding}")
             yield url
         else:
             yield url.update_query_dict({"charset": charset})
@@ -59,12 +59,12 @@ def driver(url, app_engine):
     driver.close()
 
 
-def test_a_job_fails_with_any_text_and_keeps_no_other_from_ending(driver, charset):
+def test_unsupported_characters_in_an_error_are_escaped_and_block_no_other_job(driver, charset):
     driver.push([job(), job(), job()])
     room = Room(3, 1.0, {"shop.send-invoice": 0.0001})
     failing, done, again = driver.pop(["default"], new_id(), room).reservations
-    driver.note_progress(failing, Progress(1, 2, SAYING))
-    error = ErrorRecord(SAYING, SAYING, SAYING + "x" * 100_000, (SAYING,))
+    driver.note_progress(failing, Progress(1, 2, TEXT))
+    error = ErrorRecord(TEXT, TEXT, TEXT + "x" * 100_000, (TEXT,))
 
     settled = driver.settle([fail(failing, error), Ack(done), release(again, due=job().due)])
 
@@ -79,8 +79,8 @@ def test_a_job_fails_with_any_text_and_keeps_no_other_from_ending(driver, charse
     ]
 
 
-def test_a_batch_may_have_any_name(driver, app_engine, charset):
-    own, within = (BatchPush(new_id(), (job(),), SAYING) for _ in range(2))
+def test_unsupported_characters_in_a_batch_name_are_escaped(driver, app_engine, charset):
+    own, within = (BatchPush(new_id(), (job(),), TEXT) for _ in range(2))
 
     driver.push_batch(own)
     with app_engine.begin() as connection:

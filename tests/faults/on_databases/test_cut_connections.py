@@ -1,4 +1,4 @@
-"""The connection is cut at each message in turn, before or after the server carries it out. A repetition succeeds."""
+"""The connection is cut at each message in turn, before or after the server executes it. A retry succeeds."""
 
 import pytest
 
@@ -20,19 +20,19 @@ def proxy(engine):
 
 
 @pytest.fixture
-def far(engine, proxy, open_driver):
+def proxied(engine, proxy, open_driver):
     """A driver behind the proxy, with an open connection."""
-    far = open_driver(engine.url.set(host="127.0.0.1", port=proxy.port), notify=False)
-    far.size("default")
-    return far
+    proxied = open_driver(engine.url.set(host="127.0.0.1", port=proxy.port), notify=False)
+    proxied.size("default")
+    return proxied
 
 
 def cut(proxy, message, carried_out):
     (proxy.lose_answer if carried_out else proxy.cut_before)(message, matching=b"")
 
 
-def insistently(step):
-    """The answer of the step, which is repeated if its connection was cut."""
+def with_retries(step):
+    """Call `step`, retrying on connection loss. Return its result and the errors."""
     lost = []
     for _ in range(3):
         try:
@@ -44,12 +44,12 @@ def insistently(step):
 
 @pytest.mark.parametrize("carried_out", [False, True])
 @pytest.mark.parametrize("amount", [1, 3])
-def test_a_push_that_is_repeated_is_stored_once(far, driver, proxy, carried_out, amount):
+def test_a_retried_push_is_stored_once(proxied, driver, proxy, carried_out, amount):
     for message in MESSAGES:
         pushes = [job() for _ in range(amount)]
         cut(proxy, message, carried_out)
 
-        _, lost = insistently(lambda pushes=pushes: far.push(pushes))
+        _, lost = with_retries(lambda pushes=pushes: proxied.push(pushes))
 
         proxy.heal()
         stored = [driver.find(push.envelope.id) is not None for push in pushes]
@@ -60,34 +60,34 @@ def test_a_push_that_is_repeated_is_stored_once(far, driver, proxy, carried_out,
     assert proxy.cuts_made > 0
 
 
-def test_a_push_whose_answer_is_lost_is_of_unknown_fate(far, driver, proxy):
-    far.push([job()])  # the first push forgets old notes in its transaction, too
+def test_a_push_whose_response_is_lost_reports_an_unknown_outcome(proxied, driver, proxy):
+    proxied.push([job()])  # the first push also prunes expired ids in its transaction
     push = job()
-    word = b"flask_jobs_" if driver.engine.dialect.name == "postgresql" else b"COMMIT"
-    proxy.lose_answer(0, matching=word)
+    marker = b"flask_jobs_" if driver.engine.dialect.name == "postgresql" else b"COMMIT"
+    proxy.lose_answer(0, matching=marker)
 
     with pytest.raises(ConnectionLost) as caught:
-        far.push([push])
+        proxied.push([push])
 
     assert caught.value.stored is Stored.UNKNOWN
     assert driver.find(push.envelope.id) is not None
-    assert [pushed.stored for pushed in far.push([push])] == [False]
+    assert [pushed.stored for pushed in proxied.push([push])] == [False]
 
 
 @pytest.mark.parametrize("carried_out", [False, True])
-def test_what_a_pop_with_a_lost_answer_holds_is_recovered_uncharged(far, driver, proxy, carried_out):
+def test_jobs_of_an_interrupted_pop_are_recovered_without_using_an_attempt(proxied, driver, proxy, carried_out):
     ids = [pushed.id for pushed in driver.push([job() for _ in range(3)])]
     for message in MESSAGES:
-        far.pop(["other"], new_id(), ROOM)
+        proxied.pop(["other"], new_id(), ROOM)
         token = new_id()
         cut(proxy, message, carried_out)
         try:
-            far.exchange([], ["default"], token, ROOM)
+            proxied.exchange([], ["default"], token, ROOM)
         except ConnectionLost:
             proxy.heal()
         proxy.heal()
 
-        insistently(lambda token=token: far.recover(token))
+        with_retries(lambda token=token: proxied.recover(token))
 
         assert driver.size("default") == Sizes(ready=3)
         popped = driver.pop(["default"], token, ROOM).reservations
@@ -111,14 +111,14 @@ def fail(reservation):
 
 @pytest.mark.parametrize("carried_out", [False, True])
 @pytest.mark.parametrize(("settlement", "left"), [(ack, (0, 0)), (release, (1, 0)), (fail, (0, 1))])
-def test_a_settlement_that_is_repeated_is_applied_once(far, driver, proxy, settlement, left, carried_out):
+def test_a_retried_settlement_is_applied_once(proxied, driver, proxy, settlement, left, carried_out):
     for message in MESSAGES:
         driver.push([job()])
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations
-        far.size("default")
+        proxied.size("default")
         cut(proxy, message, carried_out)
 
-        stale, _ = insistently(lambda reservation=reservation: far.settle([settlement(reservation)]).stale)
+        stale, _ = with_retries(lambda reservation=reservation: proxied.settle([settlement(reservation)]).stale)
 
         proxy.heal()
         assert stale == ()
@@ -130,15 +130,15 @@ def test_a_settlement_that_is_repeated_is_applied_once(far, driver, proxy, settl
 
 
 @pytest.mark.parametrize("carried_out", [False, True])
-def test_a_retry_that_is_cut_leaves_the_job_in_one_place(far, driver, proxy, carried_out):
+def test_an_interrupted_retry_neither_loses_nor_duplicates_the_job(proxied, driver, proxy, carried_out):
     for message in MESSAGES:
         driver.push([job()])
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations
         driver.settle([fail(reservation)])
-        far.size("default")
+        proxied.size("default")
         cut(proxy, message, carried_out)
 
-        insistently(lambda reservation=reservation: far.retry(reservation.envelope.id, new_id()))
+        with_retries(lambda reservation=reservation: proxied.retry(reservation.envelope.id, new_id()))
 
         proxy.heal()
         assert (driver.size("default"), driver.count_failed()) == (Sizes(ready=1), 0)

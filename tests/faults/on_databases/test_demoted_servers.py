@@ -1,4 +1,4 @@
-"""A demoted primary refuses writes. The driver closes its connections, so that new ones can reach the new primary."""
+"""A demoted primary rejects writes. The driver closes its connections, so that new ones can reach the new primary."""
 
 import pytest
 import sqlalchemy as sa
@@ -32,7 +32,7 @@ IDLE = {
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_a_connection_that_takes_no_writes_is_replaced(engine, driver, write):
+def test_a_read_only_connection_is_replaced(engine, driver, write):
     driver.push([job()])
     with driver.lending() as connection:
         connection.cursor().execute(READ_ONLY[engine.dialect.name])
@@ -41,7 +41,7 @@ def test_a_connection_that_takes_no_writes_is_replaced(engine, driver, write):
 
 
 @pytest.mark.parametrize("idle", IDLE.values(), ids=IDLE)
-def test_an_idle_worker_leaves_a_read_only_server(engine, open_driver, monkeypatch, idle):
+def test_an_idle_worker_disconnects_from_a_read_only_server(engine, open_driver, monkeypatch, idle):
     monkeypatch.setattr(driver_module, "CHECK_WRITABLE_EVERY", 0.0)
     driver = open_driver()
     with driver.lending() as connection:
@@ -54,7 +54,7 @@ def test_an_idle_worker_leaves_a_read_only_server(engine, open_driver, monkeypat
         assert connection.driver_connection is not demoted
 
 
-def test_a_server_that_stays_read_only_is_named_with_what_to_do(engine, driver):
+def test_a_server_that_stays_read_only_raises_an_error_with_advice(engine, driver):
     driver.prepare()
     sa.event.listen(driver.engine, "connect", lambda raw, _: raw.cursor().execute(READ_ONLY[engine.dialect.name]))
     driver.engine.dispose()
@@ -75,11 +75,11 @@ def test_the_health_check_reports_a_read_only_server(engine, driver):
 
 
 @pytest.mark.slow
-def test_an_idle_worker_follows_the_address_to_another_server(engine, driver, open_driver, monkeypatch):
+def test_an_idle_worker_reconnects_when_the_address_moves_to_another_server(engine, driver, open_driver, monkeypatch):
     monkeypatch.setattr(connection_cache, "KEPT_SECONDS", 0.5)
     with own_server(engine.dialect.name) as old, proxy_to(old.url.port, is_redis=False) as proxy:
-        there = open_driver(make_database(old.url, engine.url.database))
-        there.prepare()
+        old_driver = open_driver(make_database(old.url, engine.url.database))
+        old_driver.prepare()
         worker = open_driver(engine.url.set(host="127.0.0.1", port=proxy.port))
         worker.wait(["default"], timeout=0.1, stopping=lambda: False)
         proxy.target = engine.url.port
@@ -90,4 +90,4 @@ def test_an_idle_worker_follows_the_address_to_another_server(engine, driver, op
 
         assert [one.envelope.id for one in popped] == [pushed.id]
         worker.close()
-        there.close()
+        old_driver.close()

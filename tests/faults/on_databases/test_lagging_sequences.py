@@ -55,7 +55,7 @@ def test_a_push_that_collides_raises_and_stores_nothing(driver, restart_sequence
 
 
 @pytest.mark.parametrize("job", [plain, keyed])
-def test_a_push_that_collides_fails_the_transaction_of_the_app(driver, app_engine, restart_sequences, job):
+def test_a_push_that_collides_fails_the_apps_transaction(driver, app_engine, restart_sequences, job):
     push(driver, 10)
     restart_sequences()
 

@@ -1,4 +1,4 @@
-"""Ten workers and four producers share a queue: each job is done once, and no call ends with a deadlock."""
+"""Ten workers and four producers share a queue: each job runs once, and no call fails with a deadlock."""
 
 import threading
 
@@ -10,8 +10,8 @@ from flask_jobs.drivers.database import DatabaseDriver
 from tests.faults.support import answer, count, job, start
 
 
-def pushed_by_four(engine, amount):
-    """The ids that four producers push at the same time: one in twenty delayed, one in twenty to fail once."""
+def push_concurrently(engine, amount):
+    """Push from four threads and return the ids and errors. One job in twenty is delayed, and one fails once."""
     ids, errors = [], []
 
     def produce():
@@ -36,18 +36,18 @@ def pushed_by_four(engine, amount):
 
 
 @pytest.mark.parametrize("amount", [400, pytest.param(10_000, marks=[pytest.mark.volume])])
-@pytest.mark.parametrize("whose", ["own", "app"])
-def test_ten_workers_and_four_producers_do_each_job_once(engine, driver, amount, whose):
+@pytest.mark.parametrize("engine_owner", ["own", "app"])
+def test_with_ten_workers_and_four_producers_each_job_runs_once(engine, driver, amount, engine_owner):
     url = engine.url.render_as_string(hide_password=False)
-    workers = [start("share.py", url, 5, whose) for _ in range(2)]
+    workers = [start("share.py", url, 5, engine_owner) for _ in range(2)]
 
-    ids, errors = pushed_by_four(engine, amount)
-    answers = [answer(worker) for worker in workers]
+    ids, errors = push_concurrently(engine, amount)
+    reports = [answer(worker) for worker in workers]
 
     assert errors == []
-    assert [found["errors"] for found in answers] == [[], []]
-    assert [found["stale"] for found in answers] == [[], []]
-    assert sorted(id_ for found in answers for id_ in found["done"]) == sorted(ids)
+    assert [report["errors"] for report in reports] == [[], []]
+    assert [report["stale"] for report in reports] == [[], []]
+    assert sorted(id_ for report in reports for id_ in report["done"]) == sorted(ids)
     assert len(ids) == amount
     assert driver.size("default") == Sizes()
     assert count(driver, "flask_jobs") == 0

@@ -51,21 +51,21 @@ def push_several(driver, _app_engine):
 
 
 @pytest.mark.parametrize("step", [push, push_several, push_in_the_apps_transaction])
-def test_a_commit_that_is_waited_for_holds_up_no_notification_of_others(driver, app_engine, step):
-    plain, is_over = sa.create_engine(app_engine.url, isolation_level="AUTOCOMMIT"), threading.Event()
+def test_a_blocked_commit_does_not_block_notify_in_other_sessions(driver, app_engine, step):
+    plain, stopped = sa.create_engine(app_engine.url, isolation_level="AUTOCOMMIT"), threading.Event()
     with plain.connect() as others:
         others.exec_driver_sql("SET synchronous_commit = off")
         others.exec_driver_sql("SET lock_timeout = '5s'")
-        # A commit that is to last waits for a standby that never comes.
+        # Make durable commits wait for a standby that does not exist.
         set_standby(others, "none")
-        pushing = threading.Thread(target=again_and_again, args=(step, driver, app_engine, is_over))
+        pushing = threading.Thread(target=repeat_until_stopped, args=(step, driver, app_engine, stopped))
         pushing.start()
         wait_until(lambda: waits_for_standby(others), what="the commit")
 
         try:
             others.exec_driver_sql("NOTIFY anything")
         finally:
-            is_over.set()
+            stopped.set()
             set_standby(others, "")
             pushing.join()
     plain.dispose()
@@ -73,7 +73,7 @@ def test_a_commit_that_is_waited_for_holds_up_no_notification_of_others(driver, 
     assert driver.size("default").ready >= 1
 
 
-def test_jobs_are_dispatched_in_a_transaction_of_two_phases(driver, app_engine):
+def test_jobs_can_be_pushed_in_a_two_phase_transaction(driver, app_engine):
     with app_engine.connect() as connection:
         transaction = connection.begin_twophase()
         driver.push_within(connection, [job()])
@@ -83,9 +83,9 @@ def test_jobs_are_dispatched_in_a_transaction_of_two_phases(driver, app_engine):
     assert driver.size("default") == Sizes(ready=1)
 
 
-def again_and_again(step, driver, app_engine, is_over):
-    """The server applies a setting after a moment. Until then no commit waits."""
-    while not is_over.is_set():
+def repeat_until_stopped(step, driver, app_engine, stopped):
+    """Repeat the step, because the server applies a setting with a delay, and until then no commit blocks."""
+    while not stopped.is_set():
         step(driver, app_engine)
 
 

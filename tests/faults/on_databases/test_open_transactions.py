@@ -79,7 +79,7 @@ def cancel_chain(driver, pushes):
 )
 @pytest.mark.parametrize("uncommitted", ["job", "workflows", "cancellation"])
 def test_operation_does_not_wait_for_the_app(server, app_engine, driver, uncommitted, operation, amount):
-    """The request commits only after the operation, so a wait ends in a lock timeout."""
+    """The request commits only after the operation, so any wait would cause a lock timeout."""
     app_driver = DatabaseDriver(app_engine, app_engine=app_engine, owns_engine=False)
     pushes = [job() for _ in range(amount)]
     driver.push(pushes)

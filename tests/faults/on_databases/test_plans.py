@@ -37,13 +37,13 @@ class MariadbRecorder(pymysql.cursors.Cursor):
     statements: ClassVar[list[str]] = []
 
     def execute(self, query, args=None):
-        # Many rows of one insert come ready made, as bytes.
+        # A multi-row insert arrives already rendered, as bytes.
         self.statements.append(self.mogrify(query if isinstance(query, str) else query.decode(), args))
         return super().execute(query, args)
 
 
 def recording_engine(url):
-    """An engine as an app makes it, and the list that its statements are added to."""
+    """Return an engine like an app's, and the list in which its statements are recorded."""
     if url.get_backend_name() == "postgresql":
         recorder, name, key = PostgresqlRecorder, "postgresql+psycopg2", "cursor_factory"
     else:
@@ -80,7 +80,7 @@ def fill(driver, delayed, failed):
         )
 
 
-def a_workers_day(driver):
+def run_workload(driver):
     """Call each operation of a worker and of a producer, some of them with expired leases."""
     driver.push([job()])
     driver.push([job(), job(front=True), job(due=After(0.0))])
@@ -93,11 +93,11 @@ def a_workers_day(driver):
     driver.settle(settlements)
     driver.pop(["high"], "a-token", Room())
     driver.pop(["high"], "a-token", Room())
-    a_day_of_jobs_with_ties(driver)
+    run_workflows(driver)
 
 
-def a_day_of_jobs_with_ties(driver):
-    """Unique jobs, some of them duplicates, a chain whose second link fails, and a batch, each to its end."""
+def run_workflows(driver):
+    """Run unique jobs (including duplicates), a chain whose second link fails, and a batch to completion."""
     unique, duplicate, bounded = keyed(), keyed(), keyed("invoice:8", seconds=0.0)
     for pushes in ([unique], [duplicate], [keyed("invoice:9"), duplicate, bounded], [keyed("invoice:8")]):
         driver.push(pushes)
@@ -122,7 +122,7 @@ def a_day_of_jobs_with_ties(driver):
 @pytest.fixture
 def filled(engine, driver, request):
     amounts, analyzed = request.param
-    # Statistics say that the tables are empty.
+    # Make the statistics describe empty tables.
     empty(engine)
     analyze(engine)
     fill(driver, *amounts)
@@ -134,19 +134,19 @@ def filled(engine, driver, request):
     analyze(engine)
 
 
-FILLINGS = [
+DATA_SETS = [
     pytest.param((amounts, analyzed), marks=marks, id=f"{amounts[0]}-{'analyzed' if analyzed else 'just-loaded'}")
     for amounts, marks in [((2_000, 1_000), []), ((300_000, 100_000), [pytest.mark.volume, pytest.mark.timeout(900)])]
     for analyzed in (False, True)
 ]
 
 
-@pytest.mark.parametrize("filled", FILLINGS, indirect=True)
-def test_no_statement_of_a_workers_day_scans_or_sorts_a_table(server, filled):
+@pytest.mark.parametrize("filled", DATA_SETS, indirect=True)
+def test_no_worker_or_producer_statement_scans_or_sorts_a_table(server, filled):
     engine, statements = recording_engine(filled.engine.url)
     driver = DatabaseDriver(engine, retry_after=60.0)
 
-    a_workers_day(driver)
+    run_workload(driver)
     found = plans(server, engine, statements)
     driver.close()
     engine.dispose()
@@ -155,8 +155,8 @@ def test_no_statement_of_a_workers_day_scans_or_sorts_a_table(server, filled):
     assert set(found) == {"index"}
 
 
-@pytest.mark.parametrize("filled", FILLINGS, indirect=True)
-def test_no_list_of_jobs_scans_or_sorts_a_table(server, filled):
+@pytest.mark.parametrize("filled", DATA_SETS, indirect=True)
+def test_no_job_listing_scans_or_sorts_a_table(server, filled):
     engine, statements = recording_engine(filled.engine.url)
     driver = DatabaseDriver(engine, retry_after=60.0)
 
@@ -178,9 +178,9 @@ def test_no_list_of_jobs_scans_or_sorts_a_table(server, filled):
 
 
 @pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
-def test_a_plan_of_the_time_when_there_was_no_job_serves_for_many(server, driver):
+def test_plans_for_empty_tables_also_use_indexes(server, driver):
     recorded, statements = recording_engine(driver.engine.url)
-    a_workers_day(DatabaseDriver(recorded, retry_after=60.0))
+    run_workload(DatabaseDriver(recorded, retry_after=60.0))
     with recorded.begin() as connection:
         connection.exec_driver_sql("TRUNCATE flask_jobs, flask_jobs_failed, flask_jobs_ended")
 
@@ -192,15 +192,15 @@ def test_a_plan_of_the_time_when_there_was_no_job_serves_for_many(server, driver
 
 
 def plans(server, engine, statements):
-    """How the statements read our large tables, and how often in each way."""
+    """Count the access methods that the statements use on the large job tables."""
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        return Counter(kind for text in ours(statements) for kind in plan(server, connection, text))
+        return Counter(kind for text in job_statements(statements) for kind in plan(server, connection, text))
 
 
-def ours(statements):
-    """The statements on our tables, each once, without the settings that go before it."""
+def job_statements(statements):
+    """Return the distinct statements on job tables, without their leading BEGIN and SET."""
     sent = [re.sub("^((BEGIN|SET [^;]*); )+", "", text) for text in statements]
-    # What frees unique keys goes out in one message with the statement that stores the jobs.
+    # The statement that frees unique keys is sent in one message with the one that stores the jobs.
     texts = [text for both in sent for text in re.split("; (?=WITH|INSERT|UPDATE)", both)]
     verbs = "SELECT|INSERT|UPDATE|DELETE|WITH"
     return list(dict.fromkeys(text for text in texts if re.match(verbs, text) and "flask_jobs" in text))
@@ -217,47 +217,47 @@ LARGE = {
 
 
 def plan(server, connection, text):
-    """How the plan reads each of our large tables: "index", or the step that is wrong."""
+    """Return how the plan reads each large table: "index", or a description of the offending step."""
     raw = connection.connection.cursor()
     if server == MARIADB:
         if not connection.dialect.is_mariadb and connection.dialect.server_version_info >= (8, 3):
             raw.execute("SET explain_json_format_version = 1")
         raw.execute(f"EXPLAIN FORMAT=JSON {text}")
-        return list(_of_mariadb(json.loads(raw.fetchone()[0]), text))
+        return list(_mariadb_accesses(json.loads(raw.fetchone()[0]), text))
     raw.execute(f"{transaction_settings(None, lasting=True)}EXPLAIN (FORMAT JSON) {text}")
-    return list(_of_postgresql(raw.fetchone()[0][0]["Plan"], text))
+    return list(_postgresql_accesses(raw.fetchone()[0][0]["Plan"], text))
 
 
-def _of_mariadb(node, text):
+def _mariadb_accesses(node, text):
     if isinstance(node, list):
-        for below in node:
-            yield from _of_mariadb(below, text)
+        for child in node:
+            yield from _mariadb_accesses(child, text)
         return
     if not isinstance(node, dict):
         return
     if node.get("table_name") in LARGE and "access_type" in node and not node.get("insert"):
-        is_served = node["access_type"] not in ("ALL", "index") and "key" in node
-        yield "index" if is_served else f"{node['access_type']}: {text[:2000]}"
-    for key, below in node.items():
-        if key in ("filesort", "temporary_table", "using_filesort") and below and "token = " not in text:
+        uses_index = node["access_type"] not in ("ALL", "index") and "key" in node
+        yield "index" if uses_index else f"{node['access_type']}: {text[:2000]}"
+    for key, child in node.items():
+        if key in ("filesort", "temporary_table", "using_filesort") and child and "token = " not in text:
             yield f"{key}: {text[:2000]}"
-        yield from _of_mariadb(below, text)
+        yield from _mariadb_accesses(child, text)
 
 
-def _of_postgresql(node, text):
+def _postgresql_accesses(node, text):
     kind, table = node["Node Type"], node.get("Relation Name")
     if kind in ("Index Scan", "Index Only Scan") and table in LARGE:
-        is_read_whole = node["Index Name"] == "ix_flask_jobs_next" and "state = " not in node.get("Index Cond", "")
-        yield f"{kind} of all: {text[:2000]}" if is_read_whole else "index"
+        is_full_scan = node["Index Name"] == "ix_flask_jobs_next" and "state = " not in node.get("Index Cond", "")
+        yield f"{kind} of all: {text[:2000]}" if is_full_scan else "index"
     elif kind == "Tid Scan":
-        yield "index"  # it needs none
+        yield "index"  # a direct row lookup needs no index
     elif table in LARGE and kind != "ModifyTable":
         yield f"{kind} {table}: {text[:2000]}"
-    elif "Sort" in kind and any(_is_scan(below) for below in node["Plans"]):
+    elif "Sort" in kind and any(_is_scan(child) for child in node["Plans"]):
         yield f"{kind}: {text[:2000]}"
-    for below in node.get("Plans", ()):
-        yield from _of_postgresql(below, text)
+    for child in node.get("Plans", ()):
+        yield from _postgresql_accesses(child, text)
 
 
-def _is_scan(below):
-    return below["Parent Relationship"] == "Outer" and below.get("Relation Name") in LARGE
+def _is_scan(child):
+    return child["Parent Relationship"] == "Outer" and child.get("Relation Name") in LARGE

@@ -1,4 +1,4 @@
-"""Statements in the app's transaction use indexes whatever the statistics say, and leave its settings unchanged."""
+"""Statements in the app's transaction use indexes regardless of statistics, and leave its settings unchanged."""
 
 from dataclasses import replace
 
@@ -123,7 +123,7 @@ def test_the_apps_settings_are_unchanged_within_and_after_its_transaction(engine
 
 
 @on_postgresql
-def test_the_apps_settings_are_unchanged_after_an_error_of_the_server(app_engine, driver):
+def test_the_apps_settings_are_unchanged_after_a_server_error(app_engine, driver):
     push = job()
     too_long = replace(push, envelope=replace(push.envelope, name="x" * 200))
 

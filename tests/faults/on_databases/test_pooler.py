@@ -1,4 +1,4 @@
-"""An app behind PgBouncer in transaction mode. The pool has one server connection, so asking for a second one hangs."""
+"""An app behind PgBouncer in transaction mode. The pool has one server connection, so requesting a second hangs."""
 
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -55,13 +55,13 @@ def pooled_url(engine, client, pool_size):
 
 @pytest.fixture
 def direct_url(engine):
-    """As a hosted service shows it: without the name of a Python driver."""
+    """The URL as a hosted service shows it, without a DBAPI driver name."""
     return text(engine.url.set(drivername="postgres"))
 
 
 @pytest.fixture
 def open_app(pooled_url, client):
-    """Opens an app that has not used its jobs yet, within an app context."""
+    """A factory for apps that have not used their job store yet. It also pushes an app context."""
     with ExitStack() as closing:
 
         def open_(engine_options=(), **connection):
@@ -116,7 +116,7 @@ def test_the_first_dispatch_of_a_tenant_needs_no_second_connection(open_app, dri
     assert driver.size("default").ready == 1
 
 
-def test_the_first_dispatch_in_a_transaction_refuses_tables_of_a_newer_release(open_app):
+def test_the_first_dispatch_in_a_transaction_rejects_tables_of_a_newer_release(open_app):
     shop = open_app()
     shop.db.session.execute(sa.text("UPDATE flask_jobs_schema SET version = 99"))
     shop.jobs.dispatch(shop.mail())
@@ -133,23 +133,23 @@ def test_used_ids_and_unique_keys_are_found_through_the_apps_connection(open_app
 
     with shop.db.engine.begin() as connection:
         found = shop.jobs.driver().holder_within(connection, digest)
-        answers = shop.jobs.driver().push_within(connection, [finished, job(), keyed(new_id(), seconds=600.0)])
+        results = shop.jobs.driver().push_within(connection, [finished, job(), keyed(new_id(), seconds=600.0)])
 
     assert found == holder.envelope.id
-    assert [answer.stored for answer in answers] == [False, True, True]
+    assert [result.stored for result in results] == [False, True, True]
 
 
 @with_each_client
 def test_the_first_dispatch_of_a_unique_job_in_a_transaction_needs_no_second_connection(open_app, driver):
-    answers = []
+    results = []
     for shop in (open_app(), open_app()):
         report = shop.jobs.task("report", unique=True)(lambda: None)
         with shop.app.app_context():
             shop.add_order()
-            answers.append(shop.jobs.dispatch(report()).status.name)
+            results.append(shop.jobs.dispatch(report()).status.name)
             shop.db.session.commit()
 
-    assert answers == ["DEFERRED", "DUPLICATE"]
+    assert results == ["DEFERRED", "DUPLICATE"]
     assert driver.size("default").ready == 1
 
 
@@ -243,7 +243,7 @@ def test_a_direct_url_replaces_the_creator_of_the_app(open_app, direct_url, pool
     assert driver.size("default").ready == 1
 
 
-def test_a_direct_url_to_another_database_is_refused(open_app, open_driver, engine):
+def test_a_direct_url_to_another_database_is_rejected(open_app, open_driver, engine):
     with own_database(required_server(POSTGRESQL), f"{engine.url.database}_copy") as other:
         open_driver(other).prepare()
         shop = open_app(direct_url=text(other.set(password=other.password or "hunter2")))
@@ -275,16 +275,18 @@ def test_an_immediate_dispatch_is_not_stored_in_another_database(open_app, open_
 
 
 @pytest.mark.parametrize("command", ["check", "init-db"])
-def test_a_direct_url_to_another_schema_is_refused(open_app, direct_url, driver, command):
+def test_a_direct_url_to_another_schema_is_rejected(open_app, direct_url, driver, command):
     result = open_app(direct_url=f"{direct_url}?options=-csearch_path%3Dinformation_schema").command(command)
 
     assert result.exit_code
     assert "does not find the app's job tables" in " ".join(result.output.split())
 
 
-def test_check_reports_that_the_user_of_the_app_cannot_store_jobs(open_app, direct_url, driver):
+def test_check_reports_that_the_apps_database_user_cannot_store_jobs(open_app, direct_url, driver):
     shop = open_app(direct_url=direct_url)
-    sa.event.listen(shop.db.engine, "begin", lambda of_app: of_app.connection.execute("SET LOCAL ROLE pg_monitor"))
+    sa.event.listen(
+        shop.db.engine, "begin", lambda connection: connection.connection.execute("SET LOCAL ROLE pg_monitor")
+    )
 
     result = shop.command("check")
 
@@ -302,7 +304,7 @@ def test_check_reports_that_the_user_of_the_app_cannot_store_jobs(open_app, dire
     ],
     ids=["other server", "no URL", "unescaped password", "with url"],
 )
-def test_an_unusable_direct_url_is_refused_without_its_password(open_app, connection):
+def test_an_invalid_direct_url_is_rejected_without_showing_its_password(open_app, connection):
     with pytest.raises(ConfigurationError, match="direct_url") as raised:
         open_app(**connection).jobs.driver()
 
@@ -321,7 +323,7 @@ def test_check_warns_of_a_pooler_unless_a_direct_url_bypasses_it(open_app, direc
 
 
 @with_each_client
-def test_an_idle_worker_leaves_nothing_in_the_pooled_session(open_app):
+def test_an_idle_worker_leaves_no_state_in_the_pooled_session(open_app):
     shop = open_app()
     state = sa.text(
         "SELECT current_setting('extra_float_digits'), current_setting('jit'), array(SELECT pg_listening_channels())"

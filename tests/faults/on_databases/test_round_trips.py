@@ -1,4 +1,4 @@
-"""What features cost on PostgreSQL, in round trips and rows read, and that the short paths keep their guarantees."""
+"""The cost of features on PostgreSQL, in round trips and rows read, and the correctness of the fast paths."""
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -23,7 +23,7 @@ from tests.support.databases import POSTGRESQL
 pytestmark = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
 
 # A slice of this length does not end during a test.
-AGES = 1e10
+LONG_TIME = 1e10
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def recorded(engine, open_driver, sent):
 
 
 def round_trips(sent, call):
-    """The fewest messages of a few calls, which leaves out periodic cleanup."""
+    """Return the minimum message count of several calls, which excludes periodic cleanup."""
     counts = []
     for _ in range(4):
         sent.clear()
@@ -55,7 +55,7 @@ def round_trips(sent, call):
     return min(counts)
 
 
-def test_a_free_place_of_a_lock_is_taken_and_released_in_one_round_trip_each(recorded, sent):
+def test_a_free_lock_slot_is_acquired_and_released_in_one_round_trip_each(recorded, sent):
     recorded.store.acquire("key", holder(), places=2, seconds=600)
 
     def hold():
@@ -67,7 +67,7 @@ def test_a_free_place_of_a_lock_is_taken_and_released_in_one_round_trip_each(rec
 
 def test_new_and_used_quotas_are_charged_together_in_one_round_trip(recorded, sent):
     def start():
-        assert isinstance(book(recorded.store, Quota("all", 9, AGES, 11), Quota(new_id(), 1, AGES)), Granted)
+        assert isinstance(book(recorded.store, Quota("all", 9, LONG_TIME, 11), Quota(new_id(), 1, LONG_TIME)), Granted)
 
     assert round_trips(sent, start) == 1
 
@@ -90,10 +90,10 @@ def test_a_stale_ack_in_an_exchange_does_not_advance_the_partition(driver):
     driver.recover("lost")
     pop_one(driver)
 
-    answer = driver.exchange([Ack(stale)], ["default"], new_id(), Room())
+    result = driver.exchange([Ack(stale)], ["default"], new_id(), Room())
 
-    assert list(answer.stale) == [Ack(stale)]
-    assert not answer.popped.reservations
+    assert list(result.stale) == [Ack(stale)]
+    assert not result.popped.reservations
 
 
 @pytest.mark.parametrize(("make", "expected"), [(partitioned, 2), (keyed, 1)], ids=["partition", "unique"])
@@ -115,7 +115,7 @@ def test_an_idle_worker_reads_a_thousand_queues_in_one_round_trip(recorded, sent
 
 
 def reads(driver, counter):
-    """A counter of the jobs table. A session has reported its counts once it has ended."""
+    """Read an index counter of the jobs table. Closing the session first makes it flush its statistics."""
     with driver.lending() as connection:
         pid = connection.driver_connection.info.backend_pid
     driver.close()
@@ -128,7 +128,7 @@ def reads(driver, counter):
 
 @pytest.mark.parametrize("kind", ["batch", "partition"])
 def test_stale_statistics_do_not_make_a_job_read_its_whole_queue(driver, kind):
-    push(driver, 20, due=After(AGES))
+    push(driver, 20, due=After(LONG_TIME))
     with driver.engine.connect() as connection:
         connection.exec_driver_sql("VACUUM ANALYZE flask_jobs")
     if kind == "batch":
@@ -158,7 +158,7 @@ def test_single_statements_and_the_transactions_of_earlier_releases_share_locks_
 
     for key in "abcde":
         locks = in_parallel(*stores, lambda store, key=key: store.acquire(key, holder(), places=2, seconds=600))
-        starts = in_parallel(*stores, lambda store, key=key: book(store, Quota(key, 3, AGES)))
+        starts = in_parallel(*stores, lambda store, key=key: book(store, Quota(key, 3, LONG_TIME)))
 
         assert locks.count(Held()) == 2
         assert sum(isinstance(start, Granted) for start in starts) == 3
@@ -170,8 +170,8 @@ def wait_until_blocked(engine):
         until(lambda: connection.exec_driver_sql(blocked).first())
 
 
-def test_a_booking_sees_the_start_that_it_has_waited_for(engine, driver, app_engine):
-    quota = Quota("emails", 2, AGES)
+def test_a_blocked_booking_sees_the_concurrent_update(engine, driver, app_engine):
+    quota = Quota("emails", 2, LONG_TIME)
     book(driver.store, quota)
 
     with ThreadPoolExecutor() as pool, app_engine.begin() as other:
@@ -183,7 +183,7 @@ def test_a_booking_sees_the_start_that_it_has_waited_for(engine, driver, app_eng
     assert isinstance(waiting.result(), Turn)
 
 
-def test_a_partition_passes_over_a_job_that_is_cancelled_meanwhile(engine, driver, app_engine):
+def test_a_partition_skips_a_job_that_is_cancelled_concurrently(engine, driver, app_engine):
     driver.push(pushes := [partitioned() for _ in range(3)])
     first = pop_one(driver)
 

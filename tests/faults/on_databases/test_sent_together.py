@@ -22,13 +22,13 @@ def server():
 @pytest.mark.parametrize(
     "change",
     ["INSERT ON flask_jobs_ended", "DELETE ON flask_jobs", "UPDATE ON flask_jobs"],
-    ids=["noting the end", "removing", "reserving"],
+    ids=["recording the id", "removing", "reserving"],
 )
-def test_an_exchange_of_which_a_statement_fails_changes_nothing(driver, engine, change):
+def test_an_exchange_with_a_failing_statement_changes_nothing(driver, engine, change):
     driver.push([job(), job()])
     (first,) = driver.pop(["default"], new_id(), Room()).reservations
 
-    with refused(engine, change), pytest.raises(StoreRefused, match="nothing was written"):
+    with failing_on(engine, change), pytest.raises(StoreRefused, match="nothing was written"):
         driver.exchange([Ack(first)], ["default"], new_id(), Room())
 
     assert driver.size("default") == Sizes(ready=1, reserved=1)
@@ -40,8 +40,8 @@ def test_an_exchange_of_which_a_statement_fails_changes_nothing(driver, engine, 
 
 
 @contextmanager
-def refused(engine, change):
-    """Each statement that changes a row in this way fails."""
+def failing_on(engine, change):
+    """Install a trigger that makes this kind of row change fail."""
     with engine.connect() as connection:
         connection.exec_driver_sql(f"CREATE TRIGGER refuse BEFORE {change} FOR EACH ROW SIGNAL SQLSTATE '45000'")
         try:
@@ -50,14 +50,14 @@ def refused(engine, change):
             connection.exec_driver_sql("DROP TRIGGER refuse")
 
 
-@pytest.mark.parametrize("most", [0, 1_000])
-def test_what_is_too_much_for_one_message_goes_out_in_several(driver, monkeypatch, most):
-    monkeypatch.setattr(dialect, "_MOST", most)
+@pytest.mark.parametrize("max_size", [0, 1_000])
+def test_statements_too_large_for_one_message_are_split(driver, monkeypatch, max_size):
+    monkeypatch.setattr(dialect, "_MOST", max_size)
     driver.push([job() for _ in range(4)])
-    done, put_back, failed = driver.pop(["default"], new_id(), Room(3, 1.0, {"shop.send-invoice": 0.01})).reservations
+    done, released, failed = driver.pop(["default"], new_id(), Room(3, 1.0, {"shop.send-invoice": 0.01})).reservations
     settlements = [
         Ack(done),
-        Release(put_back, After(60.0), Counters(1, 0, 1), Entry(Event.RELEASED, put_back.now, 1)),
+        Release(released, After(60.0), Counters(1, 0, 1), Entry(Event.RELEASED, released.now, 1)),
         Fail(failed, ErrorRecord("ValueError", "no"), failed.counters),
     ]
 
@@ -69,7 +69,7 @@ def test_what_is_too_much_for_one_message_goes_out_in_several(driver, monkeypatc
     assert driver.count_failed() == 1
 
 
-def test_a_pop_with_more_room_than_the_last_one_used_takes_each_job_once_and_in_order(driver):
+def test_a_pop_with_a_larger_limit_than_the_last_returns_each_job_once_in_order(driver):
     ids = [pushed.id for pushed in driver.push([job() for _ in range(6)])]
     (first,) = driver.pop(["default"], new_id(), Room()).reservations
 
@@ -79,7 +79,7 @@ def test_a_pop_with_more_room_than_the_last_one_used_takes_each_job_once_and_in_
 
 
 @pytest.mark.parametrize("retry_until", [None, After(3_600.0)])
-def test_a_name_may_have_blanks(driver, retry_until):
+def test_a_job_name_may_contain_spaces(driver, retry_until):
     driver.push([Push(Envelope(new_id(), " shop  send - ", "default", "{}"), retry_until=retry_until)])
 
     (reservation,) = driver.pop(["default"], new_id(), Room()).reservations

@@ -126,7 +126,7 @@ def test_two_jobs_whose_transactions_overlap_both_succeed(shop, follow_up):
 
 @pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
 @pytest.mark.parametrize("follow_up", FOLLOW_UPS)
-def test_a_job_takes_no_predicate_lock_on_what_other_jobs_write(shop, follow_up):
+def test_a_job_takes_no_predicate_lock_on_data_that_other_jobs_write(shop, follow_up):
     locked = []
     before_each_commit(
         shop, lambda connection: locked.append({name for (name,) in connection.execute(PREDICATE_LOCKS)})
@@ -143,7 +143,7 @@ def test_hundreds_of_concurrent_jobs_all_succeed(shop):
     assert run_atomic_jobs(shop, [*FOLLOW_UPS] * 30, threads=4) == []
 
 
-def test_a_write_does_not_bring_back_a_record_that_is_gone(app_engine, driver):
+def test_a_write_does_not_recreate_a_moved_record(app_engine, driver):
     driver.push([job()])
     record = driver.claim_record(pop_one(driver))
     driver.move_record(record.job_id, moved_to := new_id())

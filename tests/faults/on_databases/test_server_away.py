@@ -1,4 +1,4 @@
-"""A server that refuses, does not answer or ends sessions: calls raise a clear error in time, and later work again."""
+"""A server is down, hangs or terminates sessions: calls raise a clear error in time, and later work again."""
 
 import contextlib
 import os
@@ -34,8 +34,8 @@ STEPS = {
 }
 
 
-def failing(step, driver):
-    """The error, and the seconds it took."""
+def time_failure(step, driver):
+    """Return the `ConnectionLost` error that the step raises, and the elapsed seconds."""
     before = clock.monotonic()
     with pytest.raises(ConnectionLost) as caught:
         step(driver)
@@ -43,29 +43,29 @@ def failing(step, driver):
 
 
 @pytest.mark.parametrize("step", STEPS.values(), ids=STEPS)
-def test_a_port_that_refuses_is_an_error_at_once(engine, open_driver, step):
+def test_a_refused_connection_raises_immediately(engine, open_driver, step):
     driver = open_driver(engine.url.set(host="127.0.0.1", port=free_port()))
 
-    error, seconds = failing(step, driver)
+    error, seconds = time_failure(step, driver)
 
     assert error.stored is Stored.NO
     assert seconds < DEFAULT_TIMEOUT
     assert "password" not in str(error)
 
 
-def test_a_listener_that_never_answers_is_an_error_within_its_limit(engine, open_driver, monkeypatch):
+def test_connecting_to_an_unresponsive_server_times_out(engine, open_driver, monkeypatch):
     monkeypatch.setattr(engines, "CONNECT_TIMEOUT", 2)
     monkeypatch.setattr(engines, "ANSWER_TIMEOUT", 2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         driver = open_driver(engine.url.set(host="127.0.0.1", port=silent.getsockname()[1]))
 
-        error, seconds = failing(STEPS["push"], driver)
+        error, seconds = time_failure(STEPS["push"], driver)
 
     assert error.stored is Stored.NO
     assert seconds < DEFAULT_TIMEOUT
 
 
-def test_a_server_that_stops_answering_is_an_error_within_its_limit(engine, open_driver, monkeypatch):
+def test_a_call_times_out_when_the_server_stops_responding(engine, open_driver, monkeypatch):
     monkeypatch.setattr(engines, "ANSWER_TIMEOUT", 2)
     monkeypatch.setattr(dialect, "STATEMENT_SECONDS", 0)
     port = engine.url.port or (5432 if engine.dialect.name == "postgresql" else 3306)
@@ -74,7 +74,7 @@ def test_a_server_that_stops_answering_is_an_error_within_its_limit(engine, open
         driver.size("default")
         proxy.freeze()
 
-        error, seconds = failing(STEPS["push"], driver)
+        error, seconds = time_failure(STEPS["push"], driver)
 
         proxy.thaw()
         assert seconds < DEFAULT_TIMEOUT
@@ -95,21 +95,21 @@ SESSIONS = {
 
 
 def end_all_sessions(engine):
-    """End all sessions of the database from the server's side, and return when they are gone."""
+    """Terminate all sessions of the database on the server, and wait until they are gone."""
     find, end = SESSIONS[engine.dialect.name]
     own = open_engine(engine.url)
     with own.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         ended = set(connection.exec_driver_sql(find).scalars())
-        for number in ended:
-            with contextlib.suppress(sa.exc.DBAPIError):  # it has ended by itself
-                connection.exec_driver_sql(end.format(number))
+        for session_id in ended:
+            with contextlib.suppress(sa.exc.DBAPIError):  # the session has already closed
+                connection.exec_driver_sql(end.format(session_id))
         wait_until(lambda: ended.isdisjoint(connection.exec_driver_sql(find).scalars()), what="the end of the sessions")
     own.dispose()
-    # What other tests share is known to be lost.
+    # Other tests share this engine, and its connections are now dead.
     engine.dispose()
 
 
-def test_idle_sessions_that_were_ended_are_replaced_unnoticed(engine, open_driver):
+def test_terminated_idle_sessions_are_replaced_transparently(engine, open_driver):
     driver = open_driver()
     driver.push([job()])
     driver.wait(["default"], timeout=1.0, stopping=lambda: False)
@@ -120,7 +120,7 @@ def test_idle_sessions_that_were_ended_are_replaced_unnoticed(engine, open_drive
     assert driver.size("default") == Sizes(ready=2)
 
 
-def test_workers_go_on_while_all_sessions_are_ended_again_and_again(engine, open_driver):
+def test_workers_continue_while_all_sessions_are_terminated_repeatedly(engine, open_driver):
     driver = open_driver()
     ids = {pushed.id for pushed in driver.push([job() for _ in range(120)])}
     done, errors, deadline = [], [], clock.monotonic() + 30
@@ -131,7 +131,7 @@ def test_workers_go_on_while_all_sessions_are_ended_again_and_again(engine, open
         while len(set(done)) < len(ids) and clock.monotonic() < deadline:
             token = new_id()
             try:
-                answer = worker.exchange(settlements, ["default"], token, Room())
+                result = worker.exchange(settlements, ["default"], token, Room())
             except ConnectionLost as error:
                 errors.append(error)
                 recovered = False
@@ -140,8 +140,8 @@ def test_workers_go_on_while_all_sessions_are_ended_again_and_again(engine, open
                         worker.recover(token)
                         recovered = True
                 continue
-            done.extend(one.reservation.envelope.id for one in settlements if one not in answer.stale)
-            settlements = [Ack(reservation) for reservation in answer.popped.reservations]
+            done.extend(one.reservation.envelope.id for one in settlements if one not in result.stale)
+            settlements = [Ack(reservation) for reservation in result.popped.reservations]
             time.sleep(0.005)
         worker.close()
 
@@ -158,7 +158,7 @@ def test_workers_go_on_while_all_sessions_are_ended_again_and_again(engine, open
     assert open_driver().size("default") == Sizes()
 
 
-def test_missing_tables_are_named_with_the_command_that_makes_them(server, open_driver):
+def test_the_error_for_missing_tables_suggests_init_db(server, open_driver):
     with own_database(required_server(server), f"flask_jobs_test_bare_{os.getpid()}") as url:
         driver = open_driver(url)
 

@@ -93,7 +93,7 @@ def schemas(engine):
 
 
 @pytest.mark.parametrize("search_path", ['newer,"Old"', '"Old",public'], ids=["empty schema first", "other set last"])
-def test_an_upgrade_creates_tables_beside_the_existing_ones(engine, open_driver, schemas, search_path):
+def test_an_upgrade_creates_tables_in_the_schema_of_the_existing_ones(engine, open_driver, schemas, search_path):
     open_driver(with_settings(engine.url, search_path='"Old"')).create_tables()
     with engine.connect() as connection:
         connection.exec_driver_sql('DROP TABLE "Old".flask_jobs_records')

@@ -1,4 +1,4 @@
-"""Sessions on servers: a pooler may change the session between transactions, and slow work does not end a session."""
+"""Database sessions: a pooler may swap the session between transactions, and slow work does not trigger a timeout."""
 
 import threading
 import time
@@ -19,13 +19,13 @@ from flask_jobs.errors import StoreRefused
 from tests.faults.support import job
 from tests.support.databases import POSTGRESQL
 
-postgresql_alone = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
+on_postgresql = pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
 with_each_client = pytest.mark.parametrize("client", ["psycopg", "psycopg2"])
 
 
-@postgresql_alone
+@on_postgresql
 @with_each_client
-def test_a_session_that_knows_no_prepared_statement_is_served_all_the_same(engine, open_driver, client):
+def test_the_driver_works_when_a_session_loses_its_prepared_statements(engine, open_driver, client):
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     before_each_use(driver, "DEALLOCATE ALL")
 
@@ -34,11 +34,11 @@ def test_a_session_that_knows_no_prepared_statement_is_served_all_the_same(engin
     assert done == [3, 3]
 
 
-@postgresql_alone
+@on_postgresql
 @with_each_client
-def test_what_was_prepared_in_a_transaction_that_failed_is_run_by_its_name(engine, open_driver, client):
+def test_statements_prepared_in_a_failed_transaction_remain_usable(engine, open_driver, client):
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
-    driver.push([job(queue="other")])  # old notes are forgotten now, and not again for a while
+    driver.push([job(queue="other")])  # prunes expired ids now, so that the following pushes do not
     without_rights = "SET ROLE pg_monitor"
     before_each_use(driver, without_rights, without_rights, "RESET ROLE")
     with pytest.raises(StoreRefused):
@@ -52,9 +52,9 @@ def test_what_was_prepared_in_a_transaction_that_failed_is_run_by_its_name(engin
     assert prepared(driver) >= 3
 
 
-@postgresql_alone
+@on_postgresql
 @with_each_client
-def test_an_idle_worker_looks_by_a_name_that_its_session_was_told_once(engine, open_driver, client):
+def test_an_idle_worker_prepares_its_poll_query_once(engine, open_driver, client):
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     driver.prepare()
     before = prepared(driver)
@@ -65,9 +65,9 @@ def test_an_idle_worker_looks_by_a_name_that_its_session_was_told_once(engine, o
     assert prepared(driver) == before + 1
 
 
-@postgresql_alone
+@on_postgresql
 @with_each_client
-def test_a_session_of_our_own_is_set_for_good(engine, open_driver, client):
+def test_a_dedicated_session_is_configured_at_session_level(engine, open_driver, client):
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
 
     done = work(driver)
@@ -77,16 +77,16 @@ def test_a_session_of_our_own_is_set_for_good(engine, open_driver, client):
         assert settings(connection) == ("read committed", "10s", "off")
 
 
-@postgresql_alone
-def test_a_session_that_a_pooler_lends_is_left_as_it_was(engine, app_engine, open_driver, monkeypatch):
+@on_postgresql
+def test_the_settings_of_a_pooled_session_are_left_unchanged(engine, app_engine, open_driver, monkeypatch):
     with app_engine.connect() as connection:
         _, *others = settings(connection.connection)
-    # A pooler tells a number of its own.
+    # A pooler reports a pid that is not the backend's.
     monkeypatch.setattr(psycopg.ConnectionInfo, "backend_pid", property(lambda _connection: -1))
     driver = open_driver(engine.url)
     before_each_use(driver, "SET default_transaction_isolation = serializable")
 
-    with refusing_all_but_read_committed(app_engine):
+    with requiring_read_committed(app_engine):
         done = [work(driver) for _ in range(2)]
 
     assert done == [3, 3]
@@ -94,20 +94,20 @@ def test_a_session_that_a_pooler_lends_is_left_as_it_was(engine, app_engine, ope
         assert settings(connection) == ("serializable", *others)
 
 
-@postgresql_alone
+@on_postgresql
 @with_each_client
 @pytest.mark.parametrize(("limit", "sessions"), [("400ms", 3), ("1min", 1), ("0", 1)])
-def test_a_session_that_the_server_may_end_in_this_moment_is_not_used(engine, open_driver, client, limit, sessions):
+def test_a_session_close_to_its_idle_timeout_is_not_reused(engine, open_driver, client, limit, sessions):
     url = engine.url.set(drivername=f"postgresql+{client}")
     driver = open_driver(url.update_query_dict({"options": f"-c idle_session_timeout={limit}"}))
 
-    used = {session_number(driver) for _ in range(3)}
+    used = {backend_pid_of(driver) for _ in range(3)}
 
     assert len(used) == sessions
 
 
 @contextmanager
-def refusing_all_but_read_committed(engine):
+def requiring_read_committed(engine):
     with engine.begin() as connection:
         connection.exec_driver_sql(
             "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'"
@@ -122,7 +122,7 @@ def refusing_all_but_read_committed(engine):
 
 
 def settings(connection):
-    """The settings of a session."""
+    """Return the session's isolation level, statement timeout and `enable_seqscan`."""
     cursor = connection.cursor()
     cursor.execute(
         "SELECT current_setting('default_transaction_isolation'), current_setting('statement_timeout'), "
@@ -143,23 +143,23 @@ def work(driver):
     return len(popped)
 
 
-def session_number(driver):
+def backend_pid_of(driver):
     with driver.lending() as connection:
         return connection.driver_connection.info.backend_pid
 
 
 def before_each_use(driver, *statements):
-    """Run these before the next uses of a connection of the driver, the last one before all that follow."""
-    left = list(statements)
-    lending = driver.lending
+    """Run one of the statements on each connection checkout, in order. The last one is repeated."""
+    remaining = list(statements)
+    original = driver.lending
 
     @contextmanager
-    def told():
-        with lending() as connection:
-            connection.cursor().execute(left.pop(0) if len(left) > 1 else left[0])
+    def patched():
+        with original() as connection:
+            connection.cursor().execute(remaining.pop(0) if len(remaining) > 1 else remaining[0])
             yield connection
 
-    driver.lending = told
+    driver.lending = patched
 
 
 def prepared(driver):
@@ -208,8 +208,8 @@ def inserting_takes(seconds, engine, *, each):
             connection.exec_driver_sql("DROP FUNCTION linger CASCADE; DROP SEQUENCE inserts")
 
 
-@postgresql_alone
-def test_a_long_transaction_is_not_taken_for_a_server_that_has_stopped_answering(engine, open_driver, monkeypatch):
+@on_postgresql
+def test_a_long_transaction_is_not_mistaken_for_an_unresponsive_server(engine, open_driver, monkeypatch):
     monkeypatch.setattr(sessions, "_CHECK_EVERY", 0.02)
     driver = open_driver(engine.url)
     driver.push([job(queue="other")])
@@ -219,9 +219,9 @@ def test_a_long_transaction_is_not_taken_for_a_server_that_has_stopped_answering
     assert all(one.stored for one in pushed)
 
 
-@postgresql_alone
+@on_postgresql
 @with_each_client
-def test_neither_are_many_runs_of_one_statement(engine, open_driver, monkeypatch, client):
+def test_a_long_multi_row_write_is_not_mistaken_for_an_unresponsive_server(engine, open_driver, monkeypatch, client):
     monkeypatch.setattr(statements, "_ROWS_AT_ONCE", 5)
     monkeypatch.setattr(sessions, "_CHECK_EVERY", 0.02)
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
@@ -238,12 +238,12 @@ def test_neither_are_many_runs_of_one_statement(engine, open_driver, monkeypatch
     assert len(retried) == 30
 
 
-def test_who_waits_for_a_connection_has_the_next_that_is_given_back(driver):
-    with ExitStack() as lent, ThreadPoolExecutor(1) as pool:
-        all_but_one = [lent.enter_context(driver.lending()) for _ in range(AT_MOST - 1)]
+def test_a_caller_waiting_for_a_connection_gets_the_next_one_returned(driver):
+    with ExitStack() as checked_out, ThreadPoolExecutor(1) as pool:
+        all_but_one = [checked_out.enter_context(driver.lending()) for _ in range(AT_MOST - 1)]
         with driver.lending():
             waiting = pool.submit(driver.push, [job()])
-            time.sleep(0.3)  # if it does not wait by then, it has nothing to wait for afterwards
+            time.sleep(0.3)  # give it time to block; if it has not by then, it will not block later
 
         (pushed,) = waiting.result(timeout=30)
 

@@ -1,6 +1,6 @@
-"""A transaction of the app on MariaDB can push and cancel jobs although its snapshot is old.
+"""An app transaction on MariaDB can push and cancel jobs even if its snapshot is stale.
 
-With `innodb_snapshot_isolation`, on by default since MariaDB 11.6, the server undoes a transaction that locks a row
+With `innodb_snapshot_isolation`, on by default since MariaDB 11.6, the server rolls back a transaction that locks a row
 which has changed since its snapshot.
 """
 
@@ -26,7 +26,7 @@ def server():
 
 @pytest.fixture(params=["OFF", "ON"])
 def strict_engine(engine, request):
-    """An app's engine with or without that setting."""
+    """An app's engine with `innodb_snapshot_isolation` off or on."""
     with engine.connect() as connection:
         if not connection.exec_driver_sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'").all():
             pytest.skip("this server has no innodb_snapshot_isolation")
@@ -51,7 +51,7 @@ def driver(engine, strict_engine):
 
 @pytest.fixture
 def order(strict_engine):
-    """A transaction of the app that has a snapshot and has written a purchase."""
+    """An app transaction that has taken a snapshot and inserted a purchase."""
     with strict_engine.begin() as connection:
         connection.exec_driver_sql("SELECT * FROM flask_jobs").all()
         connection.exec_driver_sql("INSERT INTO purchases VALUES (1)")
@@ -63,14 +63,14 @@ def purchases(engine):
         return connection.exec_driver_sql("SELECT count(*) FROM purchases").scalar()
 
 
-def test_a_key_taken_since_is_answered_with_its_holder(driver, order, engine):
+def test_a_push_reports_the_holder_of_a_key_acquired_after_the_snapshot(driver, order, engine):
     holder, again = keyed(), keyed()
     driver.push([holder])
 
-    answers = driver.push_within(order, [again, job(), keyed("another")])
+    results = driver.push_within(order, [again, job(), keyed("another")])
     order.commit()
 
-    assert [(answer.stored, answer.holder) for answer in answers] == [
+    assert [(result.stored, result.holder) for result in results] == [
         (False, holder.envelope.id),
         (True, None),
         (True, None),
@@ -78,7 +78,7 @@ def test_a_key_taken_since_is_answered_with_its_holder(driver, order, engine):
     assert purchases(engine) == 1
 
 
-def test_a_key_whose_time_is_over_is_taken_from_a_job_that_has_changed_since(driver, strict_engine, engine):
+def test_an_expired_key_is_taken_over_from_a_job_changed_after_the_snapshot(driver, strict_engine, engine):
     holder, next_one = keyed(seconds=0.05), keyed(seconds=60.0)
     driver.push([holder])
     with strict_engine.begin() as connection:
@@ -87,14 +87,14 @@ def test_a_key_whose_time_is_over_is_taken_from_a_job_that_has_changed_since(dri
         driver.pop(["default"], new_id(), Room())
         wait_until(lambda: driver.holder(digest(holder)) is None, what="the end of the key")
 
-        answers = driver.push_within(connection, [next_one, keyed(seconds=60.0)])
+        results = driver.push_within(connection, [next_one, keyed(seconds=60.0)])
 
-    assert [(answer.stored, answer.holder) for answer in answers] == [(True, None), (False, next_one.envelope.id)]
+    assert [(result.stored, result.holder) for result in results] == [(True, None), (False, next_one.envelope.id)]
     assert driver.size("default") == Sizes(ready=1, reserved=1)
     assert purchases(engine) == 1
 
 
-def test_a_key_of_the_same_transaction_is_held_until_its_time_is_over(driver, order, engine):
+def test_a_key_acquired_in_the_same_transaction_is_held_until_it_expires(driver, order, engine):
     first, second, third = keyed(seconds=0.2), keyed(seconds=60.0), keyed()
     driver.push_within(order, [first])
     early = driver.push_within(order, [keyed(seconds=0.2)])
@@ -103,12 +103,12 @@ def test_a_key_of_the_same_transaction_is_held_until_its_time_is_over(driver, or
     late = [*driver.push_within(order, [second]), *driver.push_within(order, [third])]
     order.commit()
 
-    assert [(answer.stored, answer.holder) for answer in early] == [(False, first.envelope.id)]
-    assert [(answer.stored, answer.holder) for answer in late] == [(True, None), (False, second.envelope.id)]
+    assert [(result.stored, result.holder) for result in early] == [(False, first.envelope.id)]
+    assert [(result.stored, result.holder) for result in late] == [(True, None), (False, second.envelope.id)]
     assert purchases(engine) == 1
 
 
-def test_a_cancellation_keeps_the_apps_transaction_also_if_jobs_have_changed_since(driver, strict_engine, engine):
+def test_cancelling_jobs_changed_after_the_snapshot_does_not_abort_the_transaction(driver, strict_engine, engine):
     unchanged, running, new = job(), job(front=True), job()
     batch = BatchPush("a-batch", (member("a-batch"), member("a-batch")))
     driver.push([unchanged, running])
@@ -121,8 +121,8 @@ def test_a_cancellation_keeps_the_apps_transaction_also_if_jobs_have_changed_sin
         driver.cancel(batch.members[0].envelope.id)
 
         ids = [push.envelope.id for push in (unchanged, running, new, batch.members[1])]
-        answers = driver.cancel_within(connection, ids)
+        results = driver.cancel_within(connection, ids)
 
-    assert answers[:2] == [True, False]
-    assert [driver.find(id_) is None for id_ in ids] == answers
+    assert results[:2] == [True, False]
+    assert [driver.find(id_) is None for id_ in ids] == results
     assert purchases(engine) == 1

@@ -1,4 +1,4 @@
-"""Locks and gaps in row numbers on MariaDB and MySQL: a call waits for seconds at most, and no number runs out."""
+"""MariaDB and MySQL: lock waits are limited to seconds, and gaps in auto-increment values do not break pruning."""
 
 import re
 import time
@@ -22,8 +22,8 @@ def server():
 
 
 @pytest.fixture
-def telling(engine):
-    """Opens drivers whose sessions run these statements first."""
+def open_driver_with(engine):
+    """A factory for drivers whose sessions run this statement on connect."""
     opened = []
 
     def open_(statement, **options):
@@ -38,26 +38,26 @@ def telling(engine):
 
 
 @pytest.mark.alone
-def test_a_dispatch_waits_for_a_lock_of_others_within_one_deadline(monkeypatch, app_engine, driver, telling):
-    hasty = telling("SET SESSION innodb_lock_wait_timeout = 1")
-    hasty.push([job()])
-    began, seconds = time.monotonic(), clock.monotonic
+def test_repeated_lock_waits_of_a_push_share_one_deadline(monkeypatch, app_engine, driver, open_driver_with):
+    short_wait_driver = open_driver_with("SET SESSION innodb_lock_wait_timeout = 1")
+    short_wait_driver.push([job()])
+    start, seconds = time.monotonic(), clock.monotonic
     monkeypatch.setattr(clock, "monotonic", lambda: 5 * seconds())  # as if each wait took five seconds
     with app_engine.connect() as other:
         DatabaseDriver(app_engine, app_engine=app_engine, owns_engine=False).push_within(other, [keyed()])
 
         with pytest.raises(StoreRefused, match="another transaction held a lock for too long"):
-            hasty.push([keyed()])
+            short_wait_driver.push([keyed()])
 
         other.rollback()
-    assert time.monotonic() - began < 4
+    assert time.monotonic() - start < 4
 
 
-def test_tables_are_not_made_while_another_session_holds_the_lock_for_it(app_engine, driver):
-    def soon(_connection, _cursor, statement, parameters, *_):
+def test_tables_are_not_created_while_another_session_holds_the_schema_lock(app_engine, driver):
+    def without_waiting(_connection, _cursor, statement, parameters, *_):
         return re.sub(r"GET_LOCK\('flask_jobs', \d+\)", "GET_LOCK('flask_jobs', 0)", statement), parameters
 
-    sa.event.listen(driver.engine, "before_cursor_execute", soon, retval=True)
+    sa.event.listen(driver.engine, "before_cursor_execute", without_waiting, retval=True)
     with app_engine.connect() as other:
         other.exec_driver_sql("DROP TABLE flask_jobs_notes")
         other.exec_driver_sql("SELECT GET_LOCK('flask_jobs', 10)").all()
@@ -67,12 +67,14 @@ def test_tables_are_not_made_while_another_session_holds_the_lock_for_it(app_eng
         finally:
             other.exec_driver_sql("SELECT RELEASE_LOCK('flask_jobs')").all()
 
-    sa.event.remove(driver.engine, "before_cursor_execute", soon)  # the lock is server-wide, and other tests take it
+    sa.event.remove(
+        driver.engine, "before_cursor_execute", without_waiting
+    )  # the lock is server-wide, and other tests take it
     driver.create_tables()
 
 
-def test_what_is_remembered_is_forgotten_where_numbers_are_given_in_steps(telling):
-    driver = telling("SET SESSION auto_increment_increment = 7", remember_ids=0.01, retry_after=0.01)
+def test_used_ids_are_pruned_with_an_auto_increment_step_above_one(open_driver_with):
+    driver = open_driver_with("SET SESSION auto_increment_increment = 7", remember_ids=0.01, retry_after=0.01)
     room = Room(100, 10.0, {"shop.send-invoice": 0.0001})
     for _ in range(12):
         driver.push([job() for _ in range(100)])

@@ -1,4 +1,4 @@
-"""A waiting worker wakes for jobs of its queues, uses little CPU, and listens again after it lost its connection."""
+"""An idle worker wakes for jobs in its queues, uses little CPU, and listens again after losing its connection."""
 
 import signal
 import socket
@@ -23,32 +23,32 @@ from tests.support.processes import wait_until
 
 LIMIT = 20.0
 
-# A worker that is not woken waits for the whole limit.
+# A worker that is not woken waits for the full `LIMIT`.
 WOKEN = LIMIT / 2
 
-# Only for tests that run alone.
+# Only for tests marked `alone`.
 PROMPT = 0.5
 
 
-class Waiting:
+class IdleWorker:
     """A worker that waits for one of its queues in a thread, until there is work or it is stopped."""
 
     def __init__(self, driver, *queues):
-        self.turns = 0
+        self.stop_checks = 0
         self._driver = driver
         self._queues = queues or ("default",)
         self._stopped = threading.Event()
         self._ended = 0.0
         self._thread = threading.Thread(target=self._wait)
         self._thread.start()
-        wait_until(lambda: self.turns > 2)
+        wait_until(lambda: self.stop_checks > 2)
 
     @property
-    def goes_on(self):
+    def is_waiting(self):
         return self._thread.is_alive()
 
     def ended(self):
-        """The instant at which the wait ended."""
+        """Return the time at which the wait returned."""
         self._thread.join(LIMIT)
         return self._ended
 
@@ -61,14 +61,14 @@ class Waiting:
         self._ended = clock.monotonic()
 
     def _is_stopping(self):
-        self.turns += 1
+        self.stop_checks += 1
         return self._stopped.is_set()
 
 
-def waking(pusher, worker):
-    """Seconds from the end of a push until a worker that was waiting knows of it."""
-    waiting = Waiting(worker)
-    pusher.push([job()])
+def wake_latency(producer, worker):
+    """Return the seconds between a push and the wake-up of an idle worker."""
+    waiting = IdleWorker(worker)
+    producer.push([job()])
     pushed = clock.monotonic()
     seconds = waiting.ended() - pushed
     popped = worker.pop(["default"], new_id(), Room()).reservations
@@ -77,16 +77,16 @@ def waking(pusher, worker):
 
 
 @pytest.mark.alone
-def test_a_waiting_worker_knows_of_a_pushed_job_soon(server, open_driver):
-    pusher, worker = open_driver(), open_driver()
+def test_an_idle_worker_wakes_soon_after_a_push(server, open_driver):
+    producer, worker = open_driver(), open_driver()
 
-    found = statistics.median(waking(pusher, worker) for _ in range(9))
+    found = statistics.median(wake_latency(producer, worker) for _ in range(9))
 
     assert found < (0.02 if server == POSTGRESQL else 0.2)
 
 
 @pytest.mark.alone
-def test_a_waiting_worker_uses_little_of_a_core(open_driver):
+def test_an_idle_worker_uses_little_cpu(open_driver):
     worker = open_driver()
     worker.wait(["default"], timeout=0.3, stopping=lambda: False)
     before, start = time.process_time(), clock.monotonic()
@@ -96,85 +96,85 @@ def test_a_waiting_worker_uses_little_of_a_core(open_driver):
     assert (time.process_time() - before) / (clock.monotonic() - start) < 0.03
 
 
-def test_a_paused_queue_and_another_queue_wake_no_worker(open_driver):
-    pusher, worker = open_driver(), open_driver()
-    pusher.pause("default")
-    waiting = Waiting(worker)
+def test_jobs_in_paused_or_unrelated_queues_wake_no_worker(open_driver):
+    producer, worker = open_driver(), open_driver()
+    producer.pause("default")
+    waiting = IdleWorker(worker)
 
-    pusher.push([job(), job("other"), job(due=After(0.01))])
+    producer.push([job(), job("other"), job(due=After(0.01))])
 
-    turns = waiting.turns
-    wait_until(lambda: waiting.turns > turns + 8)
-    assert waiting.goes_on
+    stop_checks = waiting.stop_checks
+    wait_until(lambda: waiting.stop_checks > stop_checks + 8)
+    assert waiting.is_waiting
     resumed = clock.monotonic()
-    pusher.resume("default")
+    producer.resume("default")
     assert waiting.ended() - resumed < WOKEN
 
 
-def test_jobs_within_a_transaction_of_the_apps_wake_with_its_commit(app_engine, open_driver):
+def test_jobs_pushed_in_an_app_transaction_wake_a_worker_on_commit(app_engine, open_driver):
     worker = open_driver()
-    pusher = open_driver(app_engine=app_engine)
-    waiting = Waiting(worker)
+    producer = open_driver(app_engine=app_engine)
+    waiting = IdleWorker(worker)
 
     with app_engine.connect() as connection:
-        pusher.push_within(connection, [job()])
-        turns = waiting.turns
-        wait_until(lambda: waiting.turns > turns + 3)
-        assert waiting.goes_on
+        producer.push_within(connection, [job()])
+        stop_checks = waiting.stop_checks
+        wait_until(lambda: waiting.stop_checks > stop_checks + 3)
+        assert waiting.is_waiting
         committed = clock.monotonic()
         connection.commit()
 
     assert waiting.ended() - committed < WOKEN
 
 
-def test_what_is_put_back_wakes_the_others(open_driver):
+def test_a_recovered_job_wakes_other_workers(open_driver):
     one, other = open_driver(), open_driver()
     one.push([job()])
     one.pop(["default"], "a-token", Room())
-    waiting = Waiting(other)
-    put_back = clock.monotonic()
+    waiting = IdleWorker(other)
+    recovered_at = clock.monotonic()
 
     one.recover("a-token")
 
-    assert waiting.ended() - put_back < WOKEN
+    assert waiting.ended() - recovered_at < WOKEN
 
 
 @pytest.mark.alone
-def test_each_of_several_queues_wakes(open_driver):
-    pusher, worker = open_driver(), open_driver()
+def test_a_job_in_any_of_its_queues_wakes_a_worker(open_driver):
+    producer, worker = open_driver(), open_driver()
     for queue in ("first", "second"):
-        waiting = Waiting(worker, "first", "second")
+        waiting = IdleWorker(worker, "first", "second")
         pushed = clock.monotonic()
 
-        pusher.push([job(queue)])
+        producer.push([job(queue)])
 
         assert waiting.ended() - pushed < PROMPT
         worker.settle([Ack(one) for one in worker.pop([queue], new_id(), Room()).reservations])
 
 
 @pytest.mark.alone
-class TestAsking:
-    """MariaDB sends no notifications, so workers repeat a query on a separate connection."""
+class TestPolling:
+    """MariaDB sends no notifications, so workers poll on a separate connection."""
 
     @pytest.fixture
     def server(self):
         return MARIADB
 
-    def test_who_asks_goes_on_when_the_session_was_ended(self, engine, open_driver):
-        pusher, worker = open_driver(), open_driver()
-        assert waking(pusher, worker) < PROMPT
+    def test_polling_continues_after_the_session_is_killed(self, engine, open_driver):
+        producer, worker = open_driver(), open_driver()
+        assert wake_latency(producer, worker) < PROMPT
         before = sessions(engine)
         with engine.connect() as connection:
-            for number in before:
-                if number != connection.connection.driver_connection.thread_id():
-                    connection.exec_driver_sql(f"KILL {number}")
+            for session_id in before:
+                if session_id != connection.connection.driver_connection.thread_id():
+                    connection.exec_driver_sql(f"KILL {session_id}")
         wait_until(lambda: len(before & sessions(engine)) <= 1)
 
-        again = statistics.median(waking(pusher, worker) for _ in range(5))
+        again = statistics.median(wake_latency(producer, worker) for _ in range(5))
 
         assert again < 0.2
 
-    def test_who_asks_takes_one_connection(self, engine, open_driver):
+    def test_polling_uses_one_connection(self, engine, open_driver):
         worker = open_driver()
         worker.pop(["default"], "a-token", Room())
         before = sessions(engine)
@@ -184,31 +184,31 @@ class TestAsking:
 
         assert len(sessions(engine) - before) == 1
 
-    def test_a_pool_that_is_not_ours_gives_no_connection_away(self, engine, app_engine, open_driver):
-        pusher, worker = open_driver(), DatabaseDriver(app_engine, owns_engine=False)
+    def test_polling_takes_no_dedicated_connection_from_the_apps_pool(self, engine, app_engine, open_driver):
+        producer, worker = open_driver(), DatabaseDriver(app_engine, owns_engine=False)
         worker.pop(["default"], "a-token", Room())
         before = sessions(engine)
 
         worker.wait(["default"], timeout=0.1, stopping=lambda: False)
 
         assert sessions(engine) <= before
-        assert waking(pusher, worker) < PROMPT
+        assert wake_latency(producer, worker) < PROMPT
 
-    def test_an_answer_that_comes_in_pieces_is_read_whole(self, engine, open_driver):
-        with dripping(engine.url) as url:
-            pusher, worker = open_driver(), open_driver(url)
+    def test_a_fragmented_response_is_read_completely(self, engine, open_driver):
+        with fragmenting_proxy(engine.url) as url:
+            producer, worker = open_driver(), open_driver(url)
             worker.wait(["default"], timeout=1.0, stopping=lambda: False)
             before = sessions(engine)
 
             worker.wait(["default"], timeout=1.5, stopping=lambda: False)
 
             assert sessions(engine) <= before
-            assert waking(pusher, worker) < WOKEN
+            assert wake_latency(producer, worker) < WOKEN
 
 
 @contextmanager
-def dripping(url):
-    """The url of a proxy before the server that passes on its answers in small pieces, with pauses in between."""
+def fragmenting_proxy(url):
+    """Yield the URL of a proxy that forwards the server's responses in small pieces, with pauses in between."""
     listening = socket.create_server(("127.0.0.1", 0))
 
     def serve():
@@ -216,8 +216,8 @@ def dripping(url):
             while True:
                 client = listening.accept()[0]
                 server = socket.create_connection((url.host, url.port or 3306))
-                threading.Thread(target=pass_on, args=(client, server, 65_536), daemon=True).start()
-                threading.Thread(target=pass_on, args=(server, client, 16), daemon=True).start()
+                threading.Thread(target=forward, args=(client, server, 65_536), daemon=True).start()
+                threading.Thread(target=forward, args=(server, client, 16), daemon=True).start()
 
     threading.Thread(target=serve, daemon=True).start()
     with listening:
@@ -225,7 +225,7 @@ def dripping(url):
         listening.shutdown(socket.SHUT_RDWR)
 
 
-def pass_on(source, target, size):
+def forward(source, target, size):
     target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with suppress(OSError), source, target:
         while piece := source.recv(size):
@@ -235,39 +235,39 @@ def pass_on(source, target, size):
 
 
 def sessions(engine):
-    """The numbers of the sessions in the database."""
+    """Return the ids of the database's sessions."""
     with engine.connect() as connection:
         text = "SELECT id FROM information_schema.processlist WHERE db = DATABASE()"
         return set(connection.exec_driver_sql(text).scalars())
 
 
 class TestListening:
-    """Notifications of PostgreSQL, and the looks at the queues beside them."""
+    """PostgreSQL notifications, and the polling that backs them up."""
 
     @pytest.fixture
     def server(self):
         return POSTGRESQL
 
-    def test_a_listener_whose_session_was_ended_listens_again(self, engine, open_driver, monkeypatch):
+    def test_a_listener_reconnects_after_its_session_is_terminated(self, engine, open_driver, monkeypatch):
         monkeypatch.setattr(watch, "_LOOKING", 3_600.0)
-        pusher, worker = open_driver(), open_driver()
-        assert waking(pusher, worker) < WOKEN
+        producer, worker = open_driver(), open_driver()
+        assert wake_latency(producer, worker) < WOKEN
         with engine.connect() as connection:
             ended = connection.exec_driver_sql(
                 "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
                 "WHERE datname = current_database() AND query LIKE 'LISTEN%%'"
             ).scalar()
 
-        again = statistics.median(waking(pusher, worker) for _ in range(5))
+        again = statistics.median(wake_latency(producer, worker) for _ in range(5))
 
         assert ended == 1
         assert again < WOKEN
         assert listeners(engine) == 1
 
-    def test_a_commit_of_the_apps_wakes_at_once(self, engine, open_driver, monkeypatch, tmp_path):
+    def test_an_app_commit_wakes_a_worker_without_polling(self, engine, open_driver, monkeypatch, tmp_path):
         monkeypatch.setattr(watch, "_LOOKING", 60.0)
         app = create_app(str(tmp_path), {"SQLALCHEMY_DATABASE_URI": engine.url.render_as_string(hide_password=False)})
-        waiting = Waiting(open_driver())
+        waiting = IdleWorker(open_driver())
 
         with app.app_context():
             db.create_all()
@@ -286,55 +286,55 @@ class TestListening:
         monkeypatch.setattr(watch, "_LOOKING", 60.0)
         monkeypatch.setattr(notifier, "AWAKE", 1.0)
         monkeypatch.setattr(watch, "_AGAIN", 1.5)
-        pusher, worker = open_driver(), open_driver()
-        assert waking(pusher, worker) < WOKEN
+        producer, worker = open_driver(), open_driver()
+        assert wake_latency(producer, worker) < WOKEN
 
-        assert waking(pusher, worker) < WOKEN
+        assert wake_latency(producer, worker) < WOKEN
 
-    def test_without_notify_no_worker_listens_and_none_is_notified(self, engine, open_driver):
-        pusher, worker = open_driver(notify=False), open_driver(notify=False)
-        told = engine.raw_connection()
-        told.driver_connection.execute("LISTEN flask_jobs")
+    def test_with_notify_off_nothing_listens_or_notifies(self, engine, open_driver):
+        producer, worker = open_driver(notify=False), open_driver(notify=False)
+        listener = engine.raw_connection()
+        listener.driver_connection.execute("LISTEN flask_jobs")
 
-        assert waking(pusher, worker) < WOKEN
+        assert wake_latency(producer, worker) < WOKEN
 
         assert listeners(engine) == 1
-        assert list(told.driver_connection.notifies(timeout=0.1)) == []
-        told.driver_connection.execute("UNLISTEN *")
-        told.close()
+        assert list(listener.driver_connection.notifies(timeout=0.1)) == []
+        listener.driver_connection.execute("UNLISTEN *")
+        listener.close()
 
     def test_no_worker_is_notified_of_a_paused_queue_until_it_is_resumed(self, engine, driver):
         driver.pause("default")
-        told = engine.raw_connection()
-        told.driver_connection.execute("LISTEN flask_jobs")
+        listener = engine.raw_connection()
+        listener.driver_connection.execute("LISTEN flask_jobs")
 
         driver.push([job()])
         driver.push([job(), job("other")])
-        while_paused = [one.payload for one in told.driver_connection.notifies(timeout=0.1)]
+        while_paused = [one.payload for one in listener.driver_connection.notifies(timeout=0.1)]
         driver.resume("default")
-        later = [one.payload for one in told.driver_connection.notifies(timeout=0.1)]
+        later = [one.payload for one in listener.driver_connection.notifies(timeout=0.1)]
 
-        told.driver_connection.execute("UNLISTEN *")
-        told.close()
+        listener.driver_connection.execute("UNLISTEN *")
+        listener.close()
         assert (while_paused, later) == (["other"], ["default"])
 
-    def test_a_signal_ends_the_wait_of_the_main_thread(self, driver, monkeypatch):
-        driver.wait(["default"], timeout=0.1, stopping=lambda: False)  # the first look takes longer
+    def test_a_signal_interrupts_a_wait_in_the_main_thread(self, driver, monkeypatch):
+        driver.wait(["default"], timeout=0.1, stopping=lambda: False)  # the first poll takes longer
         monkeypatch.setattr(interruptible_wait, "WOKEN", LIMIT)
-        told = []
-        previous = signal.signal(signal.SIGALRM, lambda number, frame: told.append(clock.monotonic()))
+        signalled = []
+        previous = signal.signal(signal.SIGALRM, lambda session_id, frame: signalled.append(clock.monotonic()))
         signal.setitimer(signal.ITIMER_REAL, 0.15)
 
-        driver.wait(["default"], timeout=LIMIT, stopping=lambda: bool(told))
-        late = clock.monotonic() - told[0]
+        driver.wait(["default"], timeout=LIMIT, stopping=lambda: bool(signalled))
+        late = clock.monotonic() - signalled[0]
         signal.signal(signal.SIGALRM, previous)
 
         assert late < WOKEN
 
-    def test_a_job_that_no_word_is_given_of_is_found_all_the_same(self, open_driver):
-        pusher, worker = open_driver(notify=False), open_driver()
+    def test_a_job_pushed_without_a_notification_is_found_by_polling(self, open_driver):
+        producer, worker = open_driver(notify=False), open_driver()
 
-        assert waking(pusher, worker) < WOKEN
+        assert wake_latency(producer, worker) < WOKEN
 
 
 def listeners(engine):

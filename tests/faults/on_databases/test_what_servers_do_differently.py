@@ -1,4 +1,4 @@
-"""Differences between database servers that no job may notice: deadlocks, characters, time zones, sizes, isolation."""
+"""Differences between servers that must not affect jobs: deadlocks, characters, time zones, sizes, isolation."""
 
 import os
 import re
@@ -23,12 +23,12 @@ from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_
 from tests.support.processes import wait_until
 
 
-def test_a_transaction_in_a_deadlock_runs_again_without_an_error(engine, driver):
+def test_a_deadlocked_transaction_is_retried_transparently(engine, driver):
     first, second = (pushed.id for pushed in driver.push([job(), job()]))
     cleared = []
     lock = sa.text("UPDATE flask_jobs SET progress = :much WHERE id = :id")
     with engine.connect().execution_options(isolation_level="READ COMMITTED") as other:
-        # The server gives up the transaction that has written less.
+        # The server aborts the transaction that has written less.
         other.execute(lock, {"much": "x" * 100_000, "id": second})
         clearing = threading.Thread(target=lambda: cleared.append(driver.clear("default")))
         clearing.start()
@@ -43,24 +43,24 @@ def test_a_transaction_in_a_deadlock_runs_again_without_an_error(engine, driver)
 
 
 def wait_for_a_blocked_session(engine):
-    wait_until(lambda: waiting(engine) > 0, what="a session that waits for a lock")
+    wait_until(lambda: count_blocked_sessions(engine) > 0, what="a session that waits for a lock")
 
 
-def waiting(engine):
-    """How many sessions of this database wait for a lock."""
+def count_blocked_sessions(engine):
+    """Count the sessions of this database that are waiting for a lock."""
     if engine.dialect.name != "postgresql":
-        time.sleep(0.15)  # the server renews this table only if it was not read for a tenth of a second
-    question = (
+        time.sleep(0.15)  # InnoDB refreshes this table only after 0.1 s without a read
+    query = (
         "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
         if engine.dialect.name == "postgresql"
         else "SELECT count(*) FROM information_schema.innodb_trx t JOIN information_schema.processlist p "
         "ON p.id = t.trx_mysql_thread_id WHERE p.db = database() AND t.trx_state = 'LOCK WAIT'"
     )
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        return connection.exec_driver_sql(question).scalar()
+        return connection.exec_driver_sql(query).scalar()
 
 
-def test_names_that_differ_in_case_alone_are_different(driver):
+def test_names_and_ids_are_case_sensitive(driver):
     driver.push([Push(Envelope("id-a", "shop.a", "Mail", "{}")), Push(Envelope("ID-A", "shop.A", "mail", "{}"))])
     driver.pause("MAIL")
 
@@ -70,7 +70,7 @@ def test_names_that_differ_in_case_alone_are_different(driver):
     assert driver.find("Id-a") is None
 
 
-def test_texts_with_any_letters_come_back_unchanged(driver):
+def test_special_characters_survive_a_round_trip(driver):
     text = "žluťoučký 🐎 '\"\\ %s %(x)s {now} ; --"
     driver.push([Push(Envelope(new_id(), "shop.send-invoice", "default", text))])
 
@@ -79,7 +79,7 @@ def test_texts_with_any_letters_come_back_unchanged(driver):
     assert reservation.envelope.body == text
 
 
-def test_the_servers_clock_is_epoch_seconds_in_every_zone_of_the_session(server, engine):
+def test_the_server_clock_does_not_depend_on_the_session_time_zone(server, engine):
     zoned = sa.create_engine(engine.url)
     driver = DatabaseDriver(zoned)
     statement = "SET TIME ZONE 'America/St_Johns'" if server == POSTGRESQL else "SET time_zone = '-03:30'"
@@ -99,7 +99,7 @@ def test_the_servers_clock_is_epoch_seconds_in_every_zone_of_the_session(server,
 
 
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-def test_an_apps_engine_may_have_any_isolation(server, engine, isolation):
+def test_the_apps_engine_may_use_any_isolation_level(server, engine, isolation):
     app_engine = sa.create_engine(engine.url, isolation_level=isolation)
     driver = DatabaseDriver(app_engine, app_engine=app_engine)
     with app_engine.begin() as connection:
@@ -117,7 +117,7 @@ def test_an_apps_engine_may_have_any_isolation(server, engine, isolation):
     app_engine.dispose()
 
 
-def test_two_transactions_of_the_apps_push_side_by_side(open_driver, app_engine):
+def test_two_app_transactions_can_push_concurrently(open_driver, app_engine):
     driver = open_driver(app_engine=app_engine)
     with app_engine.connect() as one, app_engine.connect() as other:
         for connection in (one, other, one, other):
@@ -128,7 +128,7 @@ def test_two_transactions_of_the_apps_push_side_by_side(open_driver, app_engine)
     assert driver.size("default") == Sizes(ready=4)
 
 
-def test_making_the_tables_at_the_same_time_is_no_error(open_driver):
+def test_tables_can_be_created_concurrently(open_driver):
     drivers = [open_driver() for _ in range(4)]
     errors = []
 
@@ -151,7 +151,7 @@ def test_making_the_tables_at_the_same_time_is_no_error(open_driver):
 
 @pytest.fixture
 def restricted_url(server):
-    """A database without tables, as a user who may read and write it sees it."""
+    """The URL of a database without tables, for a user who may not create any."""
     url, user = required_server(server), f"flask_jobs_reader_{os.getpid()}"
     with own_database(url, f"flask_jobs_bare_{os.getpid()}") as bare:
         make, drop = {
@@ -177,19 +177,19 @@ def execute(url, *statements):
     engine.dispose()
 
 
-def test_who_may_not_make_the_tables_is_told_that_they_are_missing(open_driver, restricted_url):
+def test_a_user_who_cannot_create_tables_is_told_that_they_are_missing(open_driver, restricted_url):
     driver = open_driver(restricted_url)
 
-    with pytest.raises(SchemaMissing, match=r"are missing in .* its user lacks permission to create them") as told:
+    with pytest.raises(SchemaMissing, match=r"are missing in .* its user lacks permission to create them") as caught:
         driver.prepare()
 
     (problem,) = driver.problems()
     driver.close()
-    assert "flask jobs init-db" in str(told.value)
+    assert "flask jobs init-db" in str(caught.value)
     assert re.search("tables of flask_jobs are missing in .* `flask jobs init-db`", problem)
 
 
-def test_who_may_not_use_the_tables_is_told_what_to_grant(open_driver, restricted_url, server):
+def test_a_user_without_table_privileges_is_told_what_to_grant(open_driver, restricted_url, server):
     prepared = open_driver(restricted_url.set(username="root" if server == MARIADB else "postgres"))
     prepared.prepare()
     if server == MARIADB:
@@ -205,8 +205,8 @@ def test_who_may_not_use_the_tables_is_told_what_to_grant(open_driver, restricte
 
 
 @pytest.fixture
-def tables_of_before(restricted_url, open_driver, server):
-    """The driver of a user who may change tables, which lack what a later release has added."""
+def outdated_driver(restricted_url, open_driver, server):
+    """An administrator's driver, on tables that lack the additions of a later release."""
     owner = open_driver(restricted_url.set(username="root" if server == MARIADB else "postgres"))
     owner.prepare()
     changes = ["DROP TABLE flask_jobs_notes", "ALTER TABLE flask_jobs DROP COLUMN progress"]
@@ -222,8 +222,8 @@ def tables_of_before(restricted_url, open_driver, server):
         execute(owner.engine.url, f"DROP OWNED BY {restricted_url.username}")
 
 
-def test_who_may_not_change_the_tables_runs_jobs_and_is_told_what_is_missing(
-    open_driver, restricted_url, tables_of_before, caplog
+def test_a_user_who_cannot_upgrade_tables_runs_jobs_and_is_told_what_is_missing(
+    open_driver, restricted_url, outdated_driver, caplog
 ):
     driver = open_driver(restricted_url)
 
@@ -231,30 +231,30 @@ def test_who_may_not_change_the_tables_runs_jobs_and_is_told_what_is_missing(
     driver.push([job()])
     assert len(driver.pop(["default"], new_id(), Room()).reservations) == 1
 
-    told = r"need an upgrade for this release.* Run `flask jobs init-db`.* CREATE TABLE flask_jobs_notes"
-    assert re.search(told, caplog.text)
-    with pytest.raises(SchemaMissing, match=told):
+    pattern = r"need an upgrade for this release.* Run `flask jobs init-db`.* CREATE TABLE flask_jobs_notes"
+    assert re.search(pattern, caplog.text)
+    with pytest.raises(SchemaMissing, match=pattern):
         driver.create_tables()
     with pytest.raises(SchemaMissing, match="flask jobs init-db"):
         driver.write_notes([Note("roster", "web-1", "{}", 60.0)])
 
 
-def test_tables_of_an_earlier_release_get_what_they_lack(tables_of_before):
-    tables_of_before.push([job()])
-    (problem,) = tables_of_before.problems()
+def test_tables_of_an_earlier_release_are_upgraded(outdated_driver):
+    outdated_driver.push([job()])
+    (problem,) = outdated_driver.problems()
 
-    tables_of_before.create_tables()
+    outdated_driver.create_tables()
 
     assert re.search("need an upgrade for this release. Run `flask jobs init-db`", problem)
-    assert tables_of_before.problems() == []
-    with tables_of_before.engine.connect() as connection:
+    assert outdated_driver.problems() == []
+    with outdated_driver.engine.connect() as connection:
         assert missing_sql(connection) == []
-    (reservation,) = tables_of_before.pop(["default"], new_id(), Room()).reservations
-    assert tables_of_before.note_progress(reservation, Progress(1))
-    tables_of_before.write_notes([Note("roster", "web-1", "{}", 60.0)])
+    (reservation,) = outdated_driver.pop(["default"], new_id(), Room()).reservations
+    assert outdated_driver.note_progress(reservation, Progress(1))
+    outdated_driver.write_notes([Note("roster", "web-1", "{}", 60.0)])
 
 
-def test_the_statements_that_make_the_tables_are_told_for_this_server(server, driver):
+def test_create_sql_uses_the_servers_dialect(server, driver):
     statements = driver.create_sql()
 
     assert ("BIGSERIAL" if server == POSTGRESQL else "utf8mb4_bin") in statements
@@ -268,7 +268,7 @@ def test_the_statements_that_make_the_tables_are_told_for_this_server(server, dr
         ("mysql+pymysql://localhost/shop", 'pip install "PyMySQL[rsa]>=1.1"'),
     ],
 )
-def test_a_missing_package_is_named_with_its_install_line(monkeypatch, url, install):
+def test_the_error_for_a_missing_package_shows_the_install_command(monkeypatch, url, install):
     def missing(*_):
         raise ModuleNotFoundError("no such package")
 
@@ -280,12 +280,12 @@ def test_a_missing_package_is_named_with_its_install_line(monkeypatch, url, inst
     assert install in str(caught.value)
 
 
-class TestMariadbAlone:
+class TestMariadbOnly:
     @pytest.fixture
     def server(self):
         return MARIADB
 
-    def test_a_job_larger_than_the_servers_limit_is_refused_and_leaves_nothing(self, engine, driver):
+    def test_a_job_above_max_allowed_packet_is_rejected_and_nothing_is_stored(self, engine, driver):
         with engine.connect() as connection:
             limit = connection.exec_driver_sql("SELECT @@max_allowed_packet").scalar()
 
@@ -294,19 +294,19 @@ class TestMariadbAlone:
 
         assert driver.size("default") == Sizes()
 
-    def test_many_large_jobs_are_stored_in_as_many_statements_as_it_takes(self, driver):
+    def test_many_large_jobs_are_split_across_statements(self, driver):
         pushed = driver.push([job(body="x" * 900_000) for _ in range(25)])
 
-        assert all(answer.stored for answer in pushed)
+        assert all(result.stored for result in pushed)
         assert driver.size("default") == Sizes(ready=25)
         driver.clear("default")
 
-    def test_a_server_that_cannot_skip_locked_rows_is_refused(self, engine, monkeypatch):
-        asked = []
+    def test_a_server_without_skip_locked_is_rejected(self, engine, monkeypatch):
+        queries = []
 
         class OldServer(pymysql.cursors.Cursor):
             def execute(self, query, args=None):
-                asked.append(query)
+                queries.append(query)
                 return super().execute(query.replace("SKIP LOCKED", "SKIP NOTHING"), args)
 
         old = sa.create_engine(engine.url, connect_args={"cursorclass": OldServer})
@@ -315,9 +315,9 @@ class TestMariadbAlone:
             DatabaseDriver(old).push([job()])
 
         old.dispose()
-        assert asked
+        assert queries
 
-    def test_a_table_in_another_letters_database_holds_any_letter(self, engine):
+    def test_tables_use_utf8mb4_in_a_latin1_database(self, engine):
         with engine.connect() as connection:
             table = connection.exec_driver_sql("SHOW CREATE TABLE flask_jobs").one()[1]
 
@@ -325,16 +325,16 @@ class TestMariadbAlone:
         assert "latin1" not in table
 
 
-class TestPostgresqlAlone:
+class TestPostgresqlOnly:
     @pytest.fixture
     def server(self):
         return POSTGRESQL
 
-    def test_pops_and_acks_are_not_flushed_and_all_else_is(self, engine, open_driver):
+    def test_pushes_commit_synchronously_but_pops_and_acks_do_not(self, engine, open_driver):
         driver = open_driver(engine.url.update_query_dict({"options": "-c synchronous_commit=on"}))
         driver.push([job(), job()])
         with engine.connect() as connection:
-            connection.exec_driver_sql(_NOTING_DURABILITY)
+            connection.exec_driver_sql(_RECORD_DURABILITY)
         try:
             driver.push([job()])
             popped = driver.exchange([], ["default"], new_id(), Room()).popped.reservations
@@ -348,7 +348,7 @@ class TestPostgresqlAlone:
 
         assert found == [("DELETE", "off"), ("INSERT", "on"), ("UPDATE", "off")]
 
-    def test_what_is_prepared_has_a_name_of_ours(self, driver):
+    def test_prepared_statement_names_have_the_flask_jobs_prefix(self, driver):
         driver.push([job()])
         driver.exchange([], ["default"], new_id(), Room())
         with driver.lending() as connection:
@@ -359,7 +359,7 @@ class TestPostgresqlAlone:
         assert prepared
         assert all(name.startswith("flask_jobs_") for (name,) in prepared)
 
-    def test_no_statement_is_prepared_in_a_session_of_the_apps(self, app_engine):
+    def test_no_statement_is_prepared_in_the_apps_sessions(self, app_engine):
         driver = DatabaseDriver(app_engine, owns_engine=False)
         driver.push([job()])
         driver.exchange([], ["default"], new_id(), Room())
@@ -370,7 +370,7 @@ class TestPostgresqlAlone:
         assert [name for name in names if name.startswith("flask_jobs_")] == []
 
 
-_NOTING_DURABILITY = """
+_RECORD_DURABILITY = """
 CREATE TABLE levels (what text, level text);
 CREATE FUNCTION note_level() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

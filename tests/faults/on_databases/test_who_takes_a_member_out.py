@@ -1,4 +1,4 @@
-"""A failed member of a batch is retried and forgotten at the same time: the batch counts one of the two."""
+"""A failed batch member is retried and forgotten concurrently: the batch counts exactly one of the two."""
 
 import threading
 
@@ -11,20 +11,20 @@ from flask_jobs.testing.contract.support import fail, pop_one
 ROUNDS = [10, pytest.param(50, marks=pytest.mark.volume)]
 
 
-def at_once(*steps):
-    """Run the steps at the same time, and return their results."""
-    barrier, answers = threading.Barrier(len(steps)), {}
+def run_concurrently(*steps):
+    """Run the steps concurrently, and return their results."""
+    barrier, results = threading.Barrier(len(steps)), {}
 
-    def take(number, step):
+    def run(number, step):
         barrier.wait(timeout=30)
-        answers[number] = step()
+        results[number] = step()
 
-    threads = [threading.Thread(target=take, args=one) for one in enumerate(steps)]
+    threads = [threading.Thread(target=run, args=one) for one in enumerate(steps)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return [answers[number] for number in range(len(steps))]
+    return [results[number] for number in range(len(steps))]
 
 
 @pytest.mark.parametrize("rounds", ROUNDS)
@@ -38,13 +38,13 @@ def test_a_failed_member_is_either_retried_or_counted_as_skipped(driver, open_dr
         driver.settle([fail(pop_one(driver))])
         (job_id,) = [push.envelope.id for push in plan.members]
 
-        thrown_away, retried = at_once(
+        discarded, retried = run_concurrently(
             lambda job_id=job_id: other.flush() if how == "flush" else other.forget(job_id),
             lambda job_id=job_id: driver.retry(job_id, new_id()),
         )
 
         stored = driver.batch(plan.id)
-        assert (bool(thrown_away), retried) in [(True, False), (False, True)]
+        assert (bool(discarded), retried) in [(True, False), (False, True)]
         assert (stored.failed, stored.skipped) == ((1, 0) if retried else (0, 1))
         assert driver.size("default").ready == retried
         driver.clear("default")

@@ -1,4 +1,4 @@
-"""Real workers on PostgreSQL and MariaDB: their sessions end while they work, or the app's data is in another place."""
+"""Real workers on PostgreSQL and MariaDB, with terminated sessions or with the app's data in another database."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tests.support.processes import wait_until
 
 @pytest.fixture
 def site_on_server(site, engine):
-    """An app whose jobs are stored on the server, and its own data in a file."""
+    """An app that stores its jobs on the server and its own data in SQLite."""
     site.connection["url"] = engine.url.render_as_string(hide_password=False)
     return site
 
 
 @pytest.mark.slow
-def test_a_worker_goes_on_after_its_sessions_were_ended_amid_a_job(site_on_server, engine):
+def test_a_worker_continues_after_its_sessions_are_terminated_during_a_job(site_on_server, engine):
     site = site_on_server
     site.open_gate("quick", 1)
     ids = site.dispatch(Gated("long"), *(Gated("quick") for _ in range(20)))
@@ -35,7 +35,7 @@ def test_a_worker_goes_on_after_its_sessions_were_ended_amid_a_job(site_on_serve
 
 
 @pytest.mark.slow
-def test_a_worker_finds_what_was_committed_on_another_database(site_on_server):
+def test_a_job_sees_data_committed_to_another_database(site_on_server):
     site = site_on_server
     worker = site.work().started()
     with site.app.app_context():
