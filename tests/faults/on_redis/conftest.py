@@ -1,4 +1,4 @@
-"""A prefix of its own for each test, and drivers under it."""
+"""Fixtures for Redis drivers, with a separate key prefix for each test."""
 
 from urllib.parse import urlsplit
 
@@ -31,7 +31,7 @@ def client(redis_url):
 
 @pytest.fixture
 def open_driver(redis_url, prefix):
-    """Makes drivers that share one connection's jobs, on the common server unless another URL is given."""
+    """A factory for drivers that share the same jobs. They use the shared server unless given another URL."""
     opened = []
 
     def open_driver(url=redis_url, **options):
@@ -50,14 +50,14 @@ def driver(open_driver):
 
 
 @pytest.fixture
-def known_scripts(client):
-    """All scripts are known to the server, so that a cut falls on the call that does the work."""
+def preloaded_scripts(client):
+    """Preload all scripts, so that a cut hits the call that does the work."""
     for name in script_names():
         client.script_load(load(name).text)
 
 
 @pytest.fixture
-def proxy(redis_url, known_scripts):
+def proxy(redis_url, preloaded_scripts):
     with proxy_to(urlsplit(redis_url).port or 6379) as proxy:
         yield proxy
 

@@ -1,4 +1,4 @@
-"""A job that loses its connection while it adds many members to its batch does not hold the batch open for ever."""
+"""A job that loses its connection while adding many members to its batch does not keep the batch open forever."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def shop(tmp_path, proxy, prefix):
 
 
 @pytest.mark.parametrize("attempts", [1, 2])
-def test_a_batch_finishes_although_a_member_was_cut_short_while_it_added_others(shop, proxy, attempts):
+def test_a_batch_finishes_after_a_member_is_interrupted_while_adding_jobs(shop, proxy, attempts):
     class Spread(Job):
         max_attempts = attempts
         backoff = 0

@@ -1,4 +1,4 @@
-"""Many jobs at one instant: no other client waits long, and nothing starves. The full size under `volume`."""
+"""Bursts of jobs neither block other clients for long nor starve other jobs. The full sizes are marked `volume`."""
 
 import threading
 import time
@@ -16,8 +16,8 @@ from flask_jobs.testing.contract.support import id_list, pop, room_for
 sizes = pytest.mark.parametrize("amount", [3_000, pytest.param(50_000, marks=pytest.mark.volume)])
 
 
-def bearable(amount):
-    """Seconds that another client may wait at most. In reduced size, tests share their machine with others."""
+def max_latency(amount):
+    """Return how many seconds another client may be blocked. The small variants share the machine with other tests."""
     return 0.25 if amount >= 20_000 else 30.0
 
 
@@ -28,8 +28,8 @@ def advance():
         yield traveller.shift
 
 
-class LongestWait:
-    """Another client of the server, and how long it waited at most for an answer."""
+class LatencyProbe:
+    """Pings the server from another client, and records the maximum latency."""
 
     def __init__(self, client):
         self._client = client
@@ -57,7 +57,7 @@ def push_all(driver, amount, **options):
     ids = []
     for _ in range(0, amount, PORTION):
         pushes = [Push(Envelope(new_id(), "shop.mail", "default", "x" * 200), **options) for _ in range(PORTION)]
-        ids += [answer.id for answer in driver.push(pushes)]
+        ids += [result.id for result in driver.push(pushes)]
     return ids
 
 
@@ -74,9 +74,9 @@ def drain(driver, limit=50):
 
 
 @sizes
-def test_jobs_due_in_the_same_second_hold_up_no_other_job(open_driver, advance, client, amount):
+def test_jobs_due_in_the_same_second_do_not_starve_other_jobs(open_driver, advance, client, amount):
     driver = open_driver(clock="local")
-    with LongestWait(client) as other:
+    with LatencyProbe(client) as other:
         ids = push_all(driver, amount, due=At(time.time() + 3_600))
         advance(3_601)
         fresh = push_all(driver, PORTION)
@@ -87,7 +87,7 @@ def test_jobs_due_in_the_same_second_hold_up_no_other_job(open_driver, advance, 
     assert len(set(fresh).intersection(first)) == PORTION
     assert sorted([*first, *rest]) == sorted([*ids, *fresh])
     assert driver.size("default") == Sizes()
-    assert other.seconds < bearable(amount)
+    assert other.seconds < max_latency(amount)
 
 
 def drain_some(driver, amount):
@@ -100,7 +100,7 @@ def drain_some(driver, amount):
 
 
 @pytest.mark.parametrize("amount", [2_000, pytest.param(20_000, marks=pytest.mark.volume)])
-def test_leases_that_expire_together_are_taken_in_by_portions(open_driver, advance, client, amount):
+def test_leases_that_expire_together_are_reclaimed_in_chunks(open_driver, advance, client, amount):
     holder = open_driver(retry_after=600.0, clock="local")
     ids = push_all(holder, amount)
     room = room_for(PORTION, names=["shop.mail"])
@@ -108,18 +108,18 @@ def test_leases_that_expire_together_are_taken_in_by_portions(open_driver, advan
         pass
     advance(601)
 
-    with LongestWait(client) as other:
+    with LatencyProbe(client) as other:
         worker = open_driver(retry_after=600.0, clock="local")
         taken = drain(worker)
 
     assert sorted(taken) == sorted(ids)
     assert worker.size("default") == Sizes()
-    assert other.seconds < bearable(amount)
+    assert other.seconds < max_latency(amount)
 
 
 @pytest.mark.parametrize("amount", [5_000, pytest.param(300_000, marks=pytest.mark.volume)])
 @pytest.mark.alone  # compares the durations of pops
-def test_popping_is_as_fast_beside_many_delayed_jobs(driver, amount):
+def test_many_delayed_jobs_do_not_slow_down_pops(driver, amount):
     def seconds_for(number):
         push_all(driver, number)
         start = time.monotonic()
@@ -133,19 +133,19 @@ def test_popping_is_as_fast_beside_many_delayed_jobs(driver, amount):
     assert min(seconds_for(PORTION) for _ in range(3)) < 2 * before + 0.1
 
 
-@pytest.mark.parametrize("in_a_millisecond", [20, 300])
-def test_the_memory_of_ended_jobs_stays_small(driver, client, in_a_millisecond):
+@pytest.mark.parametrize("per_millisecond", [20, 300])
+def test_the_ids_of_finished_jobs_use_little_memory(driver, client, per_millisecond):
     def used():
         keys = client.scan_iter(match=f"{driver._keys.prefix}ended:*")
         return sum(client.memory_usage(key, samples=0) for key in keys)
 
     ids = [
-        f"01a22be0-{n // in_a_millisecond:04x}-7{n % in_a_millisecond:03x}-8{n:03x}-{n * 65537:012x}"
+        f"01a22be0-{n // per_millisecond:04x}-7{n % per_millisecond:03x}-8{n:03x}-{n * 65537:012x}"
         for n in range(4_000)
     ]
     for start in range(0, len(ids), PORTION):
         driver.push([Push(Envelope(id_, "shop.mail", "default", "x")) for id_ in ids[start : start + PORTION]])
     drain(driver)
 
-    assert not any(answer.stored for answer in driver.push([Push(Envelope(id_, "a", "default", "x")) for id_ in ids]))
+    assert not any(result.stored for result in driver.push([Push(Envelope(id_, "a", "default", "x")) for id_ in ids]))
     assert used() / len(ids) < 36

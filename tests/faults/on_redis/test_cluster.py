@@ -1,4 +1,4 @@
-"""A Cluster of three nodes: each connection's keys stay together, connections spread, and slots may move."""
+"""A three-node Cluster: each connection's keys stay on one node, connections are spread out, and slots may migrate."""
 
 import secrets
 import threading
@@ -44,7 +44,7 @@ def keys_on(node):
     return keys
 
 
-def test_every_step_of_a_life_runs_on_the_one_node_of_its_connection(nodes, cluster_driver):
+def test_all_keys_of_a_connection_are_on_one_node(nodes, cluster_driver):
     ids = push(cluster_driver, 5) + push(cluster_driver, due=After(60.0)) + push(cluster_driver, front=True)
     held = pop(cluster_driver, room=room_for(4)).reservations
     cluster_driver.settle([Ack(held[0]), release(held[1], After(60.0)), fail(held[2])])
@@ -53,10 +53,10 @@ def test_every_step_of_a_life_runs_on_the_one_node_of_its_connection(nodes, clus
     exchange = cluster_driver.exchange([Ack(held[3])], ["default"], new_id(), room_for())
 
     prefix = "{" + cluster_driver._keys.prefix[1:].partition(":")[0]
-    homes = [node for node in nodes if any(key.startswith(prefix) for key in keys_on(node))]
+    owners = [node for node in nodes if any(key.startswith(prefix) for key in keys_on(node))]
     assert len(ids) == 7
     assert len(exchange.popped.reservations) == 3
-    assert len(homes) == 1
+    assert len(owners) == 1
 
 
 @pytest.mark.parametrize("hosts", ["{down},{up}", "{up}, {down}"])
@@ -70,21 +70,21 @@ def test_one_reachable_node_in_the_url_is_enough(nodes, hosts):
     driver.close()
 
 
-def test_several_connections_fill_the_whole_cluster(nodes, cluster_url):
+def test_several_connections_are_spread_over_all_nodes(nodes, cluster_url):
     prefix = f"test-{secrets.token_hex(6)}"
     drivers = [RedisDriver(cluster_url, prefix=prefix, connection=f"jobs-{number}") for number in range(12)]
     for driver in drivers:
         push(driver, 2)
 
-    homes = [node for node in nodes if any(prefix in key for key in keys_on(node))]
+    owners = [node for node in nodes if any(prefix in key for key in keys_on(node))]
 
-    assert homes == nodes
+    assert owners == nodes
     assert [driver.size("default") for driver in drivers] == [Sizes(ready=2)] * 12
     for driver in drivers:
         driver.close()
 
 
-def test_a_client_that_is_passed_in_stays_the_callers_to_close(nodes):
+def test_the_driver_does_not_close_a_client_passed_to_it(nodes):
     with RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", nodes[1].port)]) as client:
         driver = RedisDriver(client, prefix=f"test-{secrets.token_hex(6)}", connection="redis")
         ids = push(driver)
@@ -94,22 +94,22 @@ def test_a_client_that_is_passed_in_stays_the_callers_to_close(nodes):
         assert pop_one(driver).envelope.id == ids[0]
 
 
-def test_a_node_of_a_cluster_under_a_plain_url_is_told_apart(nodes):
+def test_a_plain_url_to_a_cluster_node_suggests_the_cluster_scheme(nodes):
     prefix = f"test-{secrets.token_hex(6)}"
     drivers = [RedisDriver(node.url, prefix=prefix, connection="redis") for node in nodes]
-    refusals = []
+    errors = []
     for driver in drivers:
         try:
             driver.push([Push(envelope())])
-        except StoreRefused as refused:
-            refusals.append(str(refused))
+        except StoreRefused as error:
+            errors.append(str(error))
         driver.close()
 
-    assert len(refusals) == 2
-    assert all("redis+cluster://" in message for message in refusals)
+    assert len(errors) == 2
+    assert all("redis+cluster://" in message for message in errors)
 
 
-def test_a_slot_that_moves_is_followed(nodes, cluster_driver):
+def test_the_driver_follows_a_migrated_slot(nodes, cluster_driver):
     ids = push(cluster_driver, 20)
     held = pop_one(cluster_driver)
 
@@ -127,43 +127,43 @@ def test_an_unreachable_cluster_is_an_error():
         driver.push([Push(envelope())])
 
 
-def test_a_step_waits_until_its_slot_has_moved_and_all_stays_together(nodes, cluster_driver):
+def test_a_push_waits_for_a_slot_migration_to_finish(nodes, cluster_driver):
     ids = push(cluster_driver, 5)
-    moving = Moving(nodes, cluster_driver._keys.prefix)
-    moving.begin()
+    migration = SlotMigration(nodes, cluster_driver._keys.prefix)
+    migration.begin()
     pushing = threading.Thread(target=lambda: ids.extend(push(cluster_driver, 2)))
     pushing.start()
-    wait_until(lambda: moving.redirections() > 4, what="a command that is told to ask elsewhere")
+    wait_until(lambda: migration.redirections() > 4, what="a command that is told to ask elsewhere")
 
-    moving.finish()
+    migration.finish()
     pushing.join()
 
     assert id_list(pop(cluster_driver, room=room_for()).reservations) == ids
     assert len(ids) == 7
 
 
-def test_a_slot_that_does_not_get_there_is_an_error_within_a_limit_and_nothing_is_done(nodes, cluster_driver):
+def test_a_stalled_slot_migration_times_out_and_stores_nothing(nodes, cluster_driver):
     ids = push(cluster_driver, 2)
-    moving = Moving(nodes, cluster_driver._keys.prefix)
-    moving.begin()
+    migration = SlotMigration(nodes, cluster_driver._keys.prefix)
+    migration.begin()
 
     with pytest.raises(ConnectionLost, match="moving the keys") as lost:
         cluster_driver.push([Push(envelope())])
 
-    moving.finish()
+    migration.finish()
     assert lost.value.stored is Stored.NO
     assert id_list(pop(cluster_driver, room=room_for()).reservations) == ids
 
 
 def move(nodes, key):
-    """Move the slot of the key to another node, with its keys, as an operator would."""
-    moving = Moving(nodes, key)
-    moving.begin()
-    moving.finish()
+    """Migrate the key's slot and its keys to another node, as an operator would."""
+    migration = SlotMigration(nodes, key)
+    migration.begin()
+    migration.finish()
 
 
-class Moving:
-    """The slot of the key on its way to another node."""
+class SlotMigration:
+    """A migration of the key's slot to another node."""
 
     def __init__(self, nodes, key):
         self._clients = [node.client() for node in nodes]
@@ -177,7 +177,7 @@ class Moving:
         self._before = self.redirections()
 
     def redirections(self):
-        """How often the node has redirected a client to the other node."""
+        """Count the ASK redirections that the source node has sent."""
         found = self._clients[self._source].info("errorstats").get("errorstat_ASK", {"count": 0})
         count = int(found.removeprefix("count=")) if isinstance(found, str) else found["count"]  # text in redis-py 5.0
         return count - self._before

@@ -1,4 +1,4 @@
-"""One connection is used over and over, and by one process alone."""
+"""A connection is reused for many commands, and never shared between processes."""
 
 import os
 import subprocess
@@ -17,7 +17,7 @@ def server(redis_url):
     server.close()
 
 
-def test_commands_one_after_the_other_take_the_same_connection(server):
+def test_consecutive_commands_reuse_the_connection(server):
     ids = {server.run("CLIENT", "ID") for _ in range(5)}
 
     assert len(ids) == 1
@@ -32,7 +32,7 @@ def test_a_connection_that_the_server_has_closed_is_replaced_before_anything_is_
     assert new != old
 
 
-def test_a_server_that_was_closed_opens_again(server):
+def test_a_closed_client_reconnects(server):
     old = server.run("CLIENT", "ID")
     server.close()
 
@@ -41,7 +41,7 @@ def test_a_server_that_was_closed_opens_again(server):
     assert new != old
 
 
-def test_a_forked_process_has_a_connection_of_its_own(redis_url):
+def test_a_forked_process_opens_a_new_connection(redis_url):
     program = textwrap.dedent(
         """
         import os, sys
@@ -55,6 +55,6 @@ def test_a_forked_process_has_a_connection_of_its_own(redis_url):
         """
     )
 
-    ended = subprocess.run([sys.executable, "-c", program, redis_url], env=dict(os.environ), timeout=30, check=False)
+    result = subprocess.run([sys.executable, "-c", program, redis_url], env=dict(os.environ), timeout=30, check=False)
 
-    assert ended.returncode == 0
+    assert result.returncode == 0

@@ -1,4 +1,4 @@
-"""The connection is cut at every command: a job is always in exactly one place, and nothing happens twice."""
+"""The connection is cut at every command: no job is lost or duplicated, and nothing is applied twice."""
 
 import pytest
 
@@ -11,19 +11,19 @@ from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, po
 from tests.support.proxy import proxy_to
 
 
-def places(driver, job_ids):
-    """How many places hold one of these jobs."""
+def count_copies(driver, job_ids):
+    """Count the stored and failed entries with these ids."""
     waiting = [driver.find(job_id) for job_id in job_ids]
     failed = [driver.find_failed(job_id) for job_id in job_ids]
-    return sum(place is not None for place in [*waiting, *failed])
+    return sum(entry is not None for entry in [*waiting, *failed])
 
 
-def counted(sizes):
+def total_size(sizes):
     return sizes.ready + sizes.delayed + sizes.reserved
 
 
 @pytest.fixture
-def cut_driver(open_driver, proxy):
+def proxied(open_driver, proxy):
     return open_driver(proxy.url)
 
 
@@ -31,44 +31,44 @@ both_cuts = pytest.mark.parametrize("cut", ["cut_before", "lose_answer"])
 
 
 @both_cuts
-def test_a_cut_push_says_whether_it_can_have_been_stored_and_may_be_repeated(driver, cut_driver, proxy, cut):
+def test_an_interrupted_push_reports_an_unknown_outcome_and_can_be_retried(driver, proxied, proxy, cut):
     pushes = [Push(envelope()) for _ in range(3)]
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost) as lost:
-        cut_driver.push(pushes)
+        proxied.push(pushes)
     stored_first = driver.size("default").ready
-    repeated = cut_driver.push(pushes)
+    repeated = proxied.push(pushes)
 
     assert lost.value.stored is Stored.UNKNOWN
     assert stored_first == (0 if cut == "cut_before" else 3)
-    assert [answer.stored for answer in repeated] == [cut == "cut_before"] * 3
+    assert [result.stored for result in repeated] == [cut == "cut_before"] * 3
     assert driver.size("default") == Sizes(ready=3)
 
 
-def test_a_push_that_is_cut_in_its_third_portion_says_how_many_were_stored(driver, cut_driver, proxy):
+def test_a_push_interrupted_in_its_third_chunk_reports_how_many_jobs_were_stored(driver, proxied, proxy):
     pushes = [Push(envelope()) for _ in range(2_500)]
-    cut_driver.push(pushes[:1])
+    proxied.push(pushes[:1])
     proxy.cut_before(2)
 
     with pytest.raises(ConnectionLost) as lost:
-        cut_driver.push(pushes)
-    cut_driver.push(pushes)
+        proxied.push(pushes)
+    proxied.push(pushes)
 
     assert lost.value.__notes__ == ["2000 of 2500 jobs were stored before the error."]
     assert driver.size("default") == Sizes(ready=2_500)
 
 
 @both_cuts
-def test_what_a_lost_pop_reserved_is_recovered_by_its_token(driver, cut_driver, proxy, cut):
+def test_jobs_of_an_interrupted_pop_are_recovered_by_token(driver, proxied, proxy, cut):
     ids = push(driver, 5)
     token = new_id()
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        pop(cut_driver, room=room_for(3), token=token)
+        pop(proxied, room=room_for(3), token=token)
     held = driver.size("default").reserved
-    recovered = cut_driver.recover(token)
+    recovered = proxied.recover(token)
 
     again = pop(driver, room=room_for()).reservations
     assert held == recovered == (0 if cut == "cut_before" else 3)
@@ -78,9 +78,9 @@ def test_what_a_lost_pop_reserved_is_recovered_by_its_token(driver, cut_driver, 
 
 @both_cuts
 @pytest.mark.parametrize("kind", ["ack", "release", "fail"])
-def test_a_cut_settlement_is_whole_or_not_at_all_and_may_be_repeated(driver, cut_driver, proxy, cut, kind):
+def test_an_interrupted_settlement_applies_fully_or_not_at_all_and_can_be_retried(driver, proxied, proxy, cut, kind):
     (job_id,) = push(driver)
-    reservation = pop_one(cut_driver)
+    reservation = pop_one(proxied)
     settlement = {
         "ack": Ack(reservation),
         "release": release(reservation, After(60.0)),
@@ -89,14 +89,14 @@ def test_a_cut_settlement_is_whole_or_not_at_all_and_may_be_repeated(driver, cut
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.settle([settlement])
-    between = places(driver, [job_id])
-    stale = cut_driver.settle([settlement]).stale
+        proxied.settle([settlement])
+    between = count_copies(driver, [job_id])
+    stale = proxied.settle([settlement]).stale
 
     is_gone = kind == "ack"
     assert between == (0 if is_gone and cut == "lose_answer" else 1)
     assert stale == ()
-    assert places(driver, [job_id]) == (0 if is_gone else 1)
+    assert count_copies(driver, [job_id]) == (0 if is_gone else 1)
 
 
 def test_a_delivery_that_is_settled_twice_in_one_call_is_not_stale(driver):
@@ -110,43 +110,43 @@ def test_a_delivery_that_is_settled_twice_in_one_call_is_not_stale(driver):
 
 
 @both_cuts
-def test_a_cut_exchange_can_be_settled_again_and_its_pop_recovered(driver, cut_driver, proxy, cut):
+def test_an_interrupted_exchange_can_be_settled_again_and_its_pop_recovered(driver, proxied, proxy, cut):
     ids = push(driver, 3)
-    done = pop_one(cut_driver)
+    done = pop_one(proxied)
     token = new_id()
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.exchange([Ack(done)], ["default"], token, room_for(1))
-    stale = cut_driver.settle([Ack(done)]).stale
-    cut_driver.recover(token)
+        proxied.exchange([Ack(done)], ["default"], token, room_for(1))
+    stale = proxied.settle([Ack(done)]).stale
+    proxied.recover(token)
 
     assert stale == ()
     assert id_list(pop(driver, room=room_for()).reservations) == ids[1:]
-    assert counted(driver.size("default")) == 2
+    assert total_size(driver.size("default")) == 2
 
 
 @both_cuts
-def test_a_cut_retry_leaves_the_job_in_one_place(driver, cut_driver, proxy, cut):
+def test_an_interrupted_retry_neither_loses_nor_duplicates_the_job(driver, proxied, proxy, cut):
     (old,) = push(driver)
     driver.settle([fail(pop_one(driver))])
     new = new_id()
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.retry(old, new)
-    between = places(driver, [old, new])
-    retried = cut_driver.retry(old, new)
+        proxied.retry(old, new)
+    between = count_copies(driver, [old, new])
+    retried = proxied.retry(old, new)
 
     assert between == 1
     assert retried == (cut == "cut_before")
-    assert places(driver, [old, new]) == 1
+    assert count_copies(driver, [old, new]) == 1
     assert pop_one(driver).envelope.retried_from == old
 
 
 @both_cuts
 @pytest.mark.parametrize("number", range(4))
-def test_a_retry_of_all_that_is_cut_anywhere_retries_each_job_once(driver, cut_driver, proxy, cut, number):
+def test_an_interrupted_bulk_retry_retries_each_job_once(driver, proxied, proxy, cut, number):
     old = push(driver, 6)
     for reservation in pop(driver, room=room_for()).reservations:
         driver.settle([fail(reservation)])
@@ -156,7 +156,7 @@ def test_a_retry_of_all_that_is_cut_anywhere_retries_each_job_once(driver, cut_d
     retried_all = False
     while not retried_all:
         try:
-            while cut_driver.retry_many(new_id, upto=upto, limit=2):
+            while proxied.retry_many(new_id, upto=upto, limit=2):
                 pass
             retried_all = True
         except ConnectionLost:
@@ -169,27 +169,27 @@ def test_a_retry_of_all_that_is_cut_anywhere_retries_each_job_once(driver, cut_d
 
 
 @both_cuts
-def test_a_cut_recovery_can_be_repeated(driver, cut_driver, proxy, cut):
+def test_an_interrupted_recovery_can_be_repeated(driver, proxied, proxy, cut):
     ids = push(driver, 4)
     token = new_id()
     pop(driver, room=room_for(), token=token)
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.recover(token)
-    cut_driver.recover(token)
+        proxied.recover(token)
+    proxied.recover(token)
 
     assert driver.size("default") == Sizes(ready=4)
     assert id_list(pop(driver, room=room_for()).reservations) == ids
 
 
-def test_a_cut_while_a_script_is_sent_again_leaves_nothing_half_done(own_server, open_driver):
+def test_a_cut_while_resending_a_script_leaves_no_partial_state(own_server, open_driver):
     with proxy_to(own_server.port) as proxy:
         driver = open_driver(proxy.url)
         sent = Push(envelope())
         driver.push([sent])
         own_server.client().script_flush()
-        # The first call is answered with "unknown script", the second carries the text.
+        # The first call fails with NOSCRIPT, and the second sends the script's source.
         proxy.lose_answer(1)
 
         with pytest.raises(ConnectionLost) as lost:
@@ -200,12 +200,12 @@ def test_a_cut_while_a_script_is_sent_again_leaves_nothing_half_done(own_server,
         driver.close()
 
 
-def test_a_wait_whose_connection_is_cut_raises_and_the_next_one_wakes_up(driver, cut_driver, proxy):
+def test_an_interrupted_wait_raises_and_the_next_wait_works(driver, proxied, proxy):
     proxy.cut_before(0, matching=b"BLPOP")
     with pytest.raises(ConnectionLost):
-        cut_driver.wait(["default"], timeout=10.0, stopping=lambda: False)
+        proxied.wait(["default"], timeout=10.0, stopping=lambda: False)
     push(driver)
 
-    cut_driver.wait(["default"], timeout=60.0, stopping=lambda: False)
+    proxied.wait(["default"], timeout=60.0, stopping=lambda: False)
 
-    assert pop_one(cut_driver)
+    assert pop_one(proxied)

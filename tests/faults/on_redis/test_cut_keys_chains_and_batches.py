@@ -1,4 +1,4 @@
-"""The connection is cut at every command: no link is lost or doubled, no member miscounted, no key left behind."""
+"""The connection is cut at every command: no link is lost or duplicated, no member miscounted, no key leaked."""
 
 import datetime as dt
 import threading
@@ -23,12 +23,12 @@ both_cuts = pytest.mark.parametrize("cut", ["cut_before", "lose_answer"])
 
 
 @pytest.fixture
-def cut_driver(open_driver, proxy):
+def proxied(open_driver, proxy):
     return open_driver(proxy.url)
 
 
 class Worker:
-    """Runs jobs one by one as a worker does: repeats a settlement that was cut, recovers what a cut pop may hold."""
+    """Runs jobs one at a time like a real worker: it retries interrupted settlements and recovers interrupted pops."""
 
     def __init__(self, driver, settle=Ack):
         self.driver = driver
@@ -51,15 +51,15 @@ class Worker:
             try:
                 exchange = self.driver.exchange(done, queues, token, room_for(1))
             except ConnectionLost:
-                assert self.insist(self.driver.settle, done).stale == ()
-                self.insist(self.driver.recover, token)
+                assert self.with_retries(self.driver.settle, done).stale == ()
+                self.with_retries(self.driver.recover, token)
                 done = ()
             else:
                 assert exchange.stale == ()
                 self.followed += exchange.settled.followed
                 return exchange.popped
 
-    def insist(self, step, *arguments):
+    def with_retries(self, step, *arguments):
         while True:
             try:
                 return step(*arguments)
@@ -69,11 +69,11 @@ class Worker:
 
 @both_cuts
 @pytest.mark.parametrize("number", range(6))
-def test_a_chain_that_is_cut_anywhere_runs_each_link_once_and_in_order(driver, cut_driver, proxy, cut, number):
+def test_an_interrupted_chain_runs_each_link_once_and_in_order(driver, proxied, proxy, cut, number):
     plan = chain(4)
     driver.push_chain(plan)
     getattr(proxy, cut)(number)
-    worker = Worker(cut_driver)
+    worker = Worker(proxied)
 
     worker.drain("default")
 
@@ -85,18 +85,18 @@ def test_a_chain_that_is_cut_anywhere_runs_each_link_once_and_in_order(driver, c
 
 @both_cuts
 @pytest.mark.parametrize("number", range(4))
-def test_a_cut_failure_runs_the_catch_once_and_its_retry_goes_on(driver, cut_driver, proxy, cut, number):
+def test_an_interrupted_failure_runs_the_catch_once_and_a_retry_resumes_the_chain(driver, proxied, proxy, cut, number):
     plan = chain(3)
     driver.push_chain(plan)
     driver.settle([Ack(pop_one(driver))])
     held = pop_one(driver)
     getattr(proxy, cut)(number)
-    worker = Worker(cut_driver)
+    worker = Worker(proxied)
 
-    worker.insist(cut_driver.settle, [fail(held)])
+    worker.with_retries(proxied.settle, [fail(held)])
     caught = pop_one(driver)
-    worker.insist(cut_driver.settle, [Ack(caught)])
-    worker.insist(cut_driver.retry, held.envelope.id, again := new_id())
+    worker.with_retries(proxied.settle, [Ack(caught)])
+    worker.with_retries(proxied.retry, held.envelope.id, again := new_id())
     worker.drain("default")
 
     assert plan.catch is not None
@@ -107,50 +107,50 @@ def test_a_cut_failure_runs_the_catch_once_and_its_retry_goes_on(driver, cut_dri
 
 
 @both_cuts
-def test_a_cut_push_of_a_chain_is_whole_or_not_at_all_and_may_be_repeated(driver, cut_driver, proxy, cut):
+def test_an_interrupted_chain_push_stores_all_or_nothing_and_can_be_retried(driver, proxied, proxy, cut):
     plan = chain(3)
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost) as lost:
-        cut_driver.push_chain(plan)
+        proxied.push_chain(plan)
     between = driver.chain(plan.id)
-    answer = cut_driver.push_chain(plan)
+    result = proxied.push_chain(plan)
 
     assert lost.value.stored is Stored.UNKNOWN
     assert (between is None) == (cut == "cut_before")
-    assert answer == Pushed(plan.links[0].envelope.id, stored=cut == "cut_before")
+    assert result == Pushed(plan.links[0].envelope.id, stored=cut == "cut_before")
     assert driver.size("default") == Sizes(ready=1)
     assert len(driver.chain(plan.id).waiting) == 2
 
 
 @both_cuts
-def test_a_cut_push_leaves_no_key_without_its_job_and_is_no_duplicate_of_itself(driver, cut_driver, proxy, cut):
+def test_an_interrupted_unique_push_leaks_no_key_and_is_not_its_own_duplicate(driver, proxied, proxy, cut):
     unique = keyed()
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.push([unique])
+        proxied.push([unique])
     holder, stored = driver.holder(digest(unique)), driver.find(unique.envelope.id)
-    (answer,) = cut_driver.push([unique])
+    (result,) = proxied.push([unique])
 
     assert (holder is None) == (stored is None) == (cut == "cut_before")
-    assert answer == Pushed(unique.envelope.id, stored=cut == "cut_before")
+    assert result == Pushed(unique.envelope.id, stored=cut == "cut_before")
     assert driver.size("default") == Sizes(ready=1)
 
 
 @both_cuts
 @pytest.mark.parametrize("end", [Ack, fail])
-def test_a_cut_end_gives_the_key_back_with_the_job(driver, cut_driver, proxy, cut, end):
+def test_an_interrupted_settlement_frees_the_key_together_with_the_job(driver, proxied, proxy, cut, end):
     unique = keyed()
     driver.push([unique])
     held = pop_one(driver)
     getattr(proxy, cut)(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.settle([end(held)])
+        proxied.settle([end(held)])
     holder, stored = driver.holder(digest(unique)), driver.find(unique.envelope.id)
     driver.push([following := keyed()] if holder is None else [])
-    settled = cut_driver.settle([end(held)])
+    settled = proxied.settle([end(held)])
 
     assert (holder is None) == (stored is None) == (cut == "lose_answer")
     assert settled.stale == ()
@@ -158,7 +158,7 @@ def test_a_cut_end_gives_the_key_back_with_the_job(driver, cut_driver, proxy, cu
 
 
 @both_cuts
-def test_a_cut_retry_takes_the_key_once(driver, cut_driver, proxy, cut):
+def test_an_interrupted_retry_acquires_the_key_once(driver, proxied, proxy, cut):
     unique = keyed()
     driver.push([unique])
     driver.settle([fail(pop_one(driver))])
@@ -166,9 +166,9 @@ def test_a_cut_retry_takes_the_key_once(driver, cut_driver, proxy, cut):
     new = new_id()
 
     with pytest.raises(ConnectionLost):
-        cut_driver.retry(unique.envelope.id, new)
+        proxied.retry(unique.envelope.id, new)
     between = driver.holder(digest(unique))
-    cut_driver.retry(unique.envelope.id, new)
+    proxied.retry(unique.envelope.id, new)
 
     assert between == (None if cut == "cut_before" else new)
     assert driver.holder(digest(unique)) == new
@@ -180,55 +180,55 @@ def test_a_killed_workers_job_keeps_its_key_until_it_has_failed(open_driver):
     unique = keyed()
     driver.push([unique])
     pop(driver)
-    refused = []
+    duplicates = []
 
-    def charged():
-        refused.extend(driver.push([keyed()]))
+    def try_reclaim():
+        duplicates.extend(driver.push([keyed()]))
         popped = pop(driver).reservations
         return popped[0] if popped else None
 
     held = []
-    until(lambda: bool(held.append(charged()) or held[-1]))
+    until(lambda: bool(held.append(try_reclaim()) or held[-1]))
     driver.settle([fail(held[-1])])
 
-    assert {answer.holder for answer in refused} == {unique.envelope.id}
+    assert {result.holder for result in duplicates} == {unique.envelope.id}
     assert held[-1].attempt == 2
     assert driver.push([again := keyed()]) == [Pushed(again.envelope.id)]
 
 
 @both_cuts
 @pytest.mark.parametrize("number", range(6))
-def test_a_batch_that_is_cut_anywhere_counts_each_member_and_calls_back_once(driver, cut_driver, proxy, cut, number):
+def test_an_interrupted_batch_counts_each_member_and_runs_each_callback_once(driver, proxied, proxy, cut, number):
     plan = batch(4)
     driver.push_batch(plan)
     getattr(proxy, cut)(number)
-    worker = Worker(cut_driver)
+    worker = Worker(proxied)
 
     worker.drain("default")
 
-    called = Worker(driver)
-    called.drain("callbacks")
+    callback_worker = Worker(driver)
+    callback_worker.drain("callbacks")
     stored = driver.batch(plan.id)
     assert [job.id for job in worker.ran] == [push.envelope.id for push in plan.members]
     assert (stored.total, stored.done, stored.pending) == (4, 4, 0)
-    assert [job.name for job in called.ran] == ["shop.then", "shop.finally"]
+    assert [job.name for job in callback_worker.ran] == ["shop.then", "shop.finally"]
 
 
 @both_cuts
 @pytest.mark.parametrize("number", range(3))
-def test_a_batch_whose_push_was_cut_pushes_no_callback_before_its_repetition(driver, cut_driver, proxy, cut, number):
+def test_an_interrupted_batch_push_triggers_no_callback_until_it_is_retried(driver, proxied, proxy, cut, number):
     plan = batch(2_050)
     reached = number if cut == "cut_before" else number + 1
     getattr(proxy, cut)(number)
 
     with pytest.raises(ConnectionLost) as lost:
-        cut_driver.push_batch(plan)
+        proxied.push_batch(plan)
     between = driver.batch(plan.id)
     worker = Worker(driver, settle=Ack)
     _run_all(driver, "default")
     called_too_early = driver.size("callbacks").ready if reached < 3 else 0
-    answers = cut_driver.push_batch(plan)
-    again = cut_driver.push_batch(plan)
+    results = proxied.push_batch(plan)
+    again = proxied.push_batch(plan)
     _run_all(driver, "default")
 
     worker.drain("callbacks")
@@ -239,17 +239,17 @@ def test_a_batch_whose_push_was_cut_pushes_no_callback_before_its_repetition(dri
     assert (between is None) == (reached == 0)
     assert between is None or (between.is_whole, between.total) == (reached == 3, min(2_050, reached * 1_000))
     assert called_too_early == 0
-    assert sum(answer.stored for answer in answers) == 2_050 - min(2_050, reached * 1_000)
-    assert not any(answer.stored for answer in again)
+    assert sum(result.stored for result in results) == 2_050 - min(2_050, reached * 1_000)
+    assert not any(result.stored for result in again)
     assert (stored.total, stored.done, stored.is_whole) == (2_050, 2_050, True)
     assert [job.name for job in worker.ran] == ["shop.then", "shop.finally"]
 
 
-def test_a_batch_whose_push_was_cut_for_good_finishes_when_it_is_cancelled(driver, cut_driver, proxy):
+def test_a_partially_pushed_batch_finishes_when_it_is_cancelled(driver, proxied, proxy):
     plan = batch(1_500)
     proxy.cut_before(1)
     with pytest.raises(ConnectionLost):
-        cut_driver.push_batch(plan)
+        proxied.push_batch(plan)
     _run_all(driver, "default")
 
     cancelled = driver.cancel_batch(plan.id)
@@ -259,45 +259,43 @@ def test_a_batch_whose_push_was_cut_for_good_finishes_when_it_is_cancelled(drive
 
     stored = driver.batch(plan.id)
     assert cancelled
-    assert not any(answer.stored for answer in repeated)
+    assert not any(result.stored for result in repeated)
     assert (stored.total, stored.done, stored.is_whole) == (1_000, 1_000, True)
     assert [job.name for job in worker.ran] == ["shop.finally"]
     assert driver.prune_batches(older_than=0.0) == 1
 
 
 @both_cuts
-def test_members_added_in_portions_hold_the_batch_open_until_the_last_one(driver, cut_driver, proxy, cut):
+def test_a_batch_stays_open_until_the_last_chunk_of_members_is_added(driver, proxied, proxy, cut):
     plan = batch(1)
     driver.push_batch(plan)
     more = [member(plan.id) for _ in range(1_500)]
     getattr(proxy, cut)(0 if cut == "lose_answer" else 1)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.add_to_batch(plan.id, more)
+        proxied.add_to_batch(plan.id, more)
     _run_all(driver, "default")
     between = driver.batch(plan.id)
-    answers = cut_driver.add_to_batch(plan.id, more)
+    results = proxied.add_to_batch(plan.id, more)
     _run_all(driver, "default")
 
     stored = driver.batch(plan.id)
     assert (between.total, between.done, between.is_whole, between.finished_at) == (1_001, 1_001, False, None)
-    assert sum(answer.stored for answer in answers) == 500
+    assert sum(result.stored for result in results) == 500
     assert (stored.total, stored.done, stored.is_whole) == (1_501, 1_501, True)
     assert stored.finished_at is not None
     assert driver.size("callbacks") == Sizes(ready=2)
 
 
 @pytest.mark.parametrize("end", [Ack, fail])
-def test_a_member_that_is_cut_short_while_it_adds_others_holds_its_batch_open_no_longer_than_it_lives(
-    driver, cut_driver, proxy, end
-):
+def test_a_member_interrupted_while_adding_keeps_the_batch_open_until_it_finishes(driver, proxied, proxy, end):
     plan = batch(1, allow_failures=True)
     driver.push_batch(plan)
     adding = pop_one(driver)
     proxy.cut_before(1)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)], by=adding.envelope.id)
+        proxied.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)], by=adding.envelope.id)
     _run_all(driver, "default")
     between = driver.batch(plan.id)
     driver.settle([end(adding)])
@@ -309,12 +307,12 @@ def test_a_member_that_is_cut_short_while_it_adds_others_holds_its_batch_open_no
     assert driver.size("callbacks") == Sizes(ready=2)
 
 
-def test_a_job_that_adds_again_after_it_was_cut_short_closes_what_it_had_opened(driver, cut_driver, proxy):
+def test_a_job_that_repeats_an_interrupted_add_lets_the_batch_finish(driver, proxied, proxy):
     plan = batch(1)
     driver.push_batch(plan)
     proxy.cut_before(1)
     with pytest.raises(ConnectionLost):
-        cut_driver.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)], by="a job of no batch")
+        proxied.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)], by="a job of no batch")
 
     driver.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)], by="a job of no batch")
     before = driver.batch(plan.id)
@@ -325,14 +323,14 @@ def test_a_job_that_adds_again_after_it_was_cut_short_closes_what_it_had_opened(
     assert driver.size("callbacks") == Sizes(ready=2)
 
 
-def test_a_process_that_is_cut_short_while_it_adds_from_outside_holds_the_batch_open_for_a_lease(open_driver, proxy):
+def test_an_interrupted_add_from_outside_a_job_keeps_the_batch_open_for_one_lease(open_driver, proxy):
     with time_machine.travel(dt.datetime.now(dt.UTC), tick=True) as traveller:
-        driver, cut_driver = open_driver(clock="local"), open_driver(proxy.url, clock="local")
+        driver, proxied = open_driver(clock="local"), open_driver(proxy.url, clock="local")
         plan = batch(1)
         driver.push_batch(plan)
         proxy.cut_before(1)
         with pytest.raises(ConnectionLost):
-            cut_driver.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)])
+            proxied.add_to_batch(plan.id, [member(plan.id) for _ in range(1_500)])
         _run_all(driver, "default")
 
         traveller.shift(59)
@@ -346,7 +344,7 @@ def test_a_process_that_is_cut_short_while_it_adds_from_outside_holds_the_batch_
     assert driver.size("callbacks") == Sizes(ready=2)
 
 
-def test_a_member_whose_key_is_held_counts_once_however_often_its_push_is_repeated(driver, cut_driver, proxy):
+def test_a_member_whose_key_is_held_is_counted_once_when_its_push_is_retried(driver, proxied, proxy):
     driver.push([keyed()])
     plan = batch(1)
     driver.push_batch(plan)
@@ -354,23 +352,23 @@ def test_a_member_whose_key_is_held_counts_once_however_often_its_push_is_repeat
     proxy.lose_answer(0)
 
     with pytest.raises(ConnectionLost):
-        cut_driver.add_to_batch(plan.id, [held])
-    cut_driver.add_to_batch(plan.id, [held])
+        proxied.add_to_batch(plan.id, [held])
+    proxied.add_to_batch(plan.id, [held])
 
     stored = driver.batch(plan.id)
     assert (stored.total, stored.pending, stored.skipped) == (2, 1, 1)
 
 
 @pytest.mark.slow
-def test_workers_that_poll_while_a_batch_is_pushed_call_back_once_and_never_early(open_driver):
+def test_concurrent_workers_run_batch_callbacks_once_and_never_early(open_driver):
     rounds, size, workers = 12, 40, 8
     driver = open_driver()
-    over = threading.Event()
+    stopped = threading.Event()
     early, ran = [], []
 
     def work():
         worker, done = open_driver(), ()
-        while not over.is_set():
+        while not stopped.is_set():
             exchange = worker.exchange(done, ["callbacks", "default"], new_id(), room_for(3, names=NAMES))
             done = []
             for held in exchange.popped.reservations:
@@ -390,7 +388,7 @@ def test_workers_that_poll_while_a_batch_is_pushed_call_back_once_and_never_earl
                 driver.push_batch(plan)
             until(lambda: len(ran) >= rounds * (size + 2), within=60.0)
         finally:
-            over.set()
+            stopped.set()
         for one in working:
             one.result(timeout=60)
 
@@ -404,7 +402,7 @@ def test_workers_that_poll_while_a_batch_is_pushed_call_back_once_and_never_earl
     assert driver.batches() == []
 
 
-def test_members_added_by_the_last_member_run_before_the_callbacks_and_late_ones_are_refused(driver):
+def test_the_last_member_can_extend_a_batch_but_later_additions_are_rejected(driver):
     plan = batch(1)
     driver.push_batch(plan)
     last = pop_one(driver)

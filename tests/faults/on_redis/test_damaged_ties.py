@@ -1,4 +1,4 @@
-"""Keys that eviction or another program deletes break no step, and affect only the chain, batch or job in them."""
+"""Evicted, deleted or corrupt Redis keys break no operation, and affect only their own chain, batch or job."""
 
 import pytest
 
@@ -15,16 +15,16 @@ from tests.support.servers import keys_of
 
 @pytest.fixture
 def key(prefix):
-    """Names a key of the connection."""
+    """A function that returns the full name of one of the connection's keys."""
     return lambda name: f"{{{prefix}:redis}}:{name}"
 
 
-def hold_all(driver, amount):
-    """Pops so many jobs one by one, in the order in which they were pushed."""
+def reserve(driver, amount):
+    """Pop `amount` jobs one at a time, in push order."""
     return [pop_one(driver) for _ in range(amount)]
 
 
-def test_a_key_whose_job_is_gone_is_free(driver, client, key):
+def test_a_unique_key_whose_job_is_missing_is_free(driver, client, key):
     lost, following = keyed(), keyed()
     driver.push([lost])
     client.hdel(key("jobs"), lost.envelope.id)
@@ -35,7 +35,7 @@ def test_a_key_whose_job_is_gone_is_free(driver, client, key):
 
 
 @pytest.mark.parametrize("damaged", ["", "\x1f", "garbage", "garbage\x1fsoon"])
-def test_a_damaged_key_keeps_no_job_out(driver, client, key, damaged):
+def test_a_corrupt_unique_key_blocks_no_job(driver, client, key, damaged):
     first, following = keyed(), keyed()
     driver.push([first])
     client.hset(key("keys"), digest(first), damaged)
@@ -46,35 +46,35 @@ def test_a_damaged_key_keeps_no_job_out(driver, client, key, damaged):
     assert driver.holder(digest(first)) == following.envelope.id
 
 
-def test_a_job_whose_ties_are_damaged_becomes_a_failed_entry_as_it_is(driver, client, key):
+def test_a_job_with_corrupt_ties_fails_with_its_raw_data(driver, client, key):
     bad, good = keyed(), keyed("invoice:8")
     driver.push([bad, good])
-    whole = client.hget(key("jobs"), bad.envelope.id)
-    client.hset(key("jobs"), bad.envelope.id, whole.replace(b"\x1d", b"", 1))
+    intact = client.hget(key("jobs"), bad.envelope.id)
+    client.hset(key("jobs"), bad.envelope.id, intact.replace(b"\x1d", b"", 1))
 
     popped = pop(driver).reservations
 
-    (kept,) = driver.failed()
+    (failed_job,) = driver.failed()
     assert id_list(popped) == [good.envelope.id]
-    assert kept.envelope.id == bad.envelope.id
-    assert kept.envelope.body.encode() == whole.replace(b"\x1d", b"", 1)
+    assert failed_job.envelope.id == bad.envelope.id
+    assert failed_job.envelope.body.encode() == intact.replace(b"\x1d", b"", 1)
     assert driver.push([again := keyed()]) == [Pushed(again.envelope.id)]
 
 
-def test_ties_that_have_their_shape_and_no_sense_keep_no_job_from_running(driver, client, key):
+def test_well_formed_ties_with_invalid_values_block_no_job(driver, client, key):
     odd = keyed(seconds=5.0)
     driver.push([odd, keyed("invoice:8")])
-    whole = client.hget(key("jobs"), odd.envelope.id)
-    client.hset(key("jobs"), odd.envelope.id, whole.replace(b"\x1d5.0\x1d", b"\x1d5.0.0\x1d", 1))
+    intact = client.hget(key("jobs"), odd.envelope.id)
+    client.hset(key("jobs"), odd.envelope.id, intact.replace(b"\x1d5.0\x1d", b"\x1d5.0.0\x1d", 1))
 
-    held = hold_all(driver, 2)
+    held = reserve(driver, 2)
 
     assert held[0].envelope.id == odd.envelope.id
     assert driver.settle([Ack(one) for one in held]).stale == ()
     assert driver.size("default") == Sizes()
 
 
-def test_a_damaged_member_counts_as_failed_and_its_key_is_free(driver, client, key):
+def test_a_corrupt_member_counts_as_failed_and_frees_its_key(driver, client, key):
     plan = batch(2, key=Key("k" * 64, "invoice:7"), allow_failures=True)
     driver.push_batch(plan)
     damaged = plan.members[0].envelope.id
@@ -85,12 +85,12 @@ def test_a_damaged_member_counts_as_failed_and_its_key_is_free(driver, client, k
     stored = driver.batch(plan.id)
     assert (stored.pending, stored.done, stored.failed) == (0, 1, 1)
     assert driver.holder("k" * 64) is None
-    assert [held.envelope.name for held in hold_all_of(driver, "callbacks")] == ["shop.catch", "shop.finally"]
+    assert [held.envelope.name for held in reserve_all(driver, "callbacks")] == ["shop.catch", "shop.finally"]
     assert driver.forget(damaged)
     assert driver.batch(plan.id).skipped == 1
 
 
-def hold_all_of(driver, queue):
+def reserve_all(driver, queue):
     held = []
     while popped := pop(driver, queue).reservations:
         held += popped
@@ -98,11 +98,11 @@ def hold_all_of(driver, queue):
 
 
 @pytest.mark.parametrize("damage", ["gone", "wrong type", "no link"])
-def test_a_chain_whose_data_is_gone_ends_and_no_other_is_disturbed(driver, client, key, damage):
-    lost, whole = chain(3), chain(2)
+def test_a_chain_with_missing_data_stops_without_affecting_others(driver, client, key, damage):
+    lost, intact = chain(3), chain(2)
     driver.push_chain(lost)
-    driver.push_chain(whole)
-    held = hold_all(driver, 2)
+    driver.push_chain(intact)
+    held = reserve(driver, 2)
     name = key(f"chain:{lost.id}")
     if damage == "no link":
         client.hdel(name, "link")
@@ -114,42 +114,42 @@ def test_a_chain_whose_data_is_gone_ends_and_no_other_is_disturbed(driver, clien
     settled = driver.settle([Ack(one) for one in held])
 
     assert settled.stale == ()
-    assert [one.envelope.id for one in settled.followed] == [whole.links[1].envelope.id]
+    assert [one.envelope.id for one in settled.followed] == [intact.links[1].envelope.id]
     assert driver.size("default") == Sizes(ready=1)
 
 
 @pytest.mark.parametrize(
     "damage", [None, "", "garbage", "id\x1fdefault\x1f\x1f+\x1f\x1fname\x1f\x1f\x1f\x1fbody", "id\x1fa b\x1f\x1f"]
 )
-def test_a_planned_link_that_is_damaged_becomes_a_failed_entry(driver, client, key, damage):
-    lost, whole = chain(3), chain(2)
+def test_a_corrupt_next_link_becomes_a_failed_job(driver, client, key, damage):
+    lost, intact = chain(3), chain(2)
     driver.push_chain(lost)
-    driver.push_chain(whole)
-    held = hold_all(driver, 2)
+    driver.push_chain(intact)
+    held = reserve(driver, 2)
     name = key(f"chain:{lost.id}")
     if damage is None:
         client.hdel(name, "2")
     else:
         client.hset(name, "2", damage)
 
-    looked = driver.chain(lost.id)
+    stored = driver.chain(lost.id)
     settled = driver.settle([Ack(one) for one in held])
 
-    (kept,) = driver.failed()
-    assert looked is None or damage is not None
+    (failed_job,) = driver.failed()
+    assert stored is None or damage is not None
     assert settled.stale == ()
-    assert [one.envelope.id for one in settled.followed] == [whole.links[1].envelope.id]
-    assert (kept.envelope.id, kept.envelope.body) == (lost.id, damage or "")
+    assert [one.envelope.id for one in settled.followed] == [intact.links[1].envelope.id]
+    assert (failed_job.envelope.id, failed_job.envelope.body) == (lost.id, damage or "")
     assert driver.chain(lost.id) is None
     assert driver.size("default") == Sizes(ready=1)
 
 
 @pytest.mark.parametrize("damage", ["gone", "wrong type", "no number"])
-def test_a_batch_whose_data_is_gone_lets_its_members_end(driver, client, key, damage):
-    lost, whole = batch(2), batch(1)
+def test_members_of_a_batch_with_missing_data_can_be_settled(driver, client, key, damage):
+    lost, intact = batch(2), batch(1)
     driver.push_batch(lost)
-    driver.push_batch(whole)
-    held = hold_all(driver, 3)
+    driver.push_batch(intact)
+    held = reserve(driver, 3)
     name = key(f"batch:{lost.id}")
     if damage == "no number":
         client.hset(name, "pending", "many")
@@ -163,12 +163,12 @@ def test_a_batch_whose_data_is_gone_lets_its_members_end(driver, client, key, da
     assert settled.stale == ()
     assert [one.envelope.name for one in settled.followed] == ["shop.then", "shop.finally"]
     assert driver.batch(lost.id) is None
-    assert [stored.id for stored in driver.batches()] == [whole.id]
+    assert [stored.id for stored in driver.batches()] == [intact.id]
     assert driver.add_to_batch(lost.id, [member(lost.id)]) is None
     assert not driver.cancel_batch(lost.id)
 
 
-def test_a_page_of_batches_reaches_beyond_those_that_are_gone(driver, client, key):
+def test_a_page_of_batches_skips_missing_ones(driver, client, key):
     plans = [batch(1) for _ in range(4)]
     for plan in plans:
         driver.push_batch(plan)
@@ -178,28 +178,28 @@ def test_a_page_of_batches_reaches_beyond_those_that_are_gone(driver, client, ke
     assert [stored.id for stored in driver.batches(limit=2)] == [plans[1].id, plans[0].id]
 
 
-def test_a_damaged_callback_becomes_a_failed_entry_and_the_others_run(driver, client, key):
+def test_a_corrupt_callback_becomes_a_failed_job_and_the_others_run(driver, client, key):
     plan = batch(1)
     driver.push_batch(plan)
     client.hset(key(f"batch:{plan.id}"), Role.THEN.value, "garbage")
 
     settled = driver.settle([Ack(pop_one(driver))])
 
-    (kept,) = driver.failed()
+    (failed_job,) = driver.failed()
     assert [one.envelope.name for one in settled.followed] == ["shop.finally"]
-    assert (kept.envelope.id, kept.envelope.body) == (plan.id, "garbage")
+    assert (failed_job.envelope.id, failed_job.envelope.body) == (plan.id, "garbage")
     assert driver.batch(plan.id).callbacks == 1
 
 
-def test_what_is_over_leaves_no_key_behind(driver, client, prefix):
+def test_finished_workflows_leave_no_keys_behind(driver, client, prefix):
     finished, ended, plan, unique = chain(2), chain(2), batch(2), keyed()
     driver.push_chain(finished)
     driver.push_chain(ended)
     driver.push_batch(plan)
     driver.push([unique])
-    held = {one.envelope.id: one for one in hold_all(driver, 5)}
+    held = {one.envelope.id: one for one in reserve(driver, 5)}
     driver.settle([fail(held.pop(ended.links[0].envelope.id)), *map(Ack, held.values())])
-    driver.settle([Ack(one) for one in hold_all(driver, 2)])  # the last link and the catch
+    driver.settle([Ack(one) for one in reserve(driver, 2)])  # the last link and the catch
     driver.clear("callbacks")
     driver.forget(ended.links[0].envelope.id)
     driver.prune_batches(older_than=0.0)
@@ -210,15 +210,15 @@ def test_what_is_over_leaves_no_key_behind(driver, client, prefix):
     assert driver.count_failed() == 0
 
 
-def test_what_a_key_says_may_hold_any_character(driver):
-    said = 'invoice "7"\x1f\x1d\x1e\n\x00 ü \ud800'
-    unique = Push(envelope(ties=Ties(key=Key("k" * 64, said, until_processing=True, seconds=2.5))))
+def test_the_text_of_a_unique_key_may_contain_any_character(driver):
+    text = 'invoice "7"\x1f\x1d\x1e\n\x00 ü \ud800'
+    unique = Push(envelope(ties=Ties(key=Key("k" * 64, text, until_processing=True, seconds=2.5))))
     driver.push([unique])
 
     assert pop_one(driver).envelope == unique.envelope
 
 
-def test_many_ends_at_once_push_all_that_follows(driver):
+def test_a_bulk_ack_pushes_all_follow_up_jobs(driver):
     plans = [batch(1) for _ in range(400)]
     for plan in plans:
         driver.push_batch(plan)
@@ -232,7 +232,7 @@ def test_many_ends_at_once_push_all_that_follows(driver):
     assert driver.size("callbacks") == Sizes(ready=800)
 
 
-def test_a_clear_takes_out_what_has_ties_in_portions_and_tells_all_of_them(driver):
+def test_clear_removes_jobs_in_chunks_and_updates_their_chains_and_batches(driver):
     plan, chains = batch(250, allow_failures=True), [chain(2) for _ in range(3)]
     driver.push_batch(plan)
     for one in chains:
@@ -244,10 +244,10 @@ def test_a_clear_takes_out_what_has_ties_in_portions_and_tells_all_of_them(drive
     assert cleared == [130, 130, 13, 0]
     assert driver.batch(plan.id).skipped == 250
     assert [driver.chain(one.id) for one in chains] == [None, None, None]
-    assert [one.envelope.name for one in hold_all_of(driver, "callbacks")] == ["shop.then", "shop.finally"]
+    assert [one.envelope.name for one in reserve_all(driver, "callbacks")] == ["shop.then", "shop.finally"]
 
 
-def test_a_failed_job_whose_key_is_held_lets_those_behind_it_be_retried(driver):
+def test_a_bulk_retry_skips_a_failed_job_whose_key_is_held(driver):
     blocked = keyed()
     driver.push([blocked])
     driver.settle([fail(pop_one(driver))])
@@ -258,8 +258,8 @@ def test_a_failed_job_whose_key_is_held_lets_those_behind_it_be_retried(driver):
         driver.settle([fail(pop_one(driver, "other"))])
 
     upto, retried = driver.newest_failed(), []
-    while portion := driver.retry_many(new_id, upto=upto, limit=1):
-        retried += [old for old, _ in portion]
+    while chunk := driver.retry_many(new_id, upto=upto, limit=1):
+        retried += [old for old, _ in chunk]
 
     assert retried == others
     assert [job.envelope.id for job in driver.failed()] == [blocked.envelope.id]

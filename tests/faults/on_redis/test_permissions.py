@@ -1,4 +1,4 @@
-"""The permissions that the page on Redis tells to give are all that a connection needs."""
+"""The ACL permissions listed in the Redis documentation are all that a connection needs."""
 
 import re
 from pathlib import Path
@@ -14,19 +14,19 @@ from tests.support.servers import redis_cluster, redis_server
 
 PAGE = (Path(__file__).parents[3] / "docs" / "stores" / "redis.md").read_text("utf-8")
 USER = re.search(r"^user (shop on >secret .+)$", PAGE, re.MULTILINE)[1]
-IN_A_CLUSTER = re.search(r"A Cluster also needs `([^`]+)`", PAGE)[1]
+CLUSTER_PERMISSION = re.search(r"A Cluster also needs `([^`]+)`", PAGE)[1]
 
 
-def test_a_user_with_these_permissions_may_do_all_that_a_connection_does(tmp_path):
+def test_the_documented_permissions_allow_every_operation(tmp_path):
     with redis_server(tmp_path, "--save", "") as server:
         server.client().execute_command("ACL", "SETUSER", *USER.split())
 
-        live_through_everything(server.url.replace("//", "//shop:secret@"))
+        run_every_operation(server.url.replace("//", "//shop:secret@"))
 
         assert server.client().execute_command("ACL", "LOG") == []
 
 
-def test_a_user_with_these_permissions_reaches_nothing_else(tmp_path):
+def test_the_documented_permissions_deny_other_prefixes(tmp_path):
     with redis_server(tmp_path, "--save", "") as server:
         server.client().execute_command("ACL", "SETUSER", *USER.split())
         driver = RedisDriver(server.url.replace("//", "//shop:secret@"), prefix="other", connection="redis")
@@ -36,25 +36,25 @@ def test_a_user_with_these_permissions_reaches_nothing_else(tmp_path):
         driver.close()
 
 
-def test_a_user_who_may_not_ask_what_the_server_is_like_may_work(tmp_path):
+def test_the_info_permission_is_optional(tmp_path):
     with redis_server(tmp_path, "--save", "") as server:
         server.client().execute_command("ACL", "SETUSER", *USER.split(), "-info")
 
-        live_through_everything(server.url.replace("//", "//shop:secret@"))
+        run_every_operation(server.url.replace("//", "//shop:secret@"))
 
 
 @pytest.mark.slow
-def test_in_a_cluster_one_more_is_needed(tmp_path):
+def test_the_documented_permissions_suffice_in_a_cluster(tmp_path):
     with redis_cluster(tmp_path) as nodes:
         for node in nodes:
-            node.client().execute_command("ACL", "SETUSER", *USER.split(), IN_A_CLUSTER)
+            node.client().execute_command("ACL", "SETUSER", *USER.split(), CLUSTER_PERMISSION)
 
-        live_through_everything(nodes[0].url.replace("redis://", "redis+cluster://shop:secret@"))
+        run_every_operation(nodes[0].url.replace("redis://", "redis+cluster://shop:secret@"))
 
         assert [node.client().execute_command("ACL", "LOG") for node in nodes] == [[], [], []]
 
 
-def live_through_everything(url):
+def run_every_operation(url):
     driver = RedisDriver(url, prefix="shop", connection="redis")
     driver.prepare()
     push(driver, 3)

@@ -1,4 +1,4 @@
-"""The driver finds the primary through Sentinels, also with passwords and TLS, and follows a failover."""
+"""The driver finds the primary through Sentinels, with or without passwords and TLS, and follows a failover."""
 
 import shutil
 import signal
@@ -18,7 +18,7 @@ from tests.support.servers import free_port, redis_server, speaks_tls
 
 
 @pytest.mark.slow
-def test_a_failover_through_sentinel_is_followed(tmp_path):
+def test_the_driver_follows_a_sentinel_failover(tmp_path):
     folders = [tmp_path / name for name in ("primary", "replica", "sentinel")]
     for folder in folders:
         folder.mkdir()
@@ -65,27 +65,27 @@ def primary(tmp_path):
         yield primary
 
 
-def test_an_answer_that_comes_too_late_behind_sentinel_is_not_taken_for_the_next_ones(primary, tmp_path, open_driver):
+def test_a_late_reply_behind_sentinel_is_not_mistaken_for_the_next_reply(primary, tmp_path, open_driver):
     with sentinel_of(primary, tmp_path, down_after=60_000) as sentinel:
         driver = open_driver(f"redis+sentinel://127.0.0.1:{sentinel.port}/jobs/0?socket_timeout=1.5")
         first, second = push(driver, 2)
-        driver.pop(["empty"], "early", Room())  # the server knows the script from now on
+        driver.pop(["empty"], "early", Room())  # loads the script
         primary.signal(signal.SIGSTOP)
         with pytest.raises(ConnectionLost):
             driver.pop(["default"], "late", Room())
 
-        # The next command is on its way before the server goes on and answers the one before it.
-        going_on = threading.Timer(0.1, primary.signal, [signal.SIGCONT])
-        going_on.start()
+        # The next command is sent before the server resumes and replies to the previous one.
+        resume = threading.Timer(0.1, primary.signal, [signal.SIGCONT])
+        resume.start()
         held = pop_one(driver)
-        going_on.join()
+        resume.join()
 
         assert held.envelope.id == second
         assert driver.settle([Ack(held)]).stale == ()
         assert id_list(driver.held("late")) == [first]
 
 
-def test_sentinels_with_a_password_of_their_own_are_given_it(primary, tmp_path, open_driver):
+def test_sentinels_can_have_a_separate_password(primary, tmp_path, open_driver):
     with sentinel_of(primary, tmp_path) as sentinel:
         sentinel.client().execute_command("ACL SETUSER", "default", "resetpass", ">of-sentinels")
         url = f"redis+sentinel://127.0.0.1:{sentinel.port}/jobs/0"
@@ -99,17 +99,17 @@ def test_sentinels_with_a_password_of_their_own_are_given_it(primary, tmp_path, 
         assert push(right)
 
 
-def test_a_sentinel_that_is_away_is_named_without_its_password(open_driver):
+def test_the_error_for_an_unreachable_sentinel_hides_its_password(open_driver):
     driver = open_driver(f"redis+sentinel://127.0.0.1:{free_port()}/jobs/0?sentinel_password=secret")
 
     with pytest.raises(ConnectionLost, match=r"no Sentinel reports a primary named 'jobs': .*refused") as lost:
         push(driver)
 
-    said = [str(error) for error in (lost.value, lost.value.__cause__, lost.value.__cause__.__context__)]
-    assert not [text for text in said if "secret" in text]
+    messages = [str(error) for error in (lost.value, lost.value.__cause__, lost.value.__cause__.__context__)]
+    assert not [text for text in messages if "secret" in text]
 
 
-def test_sentinels_and_primary_are_reached_by_tls(tmp_path, open_driver):
+def test_sentinels_and_the_primary_can_use_tls(tmp_path, open_driver):
     folders = [tmp_path / name for name in ("primary", "sentinel")]
     ports = [free_port(), free_port()]
     options = tls_options(tmp_path)
@@ -131,7 +131,7 @@ def test_sentinels_and_primary_are_reached_by_tls(tmp_path, open_driver):
 
 
 def sentinel_of(primary, folder, *options, port=None, down_after=500):
-    """A Sentinel that watches over the primary, at another of its ports if one is given."""
+    """Start a Sentinel that monitors the primary, at `port` if given."""
     configuration = folder / "sentinel.conf"
     configuration.write_text(
         f"sentinel monitor jobs 127.0.0.1 {port or primary.port} 1\n"
@@ -142,7 +142,7 @@ def sentinel_of(primary, folder, *options, port=None, down_after=500):
 
 
 def tls_options(folder):
-    """What makes a server speak TLS, with a certificate that is made in the folder."""
+    """Create a certificate in the folder, and return the server options that enable TLS."""
     openssl = shutil.which("openssl")
     if openssl is None or not speaks_tls():
         pytest.skip("there is no openssl to make a certificate with, or the Redis server was built without TLS")

@@ -1,4 +1,4 @@
-"""A server that is not there, does not answer or stands still is an error within the limit, never a hang."""
+"""A server that is down, unresponsive or suspended causes an error within the timeout, never a hang."""
 
 import signal
 import socket
@@ -18,10 +18,10 @@ from flask_jobs.testing.contract.support import envelope, pop_one, push
 from tests.support.servers import free_port, redis_server
 
 HANG = 20.0
-"""Seconds after which a call counts as hung. Far above the timeouts under test, and below `long_limits`."""
+"""Seconds after which a call counts as hung. Far above the timeouts under test, and below `long_timeouts`."""
 
 
-def seconds_of(call):
+def time_failure(call):
     start = time.monotonic()
     with pytest.raises(ConnectionLost) as lost:
         call()
@@ -29,42 +29,42 @@ def seconds_of(call):
 
 
 @pytest.fixture
-def short_limits(monkeypatch):
+def short_timeouts(monkeypatch):
     monkeypatch.setattr(topology, "CONNECT_LIMIT", 1.0)
     monkeypatch.setattr(topology, "COMMAND_LIMIT", 1.0)
 
 
 @pytest.fixture
-def long_limits(monkeypatch):
+def long_timeouts(monkeypatch):
     monkeypatch.setattr(topology, "CONNECT_LIMIT", 2 * HANG)
     monkeypatch.setattr(topology, "COMMAND_LIMIT", 2 * HANG)
 
 
-def test_the_limits_are_a_few_seconds_unless_the_url_says_otherwise():
+def test_the_default_timeouts_are_a_few_seconds():
     assert topology.CONNECT_LIMIT + topology.COMMAND_LIMIT < 10
 
 
-def test_a_refusing_port_is_an_error_at_once_and_nothing_is_stored(open_driver, long_limits):
+def test_a_refused_connection_raises_immediately_and_stores_nothing(open_driver, long_timeouts):
     driver = open_driver(f"redis://127.0.0.1:{free_port()}/0")
 
-    took, error = seconds_of(lambda: driver.push([Push(envelope())]))
+    elapsed, error = time_failure(lambda: driver.push([Push(envelope())]))
 
-    assert took < HANG
+    assert elapsed < HANG
     assert error.stored is Stored.NO
     assert "Nothing was sent" in str(error)
 
 
-def test_a_server_that_accepts_and_never_answers_is_an_error_within_the_limit(open_driver, short_limits):
+def test_a_server_that_accepts_but_never_replies_times_out(open_driver, short_timeouts):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         driver = open_driver(f"redis://127.0.0.1:{silent.getsockname()[1]}/0")
 
-        took, error = seconds_of(lambda: driver.push([Push(envelope())]))
+        elapsed, error = time_failure(lambda: driver.push([Push(envelope())]))
 
-    assert took < HANG
+    assert elapsed < HANG
     assert error.stored is Stored.NO
 
 
-def test_an_address_that_takes_no_connection_is_an_error_within_the_limit(open_driver, short_limits):
+def test_connecting_to_a_server_with_a_full_backlog_times_out(open_driver, short_timeouts):
     with socket.socket() as full:
         full.bind(("127.0.0.1", 0))
         full.listen(0)
@@ -74,43 +74,41 @@ def test_an_address_that_takes_no_connection_is_an_error_within_the_limit(open_d
             filler.connect_ex(full.getsockname())
         driver = open_driver(f"redis://127.0.0.1:{full.getsockname()[1]}/0")
 
-        took, error = seconds_of(lambda: driver.push([Push(envelope())]))
+        elapsed, error = time_failure(lambda: driver.push([Push(envelope())]))
         for filler in fillers:
             filler.close()
 
-    assert took < HANG
+    assert elapsed < HANG
     assert error.stored is Stored.NO
 
 
-def test_a_limit_in_the_url_goes_before_ours(open_driver, own_server, long_limits):
+def test_a_timeout_in_the_url_overrides_the_default(open_driver, own_server, long_timeouts):
     driver = open_driver(f"{own_server.url}?socket_timeout=1")
     driver.prepare()
     own_server.signal(signal.SIGSTOP)
 
-    took, _ = seconds_of(lambda: driver.push([Push(envelope())]))
+    elapsed, _ = time_failure(lambda: driver.push([Push(envelope())]))
 
     own_server.signal(signal.SIGCONT)
-    assert took < HANG
+    assert elapsed < HANG
 
 
-def test_a_server_that_stands_still_is_an_error_and_works_by_itself_when_it_goes_on(
-    own_server, open_driver, short_limits
-):
+def test_a_suspended_server_times_out_and_works_again_when_resumed(own_server, open_driver, short_timeouts):
     driver = open_driver(own_server.url)
     ids = push(driver)
     own_server.signal(signal.SIGSTOP)
 
-    took, error = seconds_of(lambda: driver.push([Push(envelope())]))
-    again, _ = seconds_of(lambda: driver.pop(["default"], "token", Room()))
+    elapsed, error = time_failure(lambda: driver.push([Push(envelope())]))
+    again, _ = time_failure(lambda: driver.pop(["default"], "token", Room()))
     own_server.signal(signal.SIGCONT)
 
-    assert max(took, again) < HANG
+    assert max(elapsed, again) < HANG
     assert error.stored is Stored.UNKNOWN
     driver.recover("token")
     assert pop_one(driver).envelope.id == ids[0]
 
 
-def test_every_call_fails_with_an_error_of_the_librarys_own(open_driver):
+def test_every_operation_raises_connection_lost(open_driver):
     driver = open_driver(f"redis://127.0.0.1:{free_port()}/0")
     calls = [
         lambda: driver.push([Push(envelope(), due=After(5.0))]),
@@ -154,29 +152,29 @@ def test_every_call_fails_with_an_error_of_the_librarys_own(open_driver):
 
 
 class PoolBeforeVersion7(redis.BlockingConnectionPool):
-    """As redis-py had it until then: it closes all its connections, or none."""
+    """Like the pool of redis-py before version 7, which can only close all its connections at once."""
 
     def disconnect(self):
         super().disconnect()
 
 
 @pytest.mark.parametrize("kind", [redis.ConnectionPool, redis.BlockingConnectionPool, PoolBeforeVersion7])
-def test_a_client_of_the_app_may_have_any_pool(open_driver, kind):
+def test_a_client_passed_by_the_app_may_use_any_pool_class(open_driver, kind):
     driver = open_driver(redis.Redis(connection_pool=kind(host="127.0.0.1", port=free_port())))
 
-    _, error = seconds_of(lambda: driver.push([Push(envelope())]))
+    _, error = time_failure(lambda: driver.push([Push(envelope())]))
 
     assert error.stored is Stored.NO
 
 
-def test_a_wrong_password_is_refused_and_the_message_does_not_show_it(tmp_path, open_driver):
+def test_the_error_for_a_wrong_password_does_not_show_it(tmp_path, open_driver):
     with redis_server(tmp_path, "--save", "") as server:
         server.client().config_set("requirepass", "right")
         driver = open_driver(server.url.replace("redis://", "redis://:wrong-secret@"))
 
-        with pytest.raises(StoreRefused) as refused:
+        with pytest.raises(StoreRefused) as caught:
             driver.size("default")
 
         good = open_driver(server.url.replace("redis://", "redis://:right@"))
         assert good.size("default") == Sizes()
-    assert "wrong-secret" not in str(refused.value)
+    assert "wrong-secret" not in str(caught.value)

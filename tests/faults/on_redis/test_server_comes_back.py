@@ -1,4 +1,4 @@
-"""Redis restarts, forgets its scripts or becomes a replica: drivers and workers continue by themselves."""
+"""Redis restarts, loses its scripts or becomes a replica: drivers and workers recover automatically."""
 
 import signal
 import threading
@@ -24,7 +24,7 @@ def own_driver(own_server, open_driver):
     return open_driver(f"{own_server.url}?socket_timeout=1")
 
 
-def test_killed_connections_are_opened_again_before_anything_is_sent(own_server, own_driver):
+def test_killed_connections_are_reopened_before_anything_is_sent(own_server, own_driver):
     ids = push(own_driver)
     own_server.client().client_kill_filter(_type="normal", skipme=True)
 
@@ -33,7 +33,7 @@ def test_killed_connections_are_opened_again_before_anything_is_sent(own_server,
     assert id_list([pop_one(own_driver), pop_one(own_driver)]) == ids
 
 
-def test_a_restart_with_its_data_loses_nothing_and_reloads_the_scripts(own_server, own_driver):
+def test_a_graceful_restart_loses_nothing_and_scripts_are_reloaded(own_server, own_driver):
     ids = push(own_driver, 3)
     held = pop_one(own_driver)
 
@@ -46,7 +46,7 @@ def test_a_restart_with_its_data_loses_nothing_and_reloads_the_scripts(own_serve
     assert id_list(pop(own_driver, room=room_for()).reservations) == ids[1:]
 
 
-def test_a_server_killed_at_once_keeps_what_it_had_written(own_server, own_driver):
+def test_jobs_written_to_disk_survive_a_server_crash(own_server, own_driver):
     own_server.client().config_set("appendfsync", "always")
     ids = push(own_driver, 3)
 
@@ -56,7 +56,7 @@ def test_a_server_killed_at_once_keeps_what_it_had_written(own_server, own_drive
     assert id_list(pop(own_driver, room=room_for()).reservations) == ids
 
 
-def test_forgotten_scripts_are_sent_again(own_server, own_driver):
+def test_flushed_scripts_are_resent(own_server, own_driver):
     ids = push(own_driver, 2)
     own_server.client().script_flush()
 
@@ -67,20 +67,20 @@ def test_forgotten_scripts_are_sent_again(own_server, own_driver):
     assert id_list(exchange.popped.reservations) == ids[1:]
 
 
-def test_a_read_only_replica_is_refused_and_served_again_as_a_primary(own_server, own_driver):
+def test_a_push_fails_on_a_replica_and_the_driver_works_again_after_promotion(own_server, own_driver):
     ids = push(own_driver)
     own_server.client().replicaof("127.0.0.1", free_port())
 
-    with pytest.raises((StoreRefused, ConnectionLost)) as refused:
+    with pytest.raises((StoreRefused, ConnectionLost)) as caught:
         own_driver.push([Push(envelope())])
     own_server.client().replicaof("NO", "ONE")
 
-    assert "read-only replica" in str(refused.value)
+    assert "read-only replica" in str(caught.value)
     assert own_driver.size("default") == Sizes(ready=1)
     assert pop_one(own_driver).envelope.id == ids[0]
 
 
-def test_the_address_leads_to_a_promoted_replica(own_server, open_driver, tmp_path_factory):
+def test_the_driver_reconnects_when_the_address_moves_to_a_promoted_replica(own_server, open_driver, tmp_path_factory):
     with (
         redis_server(tmp_path_factory.mktemp("replica"), "--save", "") as replica,
         proxy_to(own_server.port) as proxy,
@@ -96,7 +96,7 @@ def test_the_address_leads_to_a_promoted_replica(own_server, open_driver, tmp_pa
         own_server.client().replicaof("127.0.0.1", replica.port)
         proxy.target = replica.port
 
-        # The open connection still leads to the old primary, which has become a replica.
+        # The open connection still points to the old primary, which is now a replica.
         assert driver.settle([Ack(held)]).stale == ()
         assert pop_one(driver).envelope.id == ids[1]
         driver.close()
@@ -139,14 +139,14 @@ def test_an_idle_worker_notices_that_the_server_has_been_replaced(own_server, ow
     assert errors
 
 
-def test_work_goes_on_through_all_of_it_and_every_job_ends_once(own_server, open_driver):
-    """A producer and a worker that try again, while the server is cut off, flushed, demoted, stopped and restarted."""
+def test_every_job_runs_once_despite_a_series_of_server_faults(own_server, open_driver):
+    """A producer and a worker retry while the server drops clients and scripts, and is demoted and restarted."""
     url = f"{own_server.url}?socket_timeout=1"
     producer, worker = open_driver(url), open_driver(url)
     done, pushed, errors = [], [], []
     closing = threading.Event()
 
-    def patiently(call):
+    def with_retries(call):
         while True:
             try:
                 return call()
@@ -156,7 +156,7 @@ def test_work_goes_on_through_all_of_it_and_every_job_ends_once(own_server, open
     def produce():
         while not closing.is_set():
             sent = Push(envelope())
-            patiently(lambda sent=sent: producer.push([sent]))
+            with_retries(lambda sent=sent: producer.push([sent]))
             pushed.append(sent.envelope.id)
             time.sleep(0.01)
 
@@ -167,18 +167,18 @@ def test_work_goes_on_through_all_of_it_and_every_job_ends_once(own_server, open
                 reservations = pop(worker, token=token).reservations
             except (ConnectionLost, StoreRefused):
                 time.sleep(0.02)
-                patiently(lambda token=token: worker.recover(token))
+                with_retries(lambda token=token: worker.recover(token))
                 continue
             for reservation in reservations:
                 done.append(reservation.envelope.id)
-                errors.extend(patiently(lambda held=reservation: worker.settle([Ack(held)]).stale))
+                errors.extend(with_retries(lambda held=reservation: worker.settle([Ack(held)]).stale))
 
     threads = [threading.Thread(target=produce), threading.Thread(target=work)]
     for thread in threads:
         thread.start()
     try:
         admin = own_server.client()
-        for trouble in (
+        for inject_fault in (
             lambda: admin.client_kill_filter(_type="normal", skipme=True),
             lambda: admin.script_flush(),
             lambda: admin.replicaof("127.0.0.1", free_port()),
@@ -190,7 +190,7 @@ def test_work_goes_on_through_all_of_it_and_every_job_ends_once(own_server, open
         ):
             reached = len(done)
             with suppress(redis.ConnectionError):
-                trouble()
+                inject_fault()
             time.sleep(0.3)
         wait_until(lambda: len(done) > reached + 5, what="work after the last trouble")
     finally:

@@ -1,4 +1,4 @@
-"""The server is shared, small, or set up as a cache."""
+"""The server is shared with other apps, out of memory, or configured as a cache."""
 
 import logging
 
@@ -22,19 +22,19 @@ from tests.support.servers import keys_of, own_prefix, redis_server
 
 @pytest.fixture
 def full_server(tmp_path):
-    """A server that `fill` leaves without room for more."""
+    """A server that `fill` can put over its memory limit."""
     with redis_server(tmp_path, "--save", "", "--maxmemory-policy", "noeviction") as server:
         yield server
 
 
 def fill(server):
-    # Not what it uses just now: that sinks a little with each connection that is closed.
+    # The current usage would not do as the limit, because it drops slightly whenever a connection closes.
     client = server.client()
     client.config_set("maxmemory", 1)
     client.close()
 
 
-def test_a_full_server_refuses_a_push_and_keeps_nothing_of_it(full_server, open_driver, prefix):
+def test_a_full_server_rejects_a_push_and_stores_nothing(full_server, open_driver, prefix):
     driver = open_driver(full_server.url)
     push(driver, 2)
     before = keys_of(full_server.client(), prefix)
@@ -65,21 +65,21 @@ def test_the_health_check_reports_a_full_server(full_server, open_driver):
     assert "maxmemory" in problem
 
 
-def test_a_full_server_keeps_nothing_of_a_key_a_chain_or_a_batch(full_server, open_driver, prefix):
+def test_a_full_server_stores_no_part_of_a_unique_job_chain_or_batch(full_server, open_driver, prefix):
     driver = open_driver(full_server.url)
     plan = batch(2)
     driver.push_batch(plan)
     before = keys_of(full_server.client(), prefix)
     fill(full_server)
 
-    for refused in (
+    for write in (
         lambda: driver.push([keyed()]),
         lambda: driver.push_chain(chain(3)),
         lambda: driver.push_batch(batch(3)),
         lambda: driver.add_to_batch(plan.id, [member(plan.id)]),
     ):
         with pytest.raises(StoreRefused, match="maxmemory"):
-            refused()
+            write()
 
     assert keys_of(full_server.client(), prefix) == before
     assert driver.size("default") == Sizes(ready=2)
@@ -87,10 +87,10 @@ def test_a_full_server_keeps_nothing_of_a_key_a_chain_or_a_batch(full_server, op
     assert driver.batch(plan.id).total == 2
 
 
-def test_what_follows_from_an_end_is_stored_on_a_full_server(full_server, open_driver):
+def test_follow_up_jobs_are_stored_on_a_full_server(full_server, open_driver):
     driver = open_driver(full_server.url)
-    going_on, stopped, plan, cancelled, unique = chain(2), chain(2), batch(1), batch(1), keyed()
-    driver.push_chain(going_on)
+    continuing, stopped, plan, cancelled, unique = chain(2), chain(2), batch(1), batch(1), keyed()
+    driver.push_chain(continuing)
     driver.push_chain(stopped)
     driver.push_batch(plan)
     driver.push_batch(cancelled)
@@ -100,7 +100,7 @@ def test_what_follows_from_an_end_is_stored_on_a_full_server(full_server, open_d
 
     settled = driver.settle([Ack(held[0]), fail(held[1]), Ack(held[2])])
     assert [one.envelope.name for one in settled.followed] == [
-        going_on.links[1].envelope.name,
+        continuing.links[1].envelope.name,
         *["shop.then", "shop.finally"],
         "shop.apologise",
     ]
@@ -109,15 +109,15 @@ def test_what_follows_from_an_end_is_stored_on_a_full_server(full_server, open_d
     assert driver.retry(held[4].envelope.id, again := new_id())
     assert driver.retry(held[1].envelope.id, new_id())
     assert driver.holder(digest(unique)) == again
-    assert driver.cancel(going_on.links[1].envelope.id)
+    assert driver.cancel(continuing.links[1].envelope.id)
     assert driver.clear("callbacks") == 2
     assert driver.prune_batches(older_than=0.0) == 1
 
-    assert driver.chain(going_on.id) is None
+    assert driver.chain(continuing.id) is None
     assert driver.chain(stopped.id).link == 1
 
 
-def test_workers_of_a_full_server_go_on_and_free_memory(full_server, open_driver):
+def test_workers_continue_on_a_full_server_and_free_memory(full_server, open_driver):
     driver = open_driver(full_server.url)
     push(driver, 40)
     push(driver, 1, queue="retried")
@@ -183,7 +183,7 @@ def test_jobs_with_limits_locks_and_hooks_run_and_fail_on_a_full_server(full_ser
     shop.close()
 
 
-def test_an_expired_lease_is_taken_in_on_a_full_server(full_server, open_driver):
+def test_an_expired_lease_is_reclaimed_on_a_full_server(full_server, open_driver):
     driver = open_driver(full_server.url, retry_after=0.05)
     ids = push(driver, 3)
     for _ in ids:
@@ -200,14 +200,14 @@ def test_an_expired_lease_is_taken_in_on_a_full_server(full_server, open_driver)
 
 
 @pytest.mark.parametrize(
-    ("policy", "told"),
+    ("policy", "expected"),
     [
         ("allkeys-lru", "deletes jobs when"),
         ("volatile-lru", "deletes limits, locks and the ids of finished jobs"),
         ("noeviction", None),
     ],
 )
-def test_an_eviction_policy_is_warned_of_by_what_it_deletes(tmp_path, open_driver, caplog, policy, told):
+def test_the_eviction_policy_warning_says_what_can_be_lost(tmp_path, open_driver, caplog, policy, expected):
     with redis_server(tmp_path, "--save", "", "--maxmemory-policy", policy) as server:
         driver = open_driver(server.url)
         with caplog.at_level(logging.WARNING):
@@ -216,11 +216,11 @@ def test_an_eviction_policy_is_warned_of_by_what_it_deletes(tmp_path, open_drive
 
     warned = [record.getMessage() for record in caplog.records]
     assert problems == warned
-    assert len(warned) == (told is not None)
-    assert all(told in text and f"is {policy}. Set maxmemory-policy to noeviction" in text for text in warned)
+    assert len(warned) == (expected is not None)
+    assert all(expected in text and f"is {policy}. Set maxmemory-policy to noeviction" in text for text in warned)
 
 
-def test_a_server_that_evicts_what_may_expire_keeps_every_job(full_server, open_driver):
+def test_a_volatile_eviction_policy_loses_no_job(full_server, open_driver):
     driver = open_driver(full_server.url)
     full_server.client().config_set("maxmemory-policy", "volatile-random")
     push(driver, 3)
@@ -236,7 +236,7 @@ def test_a_server_that_evicts_what_may_expire_keeps_every_job(full_server, open_
     assert driver.count_failed() == 1
 
 
-def test_only_the_memory_of_ended_jobs_carries_an_expiry(driver, client, prefix):
+def test_only_the_ids_of_finished_jobs_have_a_ttl(driver, client, prefix):
     push(driver, 3)
     push(driver, due=After(60.0))
     driver.settle([Ack(pop_one(driver))])
@@ -252,7 +252,7 @@ def test_only_the_memory_of_ended_jobs_carries_an_expiry(driver, client, prefix)
     assert all(":ended:" in key for key in expiring)
 
 
-def test_ids_without_data_become_failed_entries_and_do_not_loop(driver, client, prefix):
+def test_ids_without_data_become_failed_jobs_and_do_not_loop(driver, client, prefix):
     ids = push(driver, 3)
     late = push(driver, due=After(0.0))
     client.hdel(f"{{{prefix}:redis}}:jobs", *ids)
@@ -267,7 +267,7 @@ def test_ids_without_data_become_failed_entries_and_do_not_loop(driver, client, 
     assert driver.size("default") == Sizes(reserved=1)
 
 
-def test_a_delivery_whose_data_is_gone_becomes_a_failed_entry(driver, client, prefix):
+def test_a_running_job_with_missing_data_becomes_a_failed_job(driver, client, prefix):
     push(driver, 2)
     first, second = pop_one(driver), pop_one(driver)
     client.delete(f"{{{prefix}:redis}}:jobs")
@@ -281,7 +281,7 @@ def test_a_delivery_whose_data_is_gone_becomes_a_failed_entry(driver, client, pr
     assert driver.size("default") == Sizes()
 
 
-SOUND = "0\x1f0\x1f0\x1f0\x1fshop.send\x1fdefault\x1f1700000000.0\x1f\x1f\x1f\x1f\x1fbody"
+VALID_DATA = "0\x1f0\x1f0\x1f0\x1fshop.send\x1fdefault\x1f1700000000.0\x1f\x1f\x1f\x1f\x1fbody"
 
 
 @pytest.mark.parametrize(
@@ -289,29 +289,29 @@ SOUND = "0\x1f0\x1f0\x1f0\x1fshop.send\x1fdefault\x1f1700000000.0\x1f\x1f\x1f\x1
     [
         b"",
         b"garbage",
-        SOUND.replace("0", "abc", 1).encode(),
-        SOUND.replace("1700000000.0", "soon").encode(),
-        SOUND.replace("1700000000.0", "17-0.0").encode(),
-        SOUND.replace("1700000000.0\x1f", "1700000000.0\x1f1.2.3").encode(),
-        SOUND.replace("default", "elsewhere").encode(),
+        VALID_DATA.replace("0", "abc", 1).encode(),
+        VALID_DATA.replace("1700000000.0", "soon").encode(),
+        VALID_DATA.replace("1700000000.0", "17-0.0").encode(),
+        VALID_DATA.replace("1700000000.0\x1f", "1700000000.0\x1f1.2.3").encode(),
+        VALID_DATA.replace("default", "elsewhere").encode(),
     ],
 )
-def test_damaged_data_becomes_a_failed_entry_as_it_is_and_holds_up_no_other_job(driver, client, prefix, damaged):
+def test_a_corrupt_job_fails_with_its_raw_data_and_blocks_no_other_job(driver, client, prefix, damaged):
     bad, good = push(driver, 2)
     client.hset(f"{{{prefix}:redis}}:jobs", bad, damaged)
 
     listed = driver.jobs("default")
     popped = pop(driver).reservations
 
-    (kept,) = driver.failed()
+    (failed_job,) = driver.failed()
     assert id_list(popped) == [good]
     assert good in [job.envelope.id for job in listed]
-    assert (kept.envelope.id, kept.envelope.body) == (bad, damaged.decode())
-    assert "cannot be read" in kept.error.message
+    assert (failed_job.envelope.id, failed_job.envelope.body) == (bad, damaged.decode())
+    assert "cannot be read" in failed_job.error.message
     assert driver.size("default") == Sizes(reserved=1)
 
 
-def test_damaged_data_of_a_running_job_becomes_a_failed_entry(driver, client, prefix):
+def test_a_running_job_with_corrupt_data_becomes_a_failed_job(driver, client, prefix):
     push(driver, 2)
     first, second = pop_one(driver), pop_one(driver)
     for held in (first, second):
@@ -326,7 +326,7 @@ def test_damaged_data_of_a_running_job_becomes_a_failed_entry(driver, client, pr
     assert driver.size("default") == Sizes()
 
 
-def test_damaged_data_of_a_running_job_is_not_told_as_held_and_hides_no_other(driver, client, prefix):
+def test_held_skips_a_corrupt_job_and_returns_the_others(driver, client, prefix):
     bad, good = push(driver, 2)
     token = new_id()
     pop(driver, room=room_for(), token=token)
@@ -338,16 +338,16 @@ def test_damaged_data_of_a_running_job_is_not_told_as_held_and_hides_no_other(dr
     assert driver.recover(token, keep=[good]) == 1
 
 
-def test_a_body_that_is_no_text_is_popped_for_the_worker_to_judge(driver, client, prefix):
+def test_a_body_with_invalid_utf8_is_escaped_and_delivered(driver, client, prefix):
     (job_id,) = push(driver, 1)
-    client.hset(f"{{{prefix}:redis}}:jobs", job_id, SOUND.encode() + b"\xff")
+    client.hset(f"{{{prefix}:redis}}:jobs", job_id, VALID_DATA.encode() + b"\xff")
 
     reservation = pop_one(driver)
 
     assert reservation.envelope.body == "body\\xff"
 
 
-def test_applications_with_other_prefixes_never_meet(open_driver, redis_url, client, prefix):
+def test_apps_with_different_prefixes_are_isolated(open_driver, redis_url, client, prefix):
     with own_prefix(redis_url) as other_prefix:
         ours, theirs = open_driver(), open_driver(prefix=other_prefix)
         push(ours, 2)
@@ -364,7 +364,7 @@ def test_applications_with_other_prefixes_never_meet(open_driver, redis_url, cli
         assert pop(theirs).reservations
 
 
-def test_two_connections_of_one_application_never_meet(open_driver):
+def test_two_connections_of_one_app_are_isolated(open_driver):
     one, two = open_driver(connection="one"), open_driver(connection="two")
 
     push(one)
@@ -374,14 +374,14 @@ def test_two_connections_of_one_application_never_meet(open_driver):
 
 
 @pytest.mark.parametrize("prefix", ["", "a{b", "a}b", "a\nb"])
-def test_a_prefix_that_would_break_the_hash_tag_is_refused(redis_url, prefix):
+def test_a_prefix_that_would_break_the_hash_tag_is_rejected(redis_url, prefix):
     from flask_jobs.drivers.redis.driver import RedisDriver
 
     with pytest.raises(ConfigurationError, match="prefix"):
         RedisDriver(redis_url, prefix=prefix, connection="redis")
 
 
-def test_every_key_lies_under_the_one_hash_tag(driver, client, prefix):
+def test_all_keys_share_one_hash_tag(driver, client, prefix):
     sent = push(driver, 8)
     push(driver, front=True)
     push(driver, due=After(60.0))

@@ -28,7 +28,7 @@ def sized(size):
 
 
 @pytest.mark.parametrize("size", [60_000, 70_000, 999_000])
-def test_a_large_body_comes_back_whole_from_every_place(driver, size):
+def test_a_large_body_survives_a_pop_a_failure_and_a_retry(driver, size):
     sent = sized(size)
     driver.push([Push(sent)])
     held = pop_one(driver)
@@ -46,7 +46,7 @@ def test_a_large_body_comes_back_whole_from_every_place(driver, size):
     assert "more characters" in failed.error.message
 
 
-def test_a_pop_of_many_large_bodies_takes_no_more_than_fits_an_answer(driver):
+def test_a_pop_limits_the_total_size_of_its_reply(driver):
     pushes = [Push(sized(900_000)) for _ in range(12)]
     driver.push(pushes)
 
@@ -56,7 +56,7 @@ def test_a_pop_of_many_large_bodies_takes_no_more_than_fits_an_answer(driver):
     assert driver.size("default") == Sizes(ready=12 - len(first), reserved=len(first))
 
 
-def test_notes_that_have_ended_leave_nothing_behind(driver, client, prefix):
+def test_expired_notes_leave_no_keys_behind(driver, client, prefix):
     driver.write_notes([Note("minutes", f"{number}", "{}", seconds=0.0) for number in range(500)])
     for _ in range(25):
         driver.write_notes([Note("roster", "web-1", "{}", seconds=60.0)])
@@ -66,17 +66,17 @@ def test_notes_that_have_ended_leave_nothing_behind(driver, client, prefix):
     assert [key for key in client.scan_iter(f"*{prefix}*") if "notes" in str(key)] == []
 
 
-def test_a_push_of_many_large_bodies_goes_in_smaller_portions(driver):
+def test_a_push_of_many_large_bodies_is_split_into_smaller_chunks(driver):
     pushes = [Push(sized(900_000)) for _ in range(20)]
 
-    answers = driver.push(pushes)
+    results = driver.push(pushes)
 
-    assert all(answer.stored for answer in answers)
+    assert all(result.stored for result in results)
     assert pop_ids(driver, amount=20) == [item.envelope.id for item in pushes]
 
 
 @pytest.mark.parametrize("name", BAD_NAMES)
-def test_a_name_that_cannot_be_served_is_refused_everywhere(driver, name):
+def test_every_operation_rejects_an_invalid_queue_name(driver, name):
     for call in (
         lambda: driver.push([Push(envelope(queue=name))]),
         lambda: driver.pop([name], "token", room_for()),
@@ -90,14 +90,14 @@ def test_a_name_that_cannot_be_served_is_refused_everywhere(driver, name):
     assert driver.queues() == []
 
 
-def test_names_that_look_alike_are_served_apart(driver):
+def test_similar_queue_names_are_distinct(driver):
     names = ["a-b", "A.b", "a.b", "a_b", "A", "a", "9", "." * 80]
     ids = {name: push(driver, queue=name) for name in names}
 
     assert {name: pop_ids(driver, name, amount=2) for name in names} == ids
 
 
-def test_a_job_name_with_a_control_character_is_refused(driver):
+def test_a_job_name_with_a_control_character_is_rejected(driver):
     with pytest.raises(InvalidArgument, match="control character"):
         driver.push([Push(envelope(name="a\x1fb"))])
 
@@ -122,13 +122,13 @@ def retry_all(driver, amount, size):
 
     tracemalloc.start()
     retried = 0
-    while portion := driver.retry_many(new_id, upto=upto):
-        retried += len(portion)
+    while chunk := driver.retry_many(new_id, upto=upto):
+        retried += len(chunk)
         if retried == amount // 2 // PORTION * PORTION:
             break
-    # Interrupted half way, and run again.
-    while portion := driver.retry_many(new_id, upto=upto):
-        retried += len(portion)
+    # Start again after the interruption halfway through.
+    while chunk := driver.retry_many(new_id, upto=upto):
+        retried += len(chunk)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
 
@@ -142,7 +142,7 @@ def retry_all(driver, amount, size):
     assert driver.flush() == 10
 
 
-def test_a_retry_of_all_is_bounded_and_touches_each_entry_once(driver):
+def test_a_bulk_retry_is_bounded_and_retries_each_job_once(driver):
     retry_all(driver, 5_000, size=200)
 
 
@@ -151,7 +151,7 @@ def test_a_retry_of_200_000_failed_jobs_keeps_memory_flat(driver):
     retry_all(driver, 200_000, size=5_000)
 
 
-def test_flushing_by_age_works_through_what_is_younger(open_driver):
+def test_flushing_by_age_works_in_chunks_and_keeps_newer_jobs(open_driver):
     driver = open_driver(clock="local")
     with time_machine.travel(dt.datetime(2030, 1, 1, tzinfo=dt.UTC), tick=False) as traveller:
         fail_many(driver, 1_200)
@@ -164,7 +164,7 @@ def test_flushing_by_age_works_through_what_is_younger(open_driver):
         assert driver.count_failed() == 20
 
 
-def test_pages_skip_and_repeat_nothing_while_entries_come_in(driver):
+def test_pagination_skips_and_repeats_nothing_while_more_jobs_fail(driver):
     fail_many(driver, 30)
     expected = [job.envelope.id for job in driver.failed(limit=100)]
 
@@ -177,7 +177,7 @@ def test_pages_skip_and_repeat_nothing_while_entries_come_in(driver):
     assert seen == expected
 
 
-def test_instants_do_not_depend_on_the_zone_of_any_process(driver, redis_url, prefix):
+def test_timestamps_do_not_depend_on_the_process_time_zone(driver, redis_url, prefix):
     program = textwrap.dedent(
         """
         import sys, datetime as dt
@@ -204,7 +204,7 @@ def test_instants_do_not_depend_on_the_zone_of_any_process(driver, redis_url, pr
         assert soon.retry_until - soon.pushed_at == pytest.approx(7_200.0, abs=0.001)
 
 
-def test_a_wrong_clock_of_a_host_changes_nothing(driver):
+def test_a_wrong_host_clock_has_no_effect(driver):
     with time_machine.travel(dt.datetime(2001, 1, 1, tzinfo=dt.UTC)):
         ids = push(driver)
         held = pop_one(driver)
@@ -216,7 +216,7 @@ def test_a_wrong_clock_of_a_host_changes_nothing(driver):
     assert popped.now - held.now < 60
 
 
-def test_an_instant_keeps_every_digit(driver):
+def test_timestamps_keep_their_full_precision(driver):
     due, until = 4_000_000_000.123456, 5_000_000_000.654321
     driver.push([Push(envelope(), due=At(due), retry_until=At(until))])
 
@@ -225,7 +225,7 @@ def test_an_instant_keeps_every_digit(driver):
     assert (job.due, job.retry_until) == (due, until)
 
 
-def test_the_history_of_leases_that_run_out_again_and_again_stays_bounded(open_driver):
+def test_the_history_stays_bounded_when_leases_expire_repeatedly(open_driver):
     driver = open_driver(clock="local")
     push(driver)
     with time_machine.travel(dt.datetime.now(dt.UTC), tick=False) as traveller:

@@ -1,4 +1,4 @@
-"""Waking idle workers: at once, none for nothing, and no wake-up lost to a worker of another queue."""
+"""Idle workers wake immediately and only when needed, and no wake-up is lost to a worker of another queue."""
 
 import os
 import signal
@@ -18,7 +18,7 @@ from flask_jobs.testing.contract.support import envelope, pop, pop_one, push, ro
 from tests.support.processes import wait_until
 
 NEVER = 600.0
-"""Seconds that outlast any test, so that a wait which ends was not ended by its timeout."""
+"""A timeout longer than any test, so a wait that returns has not timed out."""
 
 
 @pytest.fixture
@@ -27,8 +27,8 @@ def redis_url(own_server):
     return own_server.url
 
 
-class Idle:
-    """An idle worker in a thread of its own, which waits once."""
+class IdleWorker:
+    """An idle worker that calls `wait()` once, in a thread."""
 
     def __init__(self, driver, *queues):
         self.stopping = threading.Event()
@@ -42,7 +42,7 @@ class Idle:
     def is_asleep(self):
         return self._thread.is_alive()
 
-    def end(self):
+    def stop(self):
         self.stopping.set()
         self._thread.join()
 
@@ -52,17 +52,17 @@ def idle(open_driver, client, prefix):
     workers = []
 
     def idle(*queues):
-        workers.append(Idle(open_driver(), *queues))
+        workers.append(IdleWorker(open_driver(), *queues))
         return workers[-1]
 
     yield idle
     for worker in workers:
-        worker.end()
+        worker.stop()
 
 
 @pytest.fixture
-def only_woken(monkeypatch):
-    """Workers do not look by themselves for so long that only a wake-up can end their sleep."""
+def no_polling(monkeypatch):
+    """Effectively disable polling, so that only a notification can wake a worker."""
     monkeypatch.setattr(redis_driver, "LOOK_EVERY", NEVER)
 
 
@@ -70,7 +70,7 @@ def blocked(client):
     return sum(item["cmd"] == "blpop" and "b" in item["flags"] for item in client.client_list())
 
 
-def asleep(client, number):
+def wait_until_blocked(client, number):
     wait_until(lambda: blocked(client) >= number, what="workers that sleep")
 
 
@@ -78,9 +78,9 @@ def awake(workers):
     return [worker for worker in workers if not worker.is_asleep]
 
 
-def test_one_push_wakes_one_of_several_workers(driver, idle, client, only_woken):
+def test_one_push_wakes_one_of_several_workers(driver, idle, client, no_polling):
     workers = [idle("default") for _ in range(3)]
-    asleep(client, 3)
+    wait_until_blocked(client, 3)
 
     push(driver)
     wait_until(lambda: awake(workers), what="a worker")
@@ -90,18 +90,18 @@ def test_one_push_wakes_one_of_several_workers(driver, idle, client, only_woken)
     assert len(awake(workers)) == 1
 
 
-def test_a_push_of_many_wakes_many(driver, idle, client, only_woken):
+def test_a_bulk_push_wakes_several_workers(driver, idle, client, no_polling):
     workers = [idle("default") for _ in range(4)]
-    asleep(client, 4)
+    wait_until_blocked(client, 4)
 
     push(driver, 4)
 
     wait_until(lambda: len(awake(workers)) == 4, what="four workers")
 
 
-def test_a_worker_of_another_queue_sleeps_on(driver, idle, client):
+def test_a_worker_of_another_queue_is_not_woken(driver, idle, client):
     worker = idle("other")
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
 
     push(driver)
     time.sleep(0.6)
@@ -109,14 +109,12 @@ def test_a_worker_of_another_queue_sleeps_on(driver, idle, client):
     assert worker.is_asleep
 
 
-def test_a_wake_up_that_a_busier_worker_used_is_passed_on_to_one_that_serves_the_queue(
-    driver, idle, client, only_woken
-):
+def test_a_wake_up_is_passed_on_if_the_woken_worker_pops_from_another_queue(driver, idle, client, no_polling):
     busy = idle("high", "low")
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
     worker = idle("low")
-    asleep(client, 2)
-    # Who has slept longest is woken, and then finds work in a queue that comes first.
+    wait_until_blocked(client, 2)
+    # The longest-waiting worker is woken, and then finds work in a queue of higher priority.
     push(driver, queue="low")
     wait_until(lambda: not busy.is_asleep, what="the worker of both queues")
     push(driver, queue="high")
@@ -128,9 +126,9 @@ def test_a_wake_up_that_a_busier_worker_used_is_passed_on_to_one_that_serves_the
     wait_until(lambda: not worker.is_asleep, what="the worker of the low queue")
 
 
-def test_a_worker_that_was_woken_and_died_is_made_up_for(driver, idle, client):
+def test_polling_makes_up_for_a_lost_wake_up(driver, idle, client):
     worker = idle("default")
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
     prefix = driver._keys.prefix
     push(driver, queue="default", due=After(0.0))
     client.delete(f"{prefix}notify:default")
@@ -138,10 +136,10 @@ def test_a_worker_that_was_woken_and_died_is_made_up_for(driver, idle, client):
     wait_until(lambda: not worker.is_asleep, what="the worker's own look")
 
 
-def test_a_paused_queue_wakes_no_worker_and_a_resumed_one_does(driver, idle, client, only_woken):
+def test_a_paused_queue_wakes_no_worker_and_a_resumed_one_does(driver, idle, client, no_polling):
     driver.pause("default")
     worker = idle("default")
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
     push(driver)
     time.sleep(0.6)
     was_asleep = worker.is_asleep
@@ -152,10 +150,10 @@ def test_a_paused_queue_wakes_no_worker_and_a_resumed_one_does(driver, idle, cli
     wait_until(lambda: not worker.is_asleep, what="the worker")
 
 
-def test_a_job_that_becomes_the_next_due_is_slept_for_by_the_clock(driver, idle, client, only_woken):
+def test_a_worker_wakes_when_a_newly_pushed_delayed_job_is_due(driver, idle, client, no_polling):
     push(driver, due=After(NEVER))
     worker = idle("default")
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
 
     pushed = time.monotonic()
     push(driver, due=After(0.1))
@@ -165,44 +163,44 @@ def test_a_job_that_becomes_the_next_due_is_slept_for_by_the_clock(driver, idle,
     assert pop_one(driver)
 
 
-def test_a_stop_is_noticed_by_a_thread_within_a_moment(idle, client, only_woken):
+def test_a_waiting_thread_notices_a_stop_request(idle, client, no_polling):
     worker = idle("default")
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
 
     worker.stopping.set()
 
     wait_until(lambda: not worker.is_asleep, what="the worker")
 
 
-@pytest.mark.alone  # only the latency tells a wake-up by the signal from polling for a stop
-def test_a_signal_ends_the_wait_of_the_main_thread_at_once(driver, only_woken):
-    told = []
-    previous = signal.signal(signal.SIGALRM, lambda number, frame: told.append(time.monotonic()))
+@pytest.mark.alone  # only the latency distinguishes a wake-up by signal from polling for a stop
+def test_a_signal_interrupts_a_wait_in_the_main_thread_immediately(driver, no_polling):
+    signalled = []
+    previous = signal.signal(signal.SIGALRM, lambda number, frame: signalled.append(time.monotonic()))
     signal.setitimer(signal.ITIMER_REAL, 0.15)
 
-    driver.wait(["default"], timeout=20.0, stopping=lambda: bool(told))
-    took = time.monotonic() - told[0]
+    driver.wait(["default"], timeout=20.0, stopping=lambda: bool(signalled))
+    elapsed = time.monotonic() - signalled[0]
     signal.signal(signal.SIGALRM, previous)
 
-    assert took < 0.05
+    assert elapsed < 0.05
 
 
-def test_a_signal_that_is_no_stop_leaves_the_wait_asleep(driver, only_woken):
-    told, asked = [], []
-    previous = signal.signal(signal.SIGALRM, lambda number, frame: told.append(number))
+def test_an_unrelated_signal_does_not_end_the_wait(driver, no_polling):
+    signalled, stop_checks = [], []
+    previous = signal.signal(signal.SIGALRM, lambda number, frame: signalled.append(number))
     signal.setitimer(signal.ITIMER_REAL, 0.05)
     start = time.monotonic()
 
-    driver.wait(["default"], timeout=0.3, stopping=lambda: bool(asked.append(1)))
-    took = time.monotonic() - start
+    driver.wait(["default"], timeout=0.3, stopping=lambda: bool(stop_checks.append(1)))
+    elapsed = time.monotonic() - start
     signal.signal(signal.SIGALRM, previous)
 
-    assert told
-    assert took >= 0.3
-    assert len(asked) < 10
+    assert signalled
+    assert elapsed >= 0.3
+    assert len(stop_checks) < 10
 
 
-def test_a_wait_keeps_the_wakeup_descriptor_of_other_code(driver):
+def test_a_wait_restores_the_previous_wakeup_fd(driver):
     ours, theirs = socket.socketpair()
     theirs.setblocking(False)
     signal.set_wakeup_fd(theirs.fileno())
@@ -215,15 +213,15 @@ def test_a_wait_keeps_the_wakeup_descriptor_of_other_code(driver):
     theirs.close()
 
 
-def test_a_worker_that_has_stopped_is_not_woken_instead_of_another(own_server, open_driver, only_woken):
-    # On a server of its own, because no other client may wait there.
+def test_a_worker_that_has_stopped_is_not_woken_instead_of_another(own_server, open_driver, no_polling):
+    # Use a private server, because no other client may be blocked on it.
     client = own_server.client()
-    stopped = Idle(open_driver(own_server.url), "default")
-    asleep(client, 1)
-    stopped.end()
+    stopped = IdleWorker(open_driver(own_server.url), "default")
+    wait_until_blocked(client, 1)
+    stopped.stop()
     wait_until(lambda: not blocked(client), what="the end of its sleep on the server")
-    worker = Idle(open_driver(own_server.url), "default")
-    asleep(client, 1)
+    worker = IdleWorker(open_driver(own_server.url), "default")
+    wait_until_blocked(client, 1)
 
     push(open_driver(own_server.url))
 
@@ -244,19 +242,19 @@ def test_the_notify_list_stays_short_while_no_worker_waits(driver, client):
     assert client.llen(f"{driver._keys.prefix}notify:default") <= 32
 
 
-def test_waiting_holds_one_connection_however_many_queues_there_are(driver, idle, client, only_woken):
+def test_a_wait_uses_one_connection_for_any_number_of_queues(driver, idle, client, no_polling):
     queues = [f"queue-{number}" for number in range(20)]
     before = client.info("clients")["connected_clients"]
 
     worker = idle(*queues)
-    asleep(client, 1)
+    wait_until_blocked(client, 1)
 
     assert client.info("clients")["connected_clients"] <= before + 2
     push(driver, queue="queue-19")
     wait_until(lambda: not worker.is_asleep, what="the worker")
 
 
-def test_an_idle_worker_costs_next_to_nothing(driver, client):
+def test_an_idle_worker_sends_few_commands_and_rarely_wakes(driver, client):
     wake_ups = []
 
     driver.wait(["default"], timeout=2.0, stopping=lambda: bool(wake_ups.append(1)))
@@ -287,13 +285,13 @@ def test_a_push_from_another_process_is_picked_up_in_a_few_milliseconds(driver, 
         latencies += [time.time() - float(held.envelope.body) for held in pop(driver).reservations]
     producer.wait(10)
 
-    # The figure to reach is a millisecond on a quiet machine; tests share theirs with others.
+    # The target is one millisecond on an idle machine, but tests may run on a busy one.
     assert sorted(latencies)[30] < 0.01
 
 
-def test_a_dispatch_beside_workers_that_wait_is_not_held_up(driver, idle, client, only_woken):
+def test_a_push_to_another_queue_is_not_blocked_by_waiting_workers(driver, idle, client, no_polling):
     workers = [idle("default") for _ in range(3)]
-    asleep(client, 3)
+    wait_until_blocked(client, 3)
 
     driver.push([Push(envelope(queue="other"))])
 

@@ -1,4 +1,4 @@
-"""Another program has written a value of another type to one of our keys: no job is lost, and the worker reports it."""
+"""Another program has overwritten a key with a value of the wrong type: no job is lost, and the worker reports it."""
 
 import pytest
 
@@ -13,29 +13,29 @@ QUEUE_KEYS = ["head:default", "ready:default", "delayed:default", "reserved:defa
 KEYS = [*QUEUE_KEYS, "paused", "turns", "progress", "failed", "bookings", "queues", "locks", "keys"]
 
 
-class Rubbish:
-    """Stands in place of the key within the block; then what was there is there again."""
+class WrongType:
+    """Replaces the key with a string value within the block, and restores it afterwards."""
 
     def __init__(self, client, key):
         self._client, self._key = client, key
 
     def __enter__(self):
-        self._kept = self._client.dump(self._key)
+        self._original = self._client.dump(self._key)
         self._client.set(self._key, "rubbish")
 
     def __exit__(self, *exception):
         self._client.delete(self._key)
-        if self._kept is not None:
-            self._client.restore(self._key, 0, self._kept)
+        if self._original is not None:
+            self._client.restore(self._key, 0, self._original)
 
 
 @pytest.fixture
-def rubbish(client, prefix):
-    return lambda name: Rubbish(client, f"{{{prefix}:redis}}:{name}")
+def wrong_type(client, prefix):
+    return lambda name: WrongType(client, f"{{{prefix}:redis}}:{name}")
 
 
-def drained(driver):
-    """The ids of what is due, each done."""
+def drain(driver):
+    """Pop and ack all due jobs, and return their ids."""
     ids = []
     while reservations := driver.pop(["default"], new_id(), Room(limit=9)).reservations:
         ids += [reservation.envelope.id for reservation in reservations]
@@ -43,8 +43,8 @@ def drained(driver):
     return ids
 
 
-def tried(call):
-    """Call it. If the wrong value causes an error, the error must not say that nothing was stored."""
+def attempt(call):
+    """Run `call`. If the wrong type causes an error, the error must not claim that nothing was stored."""
     errors = []
     try:
         call()
@@ -55,54 +55,54 @@ def tried(call):
 
 
 @pytest.mark.parametrize("name", KEYS)
-def test_a_pop_that_meets_rubbish_loses_no_job(open_driver, rubbish, name):
+def test_a_pop_loses_no_job_if_a_key_has_the_wrong_type(open_driver, wrong_type, name):
     driver = open_driver(retry_after=0.001)
     ids = push(driver) + push(driver, due=After(0.001))
     pop_one(driver)
     ids += push(driver)
 
-    with rubbish(name):
+    with wrong_type(name):
         for _ in range(3):
-            tried(lambda: driver.pop(["default"], new_id(), Room(limit=9)))
+            attempt(lambda: driver.pop(["default"], new_id(), Room(limit=9)))
 
     ran = []
-    wait_until(lambda: ran.extend(drained(driver)) or len(ran) >= len(ids))
+    wait_until(lambda: ran.extend(drain(driver)) or len(ran) >= len(ids))
     assert sorted(ran) == sorted(ids)
 
 
 @pytest.mark.parametrize("name", KEYS)
 @pytest.mark.parametrize("kind", ["ack", "release", "fail"])
-def test_a_settlement_that_meets_rubbish_loses_no_job(driver, rubbish, name, kind):
+def test_a_settlement_loses_no_job_if_a_key_has_the_wrong_type(driver, wrong_type, name, kind):
     (job_id,) = push(driver)
     settlement = settle(kind, pop_one(driver), due=NOW)
 
-    with rubbish(name):
-        tried(lambda: driver.settle([settlement]))
+    with wrong_type(name):
+        attempt(lambda: driver.settle([settlement]))
     driver.settle([settlement])
 
     assert (driver.find_failed(job_id) is not None) == (kind == "fail")
-    assert drained(driver) == ([job_id] if kind == "release" else [])
+    assert drain(driver) == ([job_id] if kind == "release" else [])
 
 
 @pytest.mark.parametrize("name", QUEUE_KEYS)
-def test_a_recovery_that_meets_rubbish_loses_no_job(driver, rubbish, name):
+def test_a_recovery_loses_no_job_if_a_key_has_the_wrong_type(driver, wrong_type, name):
     (job_id,) = push(driver)
     driver.pop(["default"], "token", Room())
 
-    with rubbish(name):
-        tried(lambda: driver.recover("token"))
+    with wrong_type(name):
+        attempt(lambda: driver.recover("token"))
     driver.recover("token")
 
-    assert drained(driver) == [job_id]
+    assert drain(driver) == [job_id]
 
 
 @pytest.mark.slow
-def test_a_worker_that_meets_rubbish_says_so_once_and_goes_on_when_it_is_gone(site, client, prefix, redis_url):
+def test_a_worker_warns_once_about_a_wrong_type_and_continues_after_the_repair(site, client, prefix, redis_url):
     site.name, site.connection = "redis", {"driver": "redis", "url": redis_url, "prefix": prefix}
     ids = site.dispatch(*[Brief("queued")] * 3)
     worker = site.supervise()
 
-    with Rubbish(client, f"{{{prefix}:redis}}:notify:default"):
+    with WrongType(client, f"{{{prefix}:redis}}:notify:default"):
         worker.started()
         wait_until(lambda: "changed the type" in worker.log)
     wait_until(lambda: len(site.ledger("end")) == 3)
