@@ -129,7 +129,7 @@ class Proxy:
 
     def _forward(self, client: socket.socket, server: socket.socket) -> None:
         unread = b""
-        drop_reply = False
+        is_dropping_reply = False
         while not self._closing.is_set():
             readable, _, _ = select.select([client, server], [], [], 0.05)
             if self._frozen.is_set():
@@ -137,7 +137,7 @@ class Proxy:
                 continue
             if server in readable:
                 reply = server.recv(1 << 20)
-                if not reply or drop_reply:
+                if not reply or is_dropping_reply:
                     return
                 time.sleep(self.delay)
                 client.sendall(reply)
@@ -157,7 +157,7 @@ class Proxy:
                         return
                     elif cut.carry_out:
                         server.sendall(command)
-                        drop_reply = True
+                        is_dropping_reply = True
                     else:
                         return
 
