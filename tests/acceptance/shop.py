@@ -1,4 +1,4 @@
-"""The example shop as its users run it: web server, commands and workers, each a process of its own."""
+"""Runs the example shop as users do, with the web server, commands and workers in separate processes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ORDER = {"name": "Ada Holm", "email": "ada@mail.example", "country": "SE", "quan
 
 @dataclass
 class ExampleShop:
-    """A shop in a folder: this process is its web server, its commands run as processes."""
+    """The example shop in a folder. The test process acts as its web server, and commands run as subprocesses."""
 
     folder: Path
     settings: dict[str, str] = field(default_factory=dict)
@@ -40,7 +40,7 @@ class ExampleShop:
             return create_app()
 
     def environment(self) -> dict[str, str]:
-        """What the shop's processes are told."""
+        """Return the environment variables for the shop's processes."""
         return {
             "FLASK_SHOP_FOLDER": str(self.folder),
             "FLASK_SECRET_KEY": "acceptance",
@@ -48,23 +48,23 @@ class ExampleShop:
         } | self.settings
 
     def close(self) -> None:
-        """Close the connections of this process."""
+        """Close this process's connections."""
         _close(self.app)
 
     def order(self, **change: object) -> int:
-        answer = self.app.test_client().post("/orders", json=ORDER | change)
-        assert answer.status_code == 201
-        return int(answer.json["id"])
+        response = self.app.test_client().post("/orders", json=ORDER | change)
+        assert response.status_code == 201
+        return int(response.json["id"])
 
     def orders(self) -> list[dict[str, Any]]:
-        answer = self.app.test_client().get("/", headers={"Accept": "application/json"})
-        return list(answer.json)
+        response = self.app.test_client().get("/", headers={"Accept": "application/json"})
+        return list(response.json)
 
     def start(self, *command: str, **settings: str) -> subprocess.Popen[str]:
-        kept = {key: value for key, value in os.environ.items() if not key.startswith("FLASK_")}
+        inherited = {key: value for key, value in os.environ.items() if not key.startswith("FLASK_")}
         return subprocess.Popen(
             [sys.executable, "-m", "flask", "--app", "example_app", *command],
-            env=kept | self.environment() | settings,
+            env=inherited | self.environment() | settings,
             cwd=ROOT,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -73,11 +73,11 @@ class ExampleShop:
         )
 
     def flask(self, *command: str) -> str:
-        """What `flask ...` prints, run in this process with an app of its own."""
+        """Run `flask ...` in this process with a fresh app, and return its output."""
         app = self._new_app()
-        # The command line of Flask finds those of extensions, which are none of the app's own.
-        group, words = (jobs_cli, command[1:]) if command[0] == "jobs" else (app.cli, command)
-        result = app.test_cli_runner().invoke(group, words)
+        # Extension commands are not in `app.cli`: Flask's command line discovers them separately.
+        group, arguments = (jobs_cli, command[1:]) if command[0] == "jobs" else (app.cli, command)
+        result = app.test_cli_runner().invoke(group, arguments)
         _close(app)
         assert result.exit_code == 0, result.output
         return result.stdout
@@ -86,7 +86,7 @@ class ExampleShop:
         return sorted(path.name for path in (self.folder / kind).glob("*"))
 
     def charges(self) -> list[str]:
-        """The key of each charge that was made, oldest first."""
+        """Return the key of each charge, oldest first."""
         with self.app.app_context():
             return [str(charge["key"]) for charge in payments.charges()]
 
@@ -102,7 +102,7 @@ def _close(app: Flask) -> None:
 
 
 def kill(process: subprocess.Popen[str]) -> None:
-    """End the command and its workers at once, as the end of a host does, and wait for its last word."""
+    """Kill the command and its workers together, as a host crash would, and wait for it to exit."""
     workers = psutil.Process(process.pid).children() if process.poll() is None else []
     for victim in [process, *workers]:
         victim.kill()

@@ -1,4 +1,4 @@
-"""The benchmarks run, and leave tables."""
+"""The benchmarks run and produce their tables."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ TINY = ("--tiny", "--runs", "1", "--store", "SQLite", "--only", "flask_jobs")
 
 
 @pytest.mark.slow
-def test_a_tiny_run_prints_a_table_with_the_bare_loop_beside_and_names_who_is_left_out(tmp_path: Path) -> None:
-    chosen = ["--measure", "dispatch and drain", "--only", "bare loop", "--only", "Huey"]
-    written = tmp_path / "RESULTS.md"
+def test_tiny_run_prints_the_baseline_and_lists_omitted_peers(tmp_path: Path) -> None:
+    options = ["--measure", "dispatch and drain", "--only", "bare loop", "--only", "Huey"]
+    results_file = tmp_path / "RESULTS.md"
 
-    printed = _printed("-m", "benchmarks.run", *TINY, *chosen, "--write", str(written))
+    output = _run_python("-m", "benchmarks.run", *TINY, *options, "--write", str(results_file))
 
     for name in ("flask_jobs", "bare loop"):
-        assert re.search(rf"^\| {name} *{NUMBERS}{{3}}", printed, re.MULTILINE), printed
-    assert re.search(r"^\| \*\*times the bare loop\*\* *\|( *[\d.]+ \|){3}", printed, re.MULTILINE)
-    assert re.search(r"^\| Huey  |^Left out: huey \(", printed, re.MULTILINE)
-    assert re.search(rf"^\| signed *{NUMBERS}{{2}}", printed, re.MULTILINE), printed
-    assert "1 run of `python -m benchmarks.run" in written.read_text().partition("## Empty jobs on SQLite")[2]
+        assert re.search(rf"^\| {name} *{NUMBERS}{{3}}", output, re.MULTILINE), output
+    assert re.search(r"^\| \*\*times the bare loop\*\* *\|( *[\d.]+ \|){3}", output, re.MULTILINE)
+    assert re.search(r"^\| Huey  |^Left out: huey \(", output, re.MULTILINE)
+    assert re.search(rf"^\| signed *{NUMBERS}{{2}}", output, re.MULTILINE), output
+    assert "1 run of `python -m benchmarks.run" in results_file.read_text().partition("## Empty jobs on SQLite")[2]
 
 
 @pytest.mark.slow
 def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Path) -> None:
-    written = tmp_path / "RESULTS.md"
-    written.write_text("## Shop workload\n\noutdated\n\n## Empty jobs\n\n7 runs\n")
+    results_file = tmp_path / "RESULTS.md"
+    results_file.write_text("## Shop workload\n\noutdated\n\n## Empty jobs\n\n7 runs\n")
 
-    _printed("-m", "benchmarks.shop", *TINY, "--only", "no queue", "--write", str(written))
+    _run_python("-m", "benchmarks.shop", *TINY, "--only", "no queue", "--write", str(results_file))
 
-    _, shop, killed, empty = written.read_text().split("\n## ")
+    _, shop, killed, empty = results_file.read_text().split("\n## ")
     for name in ("flask_jobs", "no queue"):
         assert re.search(rf"^\| {name} *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
     assert "outdated" not in shop
@@ -64,45 +64,45 @@ def test_a_target_is_judged_by_the_ratio_to_the_fastest_peer_within_each_run() -
 
 
 @pytest.mark.slow
-def test_what_fails_in_a_run_is_left_out_with_its_reason_and_the_rest_is_measured() -> None:
-    breaking = (
+def test_failing_measurement_is_reported_and_the_rest_still_run() -> None:
+    script = (
         "from benchmarks import run\n"
         "def broken(stage, amounts): raise ZeroDivisionError('there are no figures')\n"
         "run.MEASURES['two processes'] = broken\n"
         "run.main()\n"
     )
-    chosen = ["--measure", "two processes", "--measure", "dispatch and drain"]
+    options = ["--measure", "two processes", "--measure", "dispatch and drain"]
 
-    printed = _printed("-c", breaking, *TINY, *chosen)
+    output = _run_python("-c", script, *TINY, *options)
 
-    assert re.search(rf"^\| flask_jobs *{NUMBERS}{{3}}", printed, re.MULTILINE), printed
+    assert re.search(rf"^\| flask_jobs *{NUMBERS}{{3}}", output, re.MULTILINE), output
     reason = r"\(ZeroDivisionError: there are no figures\)"
-    assert re.search(rf"^Left out: two processes of flask_jobs on SQLite {reason}\.$", printed, re.MULTILINE)
+    assert re.search(rf"^Left out: two processes of flask_jobs on SQLite {reason}\.$", output, re.MULTILINE)
 
 
 @pytest.mark.slow
-def test_a_killed_job_runs_again_and_its_delay_stands_in_the_table() -> None:
-    printed = _printed("-m", "benchmarks.run", *TINY, "--measure", "death")
+def test_recovery_time_of_a_killed_job_is_reported() -> None:
+    output = _run_python("-m", "benchmarks.run", *TINY, "--measure", "death")
 
-    assert re.search(r"^\| flask_jobs .*\| *\d\.\d\d \|$", printed, re.MULTILINE), printed
+    assert re.search(r"^\| flask_jobs .*\| *\d\.\d\d \|$", output, re.MULTILINE), output
 
 
 @pytest.mark.slow
-def test_the_work_around_a_job_is_measured_with_signing_and_without() -> None:
-    printed = _printed("-m", "benchmarks.executor", "--jobs", "20", "--repeats", "2")
+def test_executor_overhead_is_measured_with_and_without_signing() -> None:
+    output = _run_python("-m", "benchmarks.executor", "--jobs", "20", "--repeats", "2")
 
     for kind in ("signed", "JOBS_SIGN off"):
-        assert re.search(rf"^\| {kind} *{NUMBERS}{{4}}$", printed, re.MULTILINE), printed
+        assert re.search(rf"^\| {kind} *{NUMBERS}{{4}}$", output, re.MULTILINE), output
 
 
 @pytest.mark.slow
-def test_a_checkout_is_compared_with_itself_beside_open_dashboards() -> None:
-    chosen = ["--store", "SQLite", "--rounds", "1", "--drains", "1", "--jobs", "20"]
+def test_compare_runs_a_checkout_with_and_without_open_dashboards() -> None:
+    options = ["--store", "SQLite", "--rounds", "1", "--drains", "1", "--jobs", "20"]
 
-    printed = _printed("-m", "benchmarks.compare", *chosen, ".", ".,BENCH_TABS=2")
+    output = _run_python("-m", "benchmarks.compare", *options, ".", ".,BENCH_TABS=2")
 
-    assert re.search(r"^SQLite +\d+ jobs/s +1\.000  \.$", printed, re.MULTILINE), printed
-    assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", printed, re.MULTILINE), printed
+    assert re.search(r"^SQLite +\d+ jobs/s +1\.000  \.$", output, re.MULTILINE), output
+    assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", output, re.MULTILINE), output
 
 
 def test_a_peer_that_measures_zero_is_the_best_peer() -> None:
@@ -112,7 +112,7 @@ def test_a_peer_that_measures_zero_is_the_best_peer() -> None:
     assert "0.00 (Celery)" in tables(Sheet("Redis", rows))[0]
 
 
-def _printed(*arguments: str) -> str:
+def _run_python(*arguments: str) -> str:
     done = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=110)
     assert done.returncode == 0, done.stderr
     return done.stdout

@@ -1,4 +1,4 @@
-"""`make demo` keeps what it promises, and cleans up after itself."""
+"""`make demo` passes its own checks and cleans up after itself."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_demo_keeps_all_its_promises(tmp_path: Path) -> None:
+def test_demo_passes_all_its_checks(tmp_path: Path) -> None:
     demo = start_demo(tmp_path)
     out, err = demo.communicate(timeout=280)
 
     assert demo.returncode == 0, out + err
     assert out.count("✓") == 12
     assert "✗" not in out
-    # The folder of this test may be longer than a line.
+    # The temporary path alone may be longer than a line.
     assert max(len(line) for line in out.splitlines() if str(tmp_path) not in line) <= 80
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM])
-def test_the_demo_ends_all_its_processes_when_it_is_stopped(tmp_path: Path, how: signal.Signals) -> None:
+@pytest.mark.parametrize("stop_signal", [signal.SIGINT, signal.SIGTERM])
+def test_demo_terminates_its_child_processes_when_stopped(tmp_path: Path, stop_signal: signal.Signals) -> None:
     demo = start_demo(tmp_path)
     assert demo.stdout is not None
     for line in demo.stdout:
@@ -41,15 +41,15 @@ def test_the_demo_ends_all_its_processes_when_it_is_stopped(tmp_path: Path, how:
         if len(children) == 4:
             break
 
-    demo.send_signal(how)
+    demo.send_signal(stop_signal)
     demo.communicate(timeout=30)
 
-    left = [pid for pid in children if is_alive(pid)]
-    for pid in left:
+    survivors = [pid for pid in children if is_alive(pid)]
+    for pid in survivors:
         os.kill(pid, signal.SIGKILL)
     assert demo.returncode == 130
     assert len(children) == 4  # the shop, its dashboard, the supervisor and its worker
-    assert left == []
+    assert survivors == []
     assert list(tmp_path.iterdir()) == []
 
 
@@ -58,7 +58,7 @@ def start_demo(folder: Path) -> subprocess.Popen[str]:
         [sys.executable, "-u", "-m", "example_app.demo"],
         cwd=ROOT,
         env=os.environ | {"TMPDIR": str(folder), "PYTHONUTF8": "1"},
-        # A shell that runs the tests in the background lets them ignore Ctrl-C, and what they start as well.
+        # If a shell runs the tests in the background, they and their child processes ignore SIGINT.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,

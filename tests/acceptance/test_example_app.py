@@ -1,4 +1,4 @@
-"""The shop as its users run it, with `flask jobs …` commands, and with processes that are killed or begin together."""
+"""The example shop end to end, with `flask jobs` commands, killed workers and concurrent start-up."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def shop(tmp_path: Path) -> Iterator[ExampleShop]:
 
 @pytest.fixture
 def started() -> Iterator[list[subprocess.Popen[str]]]:
-    """Processes that are ended after the test, also after a failed one."""
+    """Processes in this list are killed after the test, even if it fails."""
     processes: list[subprocess.Popen[str]] = []
     yield processes
     for process in processes:
         kill(process)
 
 
-def test_the_worker_sees_the_order_as_it_is_when_the_job_runs(shop: ExampleShop) -> None:
+def test_worker_loads_the_current_state_of_the_order(shop: ExampleShop) -> None:
     shop.order()
     with shop.app.app_context():
         db.session.query(Customer).update({"name": "Ada Holm-Berg"})
@@ -45,9 +45,9 @@ def test_the_worker_sees_the_order_as_it_is_when_the_job_runs(shop: ExampleShop)
     assert "Ada Holm-Berg" in (shop.folder / "invoices" / "INV-00001.html").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize(("done", "folder", "left"), [(0, "invoices", 2), (2, "labels", 1)])
-def test_a_worker_killed_in_the_middle_of_an_order_changes_nothing(
-    shop: ExampleShop, started: list[subprocess.Popen[str]], done: int, folder: str, left: int
+@pytest.mark.parametrize(("done", "folder", "remaining"), [(0, "invoices", 2), (2, "labels", 1)])
+def test_order_completes_once_after_its_worker_is_killed(
+    shop: ExampleShop, started: list[subprocess.Popen[str]], done: int, folder: str, remaining: int
 ) -> None:
     shop.order()
     if done:
@@ -58,7 +58,7 @@ def test_a_worker_killed_in_the_middle_of_an_order_changes_nothing(
     kill(killed)
     assert [name for name in shop.documents(folder) if not name.endswith(".part")] == []
 
-    shop.flask("jobs", "work", "--max-jobs", str(left))
+    shop.flask("jobs", "work", "--max-jobs", str(remaining))
 
     assert shop.orders()[0]["status"] == "shipped"
     assert json.loads(shop.flask("jobs", "list", "--queue", "default", "--json"))["jobs"] == []
@@ -68,7 +68,7 @@ def test_a_worker_killed_in_the_middle_of_an_order_changes_nothing(
     assert shop.documents("labels") == ["order-00001.txt"]
 
 
-def test_a_failed_job_is_explained_and_its_retry_brings_the_rest_of_the_order_along(shop: ExampleShop) -> None:
+def test_failed_job_is_explained_and_its_retry_completes_the_order(shop: ExampleShop) -> None:
     shop.order(country="DR")
     shop.flask("jobs", "work", "--stop-when-empty", "--backoff", "0")
     (failed,) = json.loads(shop.flask("jobs", "failed", "--json"))["failed"]
@@ -86,7 +86,7 @@ def test_a_failed_job_is_explained_and_its_retry_brings_the_rest_of_the_order_al
     assert shop.orders()[0]["status"] == "shipped"
 
 
-def test_one_label_is_printed_at_a_time_and_who_waits_can_be_told_for_whom(
+def test_labels_print_one_at_a_time_and_explain_names_the_lock_holder(
     shop: ExampleShop, started: list[subprocess.Popen[str]]
 ) -> None:
     shop.order()
@@ -107,7 +107,7 @@ def test_one_label_is_printed_at_a_time_and_who_waits_can_be_told_for_whom(
     assert shop.documents("labels") == ["order-00001.txt", "order-00002.txt"]
 
 
-def test_a_report_asked_for_twice_is_written_once(shop: ExampleShop) -> None:
+def test_report_requested_twice_is_written_once(shop: ExampleShop) -> None:
     client = shop.app.test_client()
     client.post("/reports")
     page = client.post("/reports", follow_redirects=True).text
@@ -121,14 +121,14 @@ def test_a_report_asked_for_twice_is_written_once(shop: ExampleShop) -> None:
     assert "A worker will write the report" in again
 
 
-def test_statements_are_sent_to_all_that_can_be_reached_and_the_page_shows_it(shop: ExampleShop) -> None:
+def test_statement_batch_tolerates_a_rejected_recipient_and_shows_progress(shop: ExampleShop) -> None:
     shop.order(name="Ada Holm", email="ada@mail.example")
     shop.order(name="Bo Kern", email="full@mail.example")
     with shop.app.app_context():
         db.session.query(Order).update({"placed_at": dt.datetime(2030, 5, 31)})
         db.session.commit()
     shop.flask("jobs", "clear", "--queue", "default", "--force")
-    with SmtpSink(refused="full@mail.example") as sink:
+    with SmtpSink(rejected="full@mail.example") as sink:
         shop.settings["FLASK_SHOP_MAIL"] = f"smtp://127.0.0.1:{sink.port}"
 
         shop.flask("shop", "send-statements", "2030-05")
@@ -143,7 +143,7 @@ def test_statements_are_sent_to_all_that_can_be_reached_and_the_page_shows_it(sh
     assert "1 of 2 statements were sent, 1 could not be sent" in sink.mails[1]
 
 
-def test_an_order_that_is_gone_fails_its_invoice_at_once(shop: ExampleShop) -> None:
+def test_job_for_a_deleted_order_fails_without_retries(shop: ExampleShop) -> None:
     shop.order()
     with shop.app.app_context():
         db.session.delete(db.session.get(Order, 1))
@@ -156,7 +156,7 @@ def test_an_order_that_is_gone_fails_its_invoice_at_once(shop: ExampleShop) -> N
     assert failed["error"]["type"].endswith("ModelNotFound")
 
 
-def test_mail_goes_to_an_smtp_server_where_one_is_configured(shop: ExampleShop) -> None:
+def test_mail_is_sent_over_smtp_when_configured(shop: ExampleShop) -> None:
     with SmtpSink() as sink:
         shop.settings["FLASK_SHOP_MAIL"] = f"smtp://127.0.0.1:{sink.port}"
         shop.order()
@@ -168,9 +168,9 @@ def test_mail_goes_to_an_smtp_server_where_one_is_configured(shop: ExampleShop) 
     assert "INV-00001.html" in mail
 
 
-def test_web_server_and_workers_may_start_at_the_same_time_in_an_empty_folder(tmp_path: Path) -> None:
+def test_workers_can_start_concurrently_in_an_empty_folder(tmp_path: Path) -> None:
     (tmp_path / "first").mkdir()
-    shop = ExampleShop(tmp_path / "first")  # only lends its way of starting processes
+    shop = ExampleShop(tmp_path / "first")  # only used to start processes
     shop.folder = tmp_path / "second"
     processes = [shop.start("jobs", "work", "--in-process", "--stop-when-empty") for _ in range(3)]
 
@@ -181,30 +181,30 @@ def test_web_server_and_workers_may_start_at_the_same_time_in_an_empty_folder(tm
 
 
 class SmtpSink:
-    """A mail server that takes everything and keeps it, but for one recipient."""
+    """An SMTP server that records all mail, and rejects one recipient."""
 
-    def __init__(self, refused: str = "nobody") -> None:
+    def __init__(self, rejected: str = "nobody") -> None:
         self.mails: list[str] = []
         mails = self.mails
 
         class Session(socketserver.StreamRequestHandler):
             def handle(self) -> None:
-                self.answer("220 sink")
+                self.reply("220 sink")
                 while line := self.rfile.readline().decode().strip():
                     match line.split()[0].upper():
                         case "DATA":
-                            self.answer("354 go on")
+                            self.reply("354 go on")
                             mails.append(self.data())
-                            self.answer("250 kept")
+                            self.reply("250 kept")
                         case "QUIT":
-                            self.answer("221 bye")
+                            self.reply("221 bye")
                             return
-                        case "RCPT" if refused in line:
-                            self.answer("552 the mailbox is full")
+                        case "RCPT" if rejected in line:
+                            self.reply("552 the mailbox is full")
                         case _:
-                            self.answer("250 fine")
+                            self.reply("250 fine")
 
-            def answer(self, line: str) -> None:
+            def reply(self, line: str) -> None:
                 self.wfile.write(f"{line}\r\n".encode())
 
             def data(self) -> str:

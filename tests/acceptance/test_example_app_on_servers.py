@@ -1,4 +1,4 @@
-"""The shop runs unchanged on each server: one variable of the environment says where its jobs are kept."""
+"""The shop runs unchanged on each server: one environment variable selects the job store."""
 
 from __future__ import annotations
 
@@ -25,41 +25,41 @@ from tests.support.servers import own_prefix, required_redis
 
 
 @contextmanager
-def kept_in_sqlite(folder: Path) -> Iterator[ExampleShop]:
+def shop_on_sqlite(folder: Path) -> Iterator[ExampleShop]:
     yield ExampleShop(folder)
 
 
 @contextmanager
-def kept_in_postgresql(folder: Path) -> Iterator[ExampleShop]:
+def shop_on_postgresql(folder: Path) -> Iterator[ExampleShop]:
     with own_database(required_server(POSTGRESQL), f"flask_jobs_shop_{os.getpid()}") as url:
         yield ExampleShop(folder, {"FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False)})
 
 
 @contextmanager
-def kept_in_mariadb(folder: Path) -> Iterator[ExampleShop]:
+def shop_on_mariadb(folder: Path) -> Iterator[ExampleShop]:
     with own_database(required_server(MARIADB), f"flask_jobs_shop_{os.getpid()}") as url:
         yield ExampleShop(folder, {"FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False)})
 
 
 @contextmanager
-def kept_in_redis(folder: Path) -> Iterator[ExampleShop]:
+def shop_on_redis(folder: Path) -> Iterator[ExampleShop]:
     url = required_redis()
     with own_prefix(url) as prefix:
-        # The last two only keep the test to itself on a server that it shares.
+        # These two variables only isolate the test on a shared server.
         address = {"FLASK_JOBS_CONNECTIONS__redis__url": url, "FLASK_JOBS_CONNECTIONS__redis__prefix": prefix}
         yield ExampleShop(folder, {"FLASK_JOBS_DEFAULT": "redis", **address})
 
 
-@pytest.fixture(params=[kept_in_sqlite, kept_in_postgresql, kept_in_mariadb, kept_in_redis])
+@pytest.fixture(params=[shop_on_sqlite, shop_on_postgresql, shop_on_mariadb, shop_on_redis])
 def shop(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ExampleShop]:
-    kept_in: Callable[[Path], AbstractContextManager[ExampleShop]] = request.param
-    with kept_in(tmp_path) as shop:
+    create_shop: Callable[[Path], AbstractContextManager[ExampleShop]] = request.param
+    with create_shop(tmp_path) as shop:
         yield shop
         shop.close()
 
 
 def command(shop: ExampleShop, *arguments: str) -> str:
-    """What a command on jobs prints, run in the process of the web server."""
+    """Run a `flask jobs` command in the web server's process, and return its output."""
     result = shop.app.test_cli_runner().invoke(jobs_cli, arguments)
     assert result.exit_code == 0, result.output
     return result.stdout
@@ -75,7 +75,7 @@ def has_tables(shop: ExampleShop) -> bool:
 
 
 def post(shop: ExampleShop, path: str, document: object) -> int:
-    """Send a document to the shop over HTTP, and return the status of its answer."""
+    """POST a JSON document to the shop over HTTP, and return the status code."""
     server = make_server("127.0.0.1", 0, shop.app)
     thread = threading.Thread(target=server.handle_request)
     thread.start()
@@ -88,8 +88,8 @@ def post(shop: ExampleShop, path: str, document: object) -> int:
     return status
 
 
-def left_behind(shop: ExampleShop) -> set[str]:
-    """Where jobs, waiting or failed, are still stored."""
+def leftovers(shop: ExampleShop) -> set[str]:
+    """Return the tables or keys that still hold waiting or failed jobs."""
     if has_tables(shop):
         return set(tables_left(shop.app.config["SQLALCHEMY_DATABASE_URI"]))
     return keys_left(
@@ -97,49 +97,49 @@ def left_behind(shop: ExampleShop) -> set[str]:
     )
 
 
-def test_an_order_over_http_is_fulfilled_by_a_worker_of_another_process_and_nothing_is_left(shop: ExampleShop) -> None:
+def test_http_order_is_fulfilled_by_a_worker_and_leaves_nothing_behind(shop: ExampleShop) -> None:
     if has_tables(shop):
         command(shop, "init-db")
     worker = shop.start("jobs", "work", "--queue", "default,low")
     try:
         assert post(shop, "/orders", ORDER) == 201
         wait_until(lambda: shop.orders()[0]["status"] == "shipped", what="the end of the chain")
-        # The last step says that it is done before its end is stored.
+        # The last job marks the order as shipped before the job is acknowledged.
         wait_until(lambda: len(stored(shop)) == 1, what="the end of every job but the one that is due later")
         (review,) = stored(shop)
         command(shop, "cancel", review["id"], "--force")
         worker.send_signal(signal.SIGTERM)
-        _, said = worker.communicate(timeout=30)
+        _, stderr = worker.communicate(timeout=30)
     finally:
         worker.kill()
         worker.communicate()
 
-    assert worker.returncode == 0, said
+    assert worker.returncode == 0, stderr
     assert shop.documents() == ["INV-00001.html"]
     assert shop.recipients() == ["ada@mail.example"]
     assert shop.charges() == ["order-1"]
     assert shop.documents("labels") == ["order-00001.txt"]
     assert review["name"] == "orders.ask-for-review"
-    # The record of the charge outlives its job by one lease.
-    assert {name for name in left_behind(shop) if "record" not in name} == set()
+    # The record of the charge outlives its job by one lease period.
+    assert {name for name in leftovers(shop) if "record" not in name} == set()
 
 
-def test_two_processes_may_make_the_tables_of_the_shop_at_once(tmp_path: Path) -> None:
-    with kept_in_postgresql(tmp_path) as shop:
+def test_two_processes_can_create_the_shop_tables_concurrently(tmp_path: Path) -> None:
+    with shop_on_postgresql(tmp_path) as shop:
         with shop.app.app_context():
             db.drop_all()
             with db.engine.begin() as first:
                 db.metadata.create_all(first)
                 second = shop.start("routes")
-                wait_until(lambda: waits_for_a_lock(), what="the second one to wait for the first")
-        _, said = second.communicate(timeout=60)
+                wait_until(lambda: is_waiting_for_lock(), what="the second one to wait for the first")
+        _, stderr = second.communicate(timeout=60)
         shop.close()
 
-    assert second.returncode == 0, said
+    assert second.returncode == 0, stderr
 
 
-def waits_for_a_lock() -> bool:
-    """Whether a session of the current app's database waits for another one."""
+def is_waiting_for_lock() -> bool:
+    """Return whether a session of the current app's database is waiting for a lock."""
     waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
     with db.engine.connect() as connection:
         return connection.exec_driver_sql(waiting).first() is not None

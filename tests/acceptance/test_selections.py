@@ -1,4 +1,4 @@
-"""What a page does with "all that match": in portions, of which each request takes one, and from any web process."""
+"""Bulk actions on all matching jobs. Each request handles one chunk, and any web process can handle the next."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ class Charge(Job):
     def handle(self) -> None: ...
 
 
-class Desk:
-    """An app with a store, and the jobs in it."""
+class Harness:
+    """An app with a store, and helpers to fill and inspect it."""
 
     def __init__(self, app: Flask) -> None:
         self.state: Any = app.extensions["flask_jobs"]
         self.driver: Any = self.state.connections.driver("database")
         self.bound = BoundConnection(self.state, self.state.connections.settings("database"), self.driver)
 
-    def pass_instant(self, selection: Selection) -> None:
-        """Return when the store's clock, which may count in milliseconds, has left the instant of the question."""
+    def wait_until_after(self, selection: Selection) -> None:
+        """Wait until the store's clock, which may have millisecond resolution, is past the selection's timestamp."""
         while store_time(self.driver) <= selection.asked_at:
             pass
 
@@ -69,150 +69,154 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[Desk]:
-    with opened_desk(url=f"sqlite:///{tmp_path / 'jobs.sqlite'}") as desk:
-        yield desk
+def harness(tmp_path: Path) -> Iterator[Harness]:
+    with open_harness(url=f"sqlite:///{tmp_path / 'jobs.sqlite'}") as harness:
+        yield harness
 
 
 @pytest.fixture
-def redis_desk() -> Iterator[Desk]:
+def redis_harness() -> Iterator[Harness]:
     url = required_redis()
-    with own_prefix(url) as prefix, opened_desk(driver="redis", url=url, prefix=prefix) as desk:
-        yield desk
+    with own_prefix(url) as prefix, open_harness(driver="redis", url=url, prefix=prefix) as harness:
+        yield harness
 
 
 @contextmanager
-def opened_desk(**settings: str) -> Iterator[Desk]:
+def open_harness(**settings: str) -> Iterator[Harness]:
     app = Flask("desk")
     app.config.update(SECRET_KEY="not a secret", JOBS_CONNECTIONS={"database": {"driver": "database", **settings}})
     jobs.init_app(app)
     with app.app_context():
-        desk = Desk(app)
-        assert isinstance(desk.driver, StoresFailedJobs)
-        assert isinstance(desk.driver, Inspectable)
-        desk.driver.prepare()
-        yield desk
-        desk.state.connections.close()
+        harness = Harness(app)
+        assert isinstance(harness.driver, StoresFailedJobs)
+        assert isinstance(harness.driver, Inspectable)
+        harness.driver.prepare()
+        yield harness
+        harness.state.connections.close()
 
 
-def test_a_retry_of_all_that_is_left_half_way_is_continued_with_the_rest(desk: Desk) -> None:
-    old = desk.fail(Send(), 2_300)
-    selection = select_failed(desk.driver)
-    selection, first = retry_selected(desk.bound, selection, should_continue=once, by="anna")
-    (late,) = desk.fail(Charge(), 1, queue="late")
+def test_bulk_retry_resumes_where_it_stopped(harness: Harness) -> None:
+    old = harness.fail(Send(), 2_300)
+    selection = select_failed(harness.driver)
+    selection, first = retry_selected(harness.bound, selection, should_continue=once, by="anna")
+    (late,) = harness.fail(Charge(), 1, queue="late")
 
-    selection = Selection.parse(str(selection))  # the page in the browser has kept it
+    selection = Selection.parse(str(selection))  # round trip through the browser
     rest: list[tuple[str, str]] = []
     while not selection.is_over:
-        selection, portion = retry_selected(desk.bound, selection, should_continue=once, by="anna")
-        rest += portion
+        selection, chunk = retry_selected(harness.bound, selection, should_continue=once, by="anna")
+        rest += chunk
 
     assert (len(first), selection.done, selection.total) == (1_000, 2_300, 2_300)
     assert [old_id for old_id, _ in first + rest] == old
-    assert sorted(job.envelope.retried_from for job in desk.waiting()) == sorted(old)
-    assert desk.failed == {late}
-    (entry,) = read_actions(desk.driver)
+    assert sorted(job.envelope.retried_from for job in harness.waiting()) == sorted(old)
+    assert harness.failed == {late}
+    (entry,) = read_actions(harness.driver)
     assert (entry.who, entry.what, entry.subject, entry.count) == ("anna", "retry", "failed jobs", 2_300)
 
 
-def test_a_retry_without_more_words_takes_a_second_of_steps(desk: Desk) -> None:
-    desk.fail(Send(), 30)
+def test_bulk_retry_finishes_a_small_selection_in_one_call_by_default(harness: Harness) -> None:
+    harness.fail(Send(), 30)
 
-    selection, pairs = retry_selected(desk.bound, select_failed(desk.driver))
+    selection, pairs = retry_selected(harness.bound, select_failed(harness.driver))
 
-    assert (selection.is_over, len(pairs), desk.failed) == (True, 30, set())
+    assert (selection.is_over, len(pairs), harness.failed) == (True, 30, set())
 
 
-def test_words_choose_among_failed_jobs_for_retry_and_forget(desk: Desk) -> None:
-    sent, charged = desk.fail(Send(), 120), desk.fail(Charge(), 130)
-    (elsewhere,) = desk.fail(Charge(), 1, queue="mail")
+def test_bulk_retry_and_forget_apply_filters(harness: Harness) -> None:
+    sent, charged = harness.fail(Send(), 120), harness.fail(Charge(), 130)
+    (elsewhere,) = harness.fail(Charge(), 1, queue="mail")
 
-    charges = select_failed(desk.driver, text="charge queue:default")
+    charges = select_failed(harness.driver, text="charge queue:default")
     while not charges.is_over:
-        charges, _ = retry_selected(desk.bound, charges, should_continue=once)
-    others = select_failed(desk.driver, name="bills.send")
+        charges, _ = retry_selected(harness.bound, charges, should_continue=once)
+    others = select_failed(harness.driver, name="bills.send")
     while not others.is_over:
-        others = forget_selected(desk.bound, others, should_continue=once, by="anna")
+        others = forget_selected(harness.bound, others, should_continue=once, by="anna")
 
-    assert (charges.done, others.done, desk.failed) == (130, 120, {elsewhere})
-    assert sorted(job.envelope.retried_from for job in desk.waiting()) == sorted(charged)
-    assert read_actions(desk.driver)[0].subject == "failed jobs with the name bills.send"
-    assert len(sent) == read_actions(desk.driver)[0].count
-
-
-def test_what_fails_after_the_question_is_not_forgotten(desk: Desk) -> None:
-    desk.fail(Send(), 3)
-    selection = select_failed(desk.driver)
-    new = desk.fail(Charge(), 2)
-
-    selection = forget_selected(desk.bound, selection)
-
-    assert (selection.done, desk.failed) == (3, set(new))
+    assert (charges.done, others.done, harness.failed) == (130, 120, {elsewhere})
+    assert sorted(job.envelope.retried_from for job in harness.waiting()) == sorted(charged)
+    assert read_actions(harness.driver)[0].subject == "failed jobs with the name bills.send"
+    assert len(sent) == read_actions(harness.driver)[0].count
 
 
-def test_words_choose_among_waiting_jobs_and_new_ones_stay(desk: Desk) -> None:
-    desk.push(Charge(), 150)
-    kept = desk.push(Send(), 2)
-    selection = select_waiting(desk.driver, text="charge")
-    desk.pass_instant(selection)
-    kept += desk.push(Charge(), 1)
+def test_bulk_forget_keeps_jobs_that_fail_after_the_selection(harness: Harness) -> None:
+    harness.fail(Send(), 3)
+    selection = select_failed(harness.driver)
+    new = harness.fail(Charge(), 2)
+
+    selection = forget_selected(harness.bound, selection)
+
+    assert (selection.done, harness.failed) == (3, set(new))
+
+
+def test_bulk_cancel_applies_filters_and_keeps_newer_jobs(harness: Harness) -> None:
+    harness.push(Charge(), 150)
+    kept = harness.push(Send(), 2)
+    selection = select_waiting(harness.driver, text="charge")
+    harness.wait_until_after(selection)
+    kept += harness.push(Charge(), 1)
 
     while not selection.is_over:
-        selection = cancel_selected(desk.bound, selection, should_continue=once)
+        selection = cancel_selected(harness.bound, selection, should_continue=once)
 
     assert selection.done == 150
-    assert [job.envelope.id for job in desk.waiting()] == kept
+    assert [job.envelope.id for job in harness.waiting()] == kept
 
 
-def test_words_choose_among_many_waiting_jobs_of_all_queues_on_redis(redis_desk: Desk) -> None:
-    desk, kept = redis_desk, list[str]()
+def test_bulk_cancel_applies_filters_across_queues_on_redis(redis_harness: Harness) -> None:
+    harness, kept = redis_harness, list[str]()
     for queue in ("default", "mail"):
         for delay in (0.0, 60.0, 0.3):
-            kept += desk.push(Send(), 120, queue=queue, delay=delay)
-            desk.push(Charge(), 230, queue=queue, delay=delay)
-    selection = select_waiting(desk.driver, text="charge")
+            kept += harness.push(Send(), 120, queue=queue, delay=delay)
+            harness.push(Charge(), 230, queue=queue, delay=delay)
+    selection = select_waiting(harness.driver, text="charge")
 
     while not selection.is_over:  # some jobs become due meanwhile
-        selection = cancel_selected(desk.bound, Selection.parse(str(selection)), should_continue=once)
+        selection = cancel_selected(harness.bound, Selection.parse(str(selection)), should_continue=once)
 
     assert selection.done == 6 * 230
-    assert sorted(job.envelope.id for queue in ("default", "mail") for job in desk.waiting(queue)) == sorted(kept)
+    assert sorted(job.envelope.id for queue in ("default", "mail") for job in harness.waiting(queue)) == sorted(kept)
 
 
-def test_jobs_that_came_after_the_question_stay_also_if_the_form_is_sent_twice(desk: Desk) -> None:
-    desk.push(Charge(), 1_200)
-    selection = select_waiting(desk.driver, text="queue:default")
+def test_bulk_cancel_keeps_newer_jobs_even_if_submitted_twice(harness: Harness) -> None:
+    harness.push(Charge(), 1_200)
+    selection = select_waiting(harness.driver, text="queue:default")
     for _ in range(10):  # workers take jobs meanwhile
-        desk.driver.settle([Ack(each) for each in desk.driver.pop(["default"], new_id(), Room(limit=1)).reservations])
-    desk.pass_instant(selection)
-    kept = desk.push(Charge(), 20)
+        harness.driver.settle(
+            [Ack(each) for each in harness.driver.pop(["default"], new_id(), Room(limit=1)).reservations]
+        )
+    harness.wait_until_after(selection)
+    kept = harness.push(Charge(), 20)
 
-    for now in (selection, selection):
-        while not now.is_over:
-            now = cancel_selected(desk.bound, Selection.parse(str(now)), should_continue=once)
+    for remaining in (selection, selection):
+        while not remaining.is_over:
+            remaining = cancel_selected(harness.bound, Selection.parse(str(remaining)), should_continue=once)
 
-    assert [job.envelope.id for job in desk.waiting()] == kept
+    assert [job.envelope.id for job in harness.waiting()] == kept
 
 
-def test_all_waiting_jobs_of_all_queues_can_be_cancelled(desk: Desk) -> None:
-    desk.push(Charge(), 2)
-    desk.push(Charge(), 2, queue="mail", delay=60)
+def test_bulk_cancel_covers_all_queues(harness: Harness) -> None:
+    harness.push(Charge(), 2)
+    harness.push(Charge(), 2, queue="mail", delay=60)
 
-    selection = cancel_selected(desk.bound, select_waiting(desk.driver))
+    selection = cancel_selected(harness.bound, select_waiting(harness.driver))
 
     assert (selection.total, selection.done) == (4, 4)
-    assert (desk.waiting(), desk.waiting("mail")) == ([], [])
+    assert (harness.waiting(), harness.waiting("mail")) == ([], [])
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", "null", "9" * 5_000, "[" * 100_000, '{"asked_at": NaN}'])
-def test_what_is_no_selection_is_refused_with_a_sentence(text: str) -> None:
+def test_malformed_selection_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument, match="Select the jobs again"):
         Selection.parse(text)
 
 
-def test_a_retry_since_a_time_ends_with_the_first_older_jobs(desk: Desk) -> None:
-    desk.fail(Send(), 250)
+def test_bulk_retry_with_since_stops_at_the_first_older_job(harness: Harness) -> None:
+    harness.fail(Send(), 250)
 
-    rest, pairs = retry_selected(desk.bound, select_failed(desk.driver, text="since:9998-01-01"), should_continue=once)
+    rest, pairs = retry_selected(
+        harness.bound, select_failed(harness.driver, text="since:9998-01-01"), should_continue=once
+    )
 
     assert (rest.is_over, pairs) == (True, [])

@@ -21,12 +21,12 @@ from tests.support.processes import missing
 
 KEY = "of the night"
 
-# Tests click as soon as they can; a page that takes longer than this is broken.
-_PATIENCE = 30_000
-expect.set_options(timeout=_PATIENCE)
+# In milliseconds. Tests click as soon as they can, and a page that takes longer than this is broken.
+_TIMEOUT = 30_000
+expect.set_options(timeout=_TIMEOUT)
 
 
-# Playwright runs an event loop in the thread of the tests, in which tests of other modules could start none.
+# Module scope: Playwright runs an event loop in the test thread, which keeps other modules from starting one.
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:
     program = find_chromium()
@@ -37,10 +37,10 @@ def chromium() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="session")
-def one_night(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of a shop after a bad night. Each test works with a copy."""
+def outage_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The folder of a shop after a simulated overnight outage. Each test works on a copy."""
     folder = tmp_path_factory.mktemp("night")
-    # The night ends with a write an hour in the future, whose periodic cleanup may delete whatever expires by then.
+    # The simulation ends with a write an hour in the future, whose cleanup may delete anything that expires by then.
     connections = {"database": {"keep_finished": 86_400}}
     app = create_app({"SHOP_FOLDER": str(folder), "JOBS_CONNECTIONS": connections})
     night.play(app, minutes=24)
@@ -51,7 +51,7 @@ def one_night(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @dataclass(frozen=True)
 class Site:
-    """A running dashboard of the shop. `address` opens it."""
+    """A running dashboard for the shop, at the URL `address`."""
 
     app: Flask
     address: str
@@ -61,14 +61,14 @@ class Site:
         return self.app.extensions["flask_jobs"].connections.driver(None)
 
     def work(self) -> None:
-        """Let a worker run what is due."""
+        """Run the jobs that are due."""
         night.work(self.app)
 
 
 @pytest.fixture
-def shop(one_night: Path, tmp_path: Path) -> Iterator[Flask]:
-    """The shop in the morning."""
-    shutil.copytree(one_night, tmp_path / "shop")
+def shop(outage_folder: Path, tmp_path: Path) -> Iterator[Flask]:
+    """A copy of the shop after the overnight outage."""
+    shutil.copytree(outage_folder, tmp_path / "shop")
     app = create_app({"SHOP_FOLDER": str(tmp_path / "shop")})
     yield app
     with app.app_context():
@@ -78,7 +78,7 @@ def shop(one_night: Path, tmp_path: Path) -> Iterator[Flask]:
 
 @pytest.fixture
 def site(shop: Flask) -> Iterator[Site]:
-    """What `flask jobs dashboard` serves for the shop."""
+    """The standalone dashboard, as `flask jobs dashboard` serves it."""
     with served(private_app(shop.extensions["flask_jobs"], KEY)) as address:
         yield Site(shop, f"{address}/?key={KEY}")
 
@@ -88,20 +88,20 @@ Open = Callable[..., Page]
 
 @pytest.fixture
 def open_page(chromium: Browser) -> Iterator[Open]:
-    """Opens an address in a browser of its own. No page may report an error or break the policy for contents."""
+    """Opens a URL in a fresh browser context. Fails the test on any page error or Content Security Policy violation."""
     contexts: list[BrowserContext] = []
-    complaints: list[str] = []
+    errors: list[str] = []
 
     def open_(address: str, **options: Any) -> Page:
         contexts.append(chromium.new_context(**{"viewport": {"width": 1280, "height": 800}, **options}))
-        contexts[-1].set_default_timeout(_PATIENCE)
+        contexts[-1].set_default_timeout(_TIMEOUT)
         page = contexts[-1].new_page()
-        page.on("console", lambda message: complaints.append(message.text) if message.type == "error" else None)
-        page.on("pageerror", lambda error: complaints.append(str(error)))
+        page.on("console", lambda message: errors.append(message.text) if message.type == "error" else None)
+        page.on("pageerror", lambda error: errors.append(str(error)))
         page.goto(address)
         return page
 
     yield open_
     for context in contexts:
         context.close()
-    assert complaints == []
+    assert errors == []

@@ -1,4 +1,4 @@
-"""Three in the morning: the payment provider fails. A person who has only the address puts it right."""
+"""An operator who has only the dashboard's URL recovers from an overnight outage of the payment provider."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from .conftest import Open, Site
 
 PHONE = {"viewport": {"width": 360, "height": 740}, "has_touch": True, "is_mobile": True}
 
-# A page renews itself every five seconds.
-_NEXT_RENEWAL = 30_000
+# Pages refresh every five seconds.
+_REFRESH_TIMEOUT = 30_000
 
 
-def provider_recovers(site: Site) -> None:
+def end_outage(site: Site) -> None:
     with site.app.app_context():
         set_outage(False)
 
 
-def failed_names(site: Site) -> list[str]:
+def failed_error_types(site: Site) -> list[str]:
     with site.app.app_context():
         return [job.error.type.rpartition(".")[2] for job in site.driver.failed()]
 
@@ -33,37 +33,37 @@ def failed_names(site: Site) -> list[str]:
     [{}, {"java_script_enabled": False}, pytest.param(PHONE, marks=pytest.mark.slow)],
     ids=["at a desk", "without scripts", "on a phone"],
 )
-def test_a_person_finds_the_cause_retries_one_and_then_the_rest(
+def test_operator_finds_the_cause_retries_one_job_and_then_the_rest(
     site: Site, open_page: Open, options: dict[str, Any]
 ) -> None:
-    count = failed_names(site).count("ProviderUnavailable")
+    count = failed_error_types(site).count("ProviderUnavailable")
     page = open_page(site.address, **options)
-    main, said = page.get_by_role("main"), page.get_by_role("status")
+    main, status = page.get_by_role("main"), page.get_by_role("status")
 
     page.get_by_role("link", name="View failure").click()
     expect(main).to_contain_text("ProviderUnavailable in billing.charge-order payments.py, charge")
-    provider_recovers(site)
+    end_outage(site)
     page.get_by_role("button", name="Retry one").click()
-    expect(said).to_have_text("1 job retried.")
+    expect(status).to_have_text("1 job retried.")
     site.work()
     if not options.get("java_script_enabled", True):
         page.reload()
-    expect(main).to_contain_text("It succeeded", timeout=_NEXT_RENEWAL)
+    expect(main).to_contain_text("It succeeded", timeout=_REFRESH_TIMEOUT)
     page.get_by_role("link", name="Failures").click()
     page.get_by_role("button", name=f"Retry {count - 1}, spread over 10 min").click()
-    expect(said).to_have_text(f"{count - 1} jobs retried. Start times are spread over 10 min.")
+    expect(status).to_have_text(f"{count - 1} jobs retried. Start times are spread over 10 min.")
 
-    assert failed_names(site) == ["UnknownCountry"]
+    assert failed_error_types(site) == ["UnknownCountry"]
     with site.app.app_context():
         assert len(site.driver.jobs("default", state=State.DELAYED, limit=100)) >= count - 2
 
 
 @pytest.mark.slow
-def test_the_same_works_by_keyboard(site: Site, open_page: Open) -> None:
+def test_failures_can_be_retried_by_keyboard(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
 
     def press(text: str) -> None:
-        """Go with the tabulator to what has this text, and press it."""
+        """Tab to the element with this text and press Enter."""
         for _ in range(60):
             page.keyboard.press("Tab")
             if text in page.evaluate("document.activeElement.textContent"):
@@ -73,17 +73,17 @@ def test_the_same_works_by_keyboard(site: Site, open_page: Open) -> None:
 
     press("View failure")
     expect(page.get_by_role("heading", name="Failures")).to_be_visible()
-    provider_recovers(site)
+    end_outage(site)
     press("Retry one")
     expect(page.get_by_role("status")).to_have_text("1 job retried.")
     press("Failures")
     press("spread over 10 min")
     expect(page.get_by_role("status")).to_contain_text("jobs retried.")
 
-    assert failed_names(site) == ["UnknownCountry"]
+    assert failed_error_types(site) == ["UnknownCountry"]
 
 
-def test_keys_lead_to_the_search_and_through_lists_until_they_are_switched_off(site: Site, open_page: Open) -> None:
+def test_keyboard_shortcuts_navigate_lists_and_can_be_disabled(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
     page.goto(page.url + "failures?by=job")
     focused = "document.activeElement.getAttribute('href') ?? document.activeElement.name"
@@ -93,7 +93,7 @@ def test_keys_lead_to_the_search_and_through_lists_until_they_are_switched_off(s
     page.keyboard.press("j")
     second = page.evaluate(focused)
     page.keyboard.press("x")
-    ticked = page.locator("input:checked").count()
+    checked = page.locator("input:checked").count()
     page.keyboard.press("k")
     third = page.evaluate(focused)
     page.keyboard.press("?")
@@ -103,11 +103,11 @@ def test_keys_lead_to_the_search_and_through_lists_until_they_are_switched_off(s
 
     assert "jobs/" in first
     assert first == third != second
-    assert ticked == 1
+    assert checked == 1
     assert fourth != "q"
 
 
-def test_a_page_renews_itself_but_not_under_an_open_menu(site: Site, open_page: Open) -> None:
+def test_page_refreshes_except_while_a_menu_is_open(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
     page.clock.install()
     page.goto(page.url + "queues")
@@ -124,7 +124,7 @@ def test_a_page_renews_itself_but_not_under_an_open_menu(site: Site, open_page: 
     expect(row).to_contain_text("paused")
 
 
-def test_a_page_keeps_the_button_that_the_keyboard_has_reached(site: Site, open_page: Open) -> None:
+def test_page_does_not_refresh_while_a_button_has_keyboard_focus(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
     page.clock.install()
     page.goto(page.url + "failures")
@@ -132,12 +132,12 @@ def test_a_page_keeps_the_button_that_the_keyboard_has_reached(site: Site, open_
     page.keyboard.press("Tab")
     page.keyboard.press("Shift+Tab")
 
-    renewals: list[str] = []
-    page.on("request", lambda request: renewals.append(request.url))
+    refreshes: list[str] = []
+    page.on("request", lambda request: refreshes.append(request.url))
     page.clock.run_for(20_000)
 
     expect(page.get_by_role("button", name="Retry one")).to_be_focused()
-    assert renewals == []
+    assert refreshes == []
 
 
 def pause(site: Site, queue: str) -> None:
@@ -145,14 +145,14 @@ def pause(site: Site, queue: str) -> None:
         site.driver.pause(queue)
 
 
-def test_the_chosen_colours_stay(site: Site, open_page: Open) -> None:
+def test_colour_scheme_persists_across_pages(site: Site, open_page: Open) -> None:
     page = open_page(site.address, color_scheme="light")
 
     page.get_by_role("link", name="dark").click()
     page.get_by_role("link", name="Queues").click()
 
-    assert ground(page) == "rgb(21, 24, 28)"
+    assert background_colour(page) == "rgb(21, 24, 28)"
 
 
-def ground(page: Page) -> str:
+def background_colour(page: Page) -> str:
     return str(page.evaluate("getComputedStyle(document.body).backgroundColor"))

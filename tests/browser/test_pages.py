@@ -1,4 +1,4 @@
-"""What every page has to keep: contrast and names for all, no sideways scrolling, nothing against its own policy."""
+"""Checks for every page: contrast, accessible names, no horizontal scrolling and no CSP violations."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from flask_jobs.operations.notes.finished import finished_jobs
 
 from .conftest import Open, Site
 
-# What stands first in the rows of a table, if there is no room to read it.
-NAMES_WITHOUT_ROOM = """
+# Counts the main table cells that are too narrow to read.
+COUNT_NARROW_CELLS = """
     [...document.querySelectorAll("td.main")].filter((cell) => cell.checkVisibility() && cell.clientWidth < 100).length
 """
 
-DESK, PHONE = ViewportSize(width=1280, height=800), ViewportSize(width=360, height=740)
+DESKTOP, PHONE = ViewportSize(width=1280, height=800), ViewportSize(width=360, height=740)
 
 
 def addresses(site: Site, page: Page) -> list[str]:
-    """One address for each kind of page, the most used ones first."""
+    """Return one URL for each kind of page, the most used first."""
     with site.app.app_context():
         failed, waiting = site.driver.failed()[0].envelope.id, site.driver.jobs("low")[0].envelope.id
         finished, batch = next(finished_jobs(site.driver)).id, site.driver.batches()[0].id
@@ -32,8 +32,8 @@ def addresses(site: Site, page: Page) -> list[str]:
     return [urljoin(page.url, path) for path in paths]
 
 
-def grave_problems(page: Page) -> list[tuple[str, str]]:
-    """The rules of accessibility that a page breaks, each with the first place."""
+def serious_violations(page: Page) -> list[tuple[str, str]]:
+    """Return the serious accessibility violations of a page, each with the first offending element."""
     found = Axe().run(page).response["violations"]
     return [(rule["id"], rule["nodes"][0]["html"]) for rule in found if rule["impact"] in ("serious", "critical")]
 
@@ -43,29 +43,27 @@ def grave_problems(page: Page) -> list[tuple[str, str]]:
     ("colours", "count"),
     [("light", 6), pytest.param("light", 99, marks=pytest.mark.slow), pytest.param("dark", 99, marks=pytest.mark.slow)],
 )
-def test_each_page_is_legible_has_names_for_all_and_fits_on_a_phone(
-    site: Site, open_page: Open, colours: str, count: int
-) -> None:
+def test_each_page_is_accessible_and_fits_on_a_phone(site: Site, open_page: Open, colours: str, count: int) -> None:
     page = open_page(site.address, color_scheme=colours)
-    problems, too_wide, invisible = {}, {}, {}
+    problems, too_wide, too_narrow = {}, {}, {}
 
     for address in addresses(site, page)[:count]:
-        page.set_viewport_size(DESK)
+        page.set_viewport_size(DESKTOP)
         page.goto(address)
-        if grave := grave_problems(page):
-            problems[address] = grave
+        if violations := serious_violations(page):
+            problems[address] = violations
         page.set_viewport_size(PHONE)
         if (width := page.evaluate("document.documentElement.scrollWidth")) > PHONE["width"]:
             too_wide[address] = width
-        if names := page.evaluate(NAMES_WITHOUT_ROOM):
-            invisible[address] = names
+        if narrow_cells := page.evaluate(COUNT_NARROW_CELLS):
+            too_narrow[address] = narrow_cells
 
     assert problems == {}
     assert too_wide == {}
-    assert invisible == {}
+    assert too_narrow == {}
 
 
-def test_the_log_shows_each_action_whole(site: Site, open_page: Open) -> None:
+def test_audit_log_does_not_truncate_actions(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
 
     page.get_by_role("link", name="View failure").click()

@@ -1,4 +1,4 @@
-"""Where the dashboard can stand: below prefixes, twice, and in an app with protection of its own."""
+"""Mounting the dashboard under URL prefixes, twice, and in an app with its own CSRF protection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .conftest import Open
 
 
 def protect(app: Flask) -> None:
-    """What extensions against forged requests and for security headers do for a whole app."""
+    """Add app-wide CSRF protection and security headers, as extensions do."""
     app.jinja_env.globals["csrf_token"] = lambda: session.setdefault("token", "of this session")
 
     @app.before_request
@@ -29,19 +29,19 @@ def protect(app: Flask) -> None:
             abort(400)
 
     @app.after_request
-    def add_policy(answer: Response) -> Response:
-        answer.headers.setdefault("Content-Security-Policy", "default-src 'self'")
-        return answer
+    def add_policy(response: Response) -> Response:
+        response.headers.setdefault("Content-Security-Policy", "default-src 'self'")
+        return response
 
 
 @pytest.fixture
 def address(tmp_path: Path) -> Iterator[str]:
-    """The app at /intranet on its server, with two dashboards."""
+    """The URL of an app that is served under /intranet and has two dashboards."""
     app = create_app({"SHOP_FOLDER": str(tmp_path)})
     protect(app)
     for name in ("first", "second"):
-        board = jobs.dashboard(authorize=lambda: Access("ada@shop.example", "act"))
-        app.register_blueprint(board, url_prefix=f"/{name}", name=name)
+        dashboard = jobs.dashboard(authorize=lambda: Access("ada@shop.example", "act"))
+        app.register_blueprint(dashboard, url_prefix=f"/{name}", name=name)
     with served(DispatcherMiddleware(NotFound(), {"/intranet": app})) as server:
         yield f"{server}/intranet"
     with app.app_context():
@@ -49,7 +49,7 @@ def address(tmp_path: Path) -> Iterator[str]:
         db.engine.dispose()
 
 
-def test_each_of_two_dashboards_works_below_prefixes_in_a_protected_app(address: str, open_page: Open) -> None:
+def test_two_dashboards_work_under_prefixes_in_a_csrf_protected_app(address: str, open_page: Open) -> None:
     page = open_page(f"{address}/first/")
 
     for name in ("first", "second"):

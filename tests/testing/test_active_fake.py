@@ -1,4 +1,4 @@
-"""Assertions on the class `FakeQueue`."""
+"""Assertions called on the `FakeQueue` class instead of an instance."""
 
 from collections.abc import Callable
 

@@ -35,17 +35,17 @@ def queue(jobs_shop: InProcessShop) -> Iterator[FakeQueue]:
         yield queue
 
 
-def refused(assertion: Callable[..., None], *args: Any, **given: Any) -> str:
-    """The message of an assertion that fails."""
+def failure_message(assertion: Callable[..., None], *args: Any, **kwargs: Any) -> str:
+    """Return the message of an assertion that is expected to fail."""
     with pytest.raises(AssertionError) as caught:
-        assertion(*args, **given)
+        assertion(*args, **kwargs)
     return str(caught.value)
 
 
-# The assertions
+# Assertions
 
 
-def test_what_was_pushed_is_found_by_class_by_name_and_by_task(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_pushed_jobs_are_found_by_class_name_or_task(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     @jobs_shop.jobs.task("nightly", aliases=["weekly"])
     def nightly(day: str) -> None:
         pass
@@ -53,26 +53,26 @@ def test_what_was_pushed_is_found_by_class_by_name_and_by_task(jobs_shop: InProc
     jobs_shop.jobs.dispatch(Note("x"))
     jobs_shop.jobs.dispatch(nightly("monday"))
 
-    for wanted in (Note, "note", nightly, "nightly", "weekly"):
-        queue.assert_pushed(wanted)
-        queue.assert_pushed_once(wanted)
-        assert queue.has_pushed(wanted)
+    for identifier in (Note, "note", nightly, "nightly", "weekly"):
+        queue.assert_pushed(identifier)
+        queue.assert_pushed_once(identifier)
+        assert queue.has_pushed(identifier)
     queue.assert_not_pushed(Burst)
     queue.assert_count(2)
     assert [push.name for push in queue.pushed()] == ["note", "nightly"]
 
 
-def test_nothing_was_pushed(queue: FakeQueue) -> None:
+def test_assertions_on_an_empty_queue(queue: FakeQueue) -> None:
     queue.assert_nothing_pushed()
 
-    assert refused(queue.assert_pushed, Note) == "Note was not pushed.\nNothing was pushed."
+    assert failure_message(queue.assert_pushed, Note) == "Note was not pushed.\nNothing was pushed."
 
 
-def test_a_job_of_another_name_is_the_nearest(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_failure_message_shows_the_closest_match_with_another_name(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Burst("loud", 2))
     jobs_shop.jobs.dispatch(Note("soft"))
 
-    message = refused(queue.assert_pushed, Tidy)
+    message = failure_message(queue.assert_pushed, Tidy)
 
     assert message.startswith("Tidy was not pushed.\nThe closest match is ")
     assert "its name is 'note', not 'tidy'" in message or "its name is 'burst', not 'tidy'" in message
@@ -80,12 +80,12 @@ def test_a_job_of_another_name_is_the_nearest(jobs_shop: InProcessShop, queue: F
     assert "  2. note(word='soft') on queue 'default' of 'database'" in message
 
 
-def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_failure_message_shows_the_job_that_fails_the_condition(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("soft"))
 
     queue.assert_pushed(Note, lambda job: job.word == "soft")
     queue.assert_not_pushed(Note, lambda job: job.word == "loud")
-    message = refused(queue.assert_pushed, Note, lambda job: job.word == "loud")
+    message = failure_message(queue.assert_pushed, Note, lambda job: job.word == "loud")
 
     assert message.startswith("Note was not pushed matching the condition.\n")
     assert (
@@ -94,60 +94,60 @@ def test_a_job_for_which_the_condition_is_false_is_the_nearest(jobs_shop: InProc
     )
 
 
-def test_a_job_that_should_not_be_there_is_shown(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_failure_message_lists_unexpected_jobs(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
-    assert "note(word='x')" in refused(queue.assert_not_pushed, Note)
-    assert "matching the condition" in refused(queue.assert_not_pushed, Note, lambda job: True)
-    assert refused(queue.assert_nothing_pushed).startswith("1 jobs were pushed, not 0:\n  1. note(word='x')")
-    assert refused(queue.assert_count, 2).startswith("1 jobs were pushed, not 2:")
+    assert "note(word='x')" in failure_message(queue.assert_not_pushed, Note)
+    assert "matching the condition" in failure_message(queue.assert_not_pushed, Note, lambda job: True)
+    assert failure_message(queue.assert_nothing_pushed).startswith("1 jobs were pushed, not 0:\n  1. note(word='x')")
+    assert failure_message(queue.assert_count, 2).startswith("1 jobs were pushed, not 2:")
 
 
-def test_how_often_a_job_was_pushed(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_assert_pushed_times_checks_the_count(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch_many([Note("a"), Note("b"), Burst("c")])
 
     queue.assert_pushed_times(Note, 2)
     queue.assert_pushed_times(Note, 1, lambda job: job.word == "a")
     queue.assert_pushed_once(Burst)
-    assert "Note was pushed 2 times, not 1" in refused(queue.assert_pushed_once, Note)
-    assert "Note was pushed 2 times, not 3" in refused(queue.assert_pushed_times, Note, 3)
+    assert "Note was pushed 2 times, not 1" in failure_message(queue.assert_pushed_once, Note)
+    assert "Note was pushed 2 times, not 3" in failure_message(queue.assert_pushed_times, Note, 3)
 
 
-def test_on_which_queue_a_job_was_pushed(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_assert_pushed_on_checks_the_queue(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"), queue="letters")
 
     queue.assert_pushed_on("letters", Note)
-    message = refused(queue.assert_pushed_on, "parcels", Note)
+    message = failure_message(queue.assert_pushed_on, "parcels", Note)
 
     assert message.startswith("Note was not pushed on the queue 'parcels'.\n")
     assert "it is on the queue 'letters', not 'parcels'." in message
 
 
 @pytest.mark.parametrize("delay", [90, dt.timedelta(seconds=90)])
-def test_with_which_delay_a_job_was_pushed(jobs_shop: InProcessShop, queue: FakeQueue, delay: Any) -> None:
+def test_assert_pushed_in_checks_the_delay(jobs_shop: InProcessShop, queue: FakeQueue, delay: Any) -> None:
     jobs_shop.jobs.dispatch(Note("far"), delay=5_000)
     jobs_shop.jobs.dispatch(Note("near"), delay=delay)
 
     queue.assert_pushed_in(Note, delay)
     queue.assert_pushed_in(Note, 100, delta=10)
     queue.assert_pushed_in(Note, 90, where=lambda job: job.word == "near")
-    message = refused(queue.assert_pushed_in, Note, 60)
+    message = failure_message(queue.assert_pushed_in, Note, 60)
 
     assert message.startswith("Note was not pushed with a delay of 60 s.\nThe closest match is note(word='near')")
     assert "its delay is 90 s, not 60 s." in message
     assert "due in 5000 s" in message
 
 
-def test_the_delay_until_an_instant_is_counted_by_the_tests_clock(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_datetime_delay_is_relative_to_the_mocked_clock(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     with time_machine.travel(START, tick=False):
         jobs_shop.jobs.dispatch(Note("x"), delay=START + dt.timedelta(hours=1))
 
     queue.assert_pushed_in(Note, dt.timedelta(hours=1), delta=0)
 
 
-def test_whether_a_job_waited_for_a_commit(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_assert_pushed_after_commit_matches_only_deferred_jobs(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("at once"))
-    message = refused(queue.assert_pushed_after_commit, Note)
+    message = failure_message(queue.assert_pushed_after_commit, Note)
     jobs_shop.session.add(Order())
     jobs_shop.jobs.dispatch(Note("waits"))
     queue.assert_count(1)
@@ -159,23 +159,23 @@ def test_whether_a_job_waited_for_a_commit(jobs_shop: InProcessShop, queue: Fake
     assert [push.after_commit for push in queue.pushed(Note)] == [False, True]
 
 
-def test_jobs_that_still_wait_for_a_commit_are_shown(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_failure_message_lists_jobs_waiting_for_a_commit(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.session.add(Order())
     jobs_shop.jobs.dispatch(Note("waits"))
 
-    message = refused(queue.assert_pushed, Note)
+    message = failure_message(queue.assert_pushed, Note)
     assert message.startswith(
         "Note was not pushed.\nNothing was pushed.\nWaiting for a commit:\n  1. note(word='waits')"
     )
-    assert "Waiting for a commit" in refused(queue.assert_count, 1)
+    assert "Waiting for a commit" in failure_message(queue.assert_count, 1)
     jobs_shop.session.commit()
-    assert "Waiting" not in refused(queue.assert_not_pushed, Note)
+    assert "Waiting" not in failure_message(queue.assert_not_pushed, Note)
 
 
-def test_a_long_list_is_cut(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_failure_message_truncates_a_long_list(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch_many(Note(str(number)) for number in range(12))
 
-    assert refused(queue.assert_pushed, Burst).endswith("… and 2 more")
+    assert failure_message(queue.assert_pushed, Burst).endswith("… and 2 more")
 
 
 def test_sensitive_fields_are_not_shown(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
@@ -185,10 +185,10 @@ def test_sensitive_fields_are_not_shown(jobs_shop: InProcessShop, queue: FakeQue
     jobs_shop.jobs.register("secret")(Secret)
     jobs_shop.jobs.dispatch(Secret("hunter2"))
 
-    assert "hunter2" not in refused(queue.assert_not_pushed, Secret)
+    assert "hunter2" not in failure_message(queue.assert_not_pushed, Secret)
 
 
-def test_an_assertion_about_what_is_no_job_says_so(queue: FakeQueue) -> None:
+def test_assertion_on_an_unregistered_job_raises(queue: FakeQueue) -> None:
     class Nameless(Job):
         pass
 
@@ -198,19 +198,19 @@ def test_an_assertion_about_what_is_no_job_says_so(queue: FakeQueue) -> None:
         queue.assert_not_pushed("noet")
 
 
-def test_a_misspelt_name_of_a_job_is_answered_with_the_nearest_one(queue: FakeQueue) -> None:
+def test_misspelt_job_name_gets_a_suggestion(queue: FakeQueue) -> None:
     with pytest.raises(UnknownJob) as misspelt:
         queue.assert_pushed("noet")
-    with pytest.raises(UnknownJob) as unlike:
+    with pytest.raises(UnknownJob) as unrelated:
         queue.assert_pushed("warehouse.pack")
 
     assert str(misspelt.value) == "No job is registered under 'noet'. Did you mean 'note'?"
-    assert str(unlike.value) == (
+    assert str(unrelated.value) == (
         "No job is registered under 'warehouse.pack'. Is its module imported when the app is created?"
     )
 
 
-def test_reset_forgets_what_was_pushed_and_what_waits(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_reset_clears_recorded_and_queued_jobs(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     queue.reset()
@@ -221,25 +221,25 @@ def test_reset_forgets_what_was_pushed_and_what_waits(jobs_shop: InProcessShop, 
     queue.assert_pushed_once(Note)
 
 
-def test_a_recorded_job_is_shown_in_one_line(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_pushed_job_has_a_one_line_repr(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     assert repr(queue.pushed()) == "[<PushedJob note(word='x') on queue 'default' of 'database'>]"
 
 
-def test_one_push_tells_of_itself(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
-    answer = jobs_shop.jobs.dispatch(Note("x"), queue="letters", connection="sync", delay=5)
+def test_pushed_job_exposes_its_dispatch_details(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+    dispatched = jobs_shop.jobs.dispatch(Note("x"), queue="letters", connection="sync", delay=5)
 
     [push] = queue.pushed(Note)
-    assert (push.id, push.name, push.queue, push.connection) == (answer.id, "note", "letters", "sync")
+    assert (push.id, push.name, push.queue, push.connection) == (dispatched.id, "note", "letters", "sync")
     assert push.delay == 5
     assert isinstance(push.job, Note)
     assert push.job.word == "x"
 
 
 def test_a_repeated_id_is_recorded_once(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
-    answer = jobs_shop.jobs.dispatch(Note("x"))
-    jobs_shop.jobs.dispatch(Note("x"), id=answer.id)
+    dispatched = jobs_shop.jobs.dispatch(Note("x"))
+    jobs_shop.jobs.dispatch(Note("x"), id=dispatched.id)
 
     queue.assert_pushed_once(Note)
 
@@ -272,7 +272,7 @@ def test_a_condition_leaves_the_callers_session_alone(each_shop: InProcessShop) 
     assert each_shop.rows("SELECT state FROM orders") == [("half-way",)]
 
 
-def test_a_condition_needs_no_app_context_of_the_test(open_shop: Open) -> None:
+def test_condition_works_outside_an_app_context(open_shop: Open) -> None:
     shop = open_shop()
     with shop.context():
         fake = shop.jobs.fake()
@@ -287,15 +287,15 @@ def test_a_condition_needs_no_app_context_of_the_test(open_shop: Open) -> None:
 
 
 @pytest.mark.parametrize(("job", "row"), [(Ship, Order), (Tidy, Draft)])
-def test_of_a_row_that_is_gone_a_condition_can_read_the_key(
+def test_condition_can_read_the_key_of_a_deleted_row(
     jobs_shop: InProcessShop, queue: FakeQueue, job: Any, row: Any
 ) -> None:
-    gone, kept = row(), row()
-    jobs_shop.session.add_all([gone, kept])
+    removed, kept = row(), row()
+    jobs_shop.session.add_all([removed, kept])
     jobs_shop.session.commit()
-    jobs_shop.jobs.dispatch_many([job(gone), job(kept)])
-    key = gone.id
-    jobs_shop.session.delete(gone)
+    jobs_shop.jobs.dispatch_many([job(removed), job(kept)])
+    key = removed.id
+    jobs_shop.session.delete(removed)
     jobs_shop.session.commit()
 
     def model(pushed: Any) -> Any:
@@ -306,20 +306,20 @@ def test_of_a_row_that_is_gone_a_condition_can_read_the_key(
     queue.assert_pushed_times(job, 2, lambda pushed: isinstance(model(pushed), row))
 
 
-def test_a_condition_that_needs_more_of_a_row_that_is_gone_does_not_fit(
+def test_condition_reading_other_columns_of_a_deleted_row_does_not_match(
     jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
-    gone, kept = jobs_shop.add_order("gone"), jobs_shop.add_order("kept")
-    jobs_shop.jobs.dispatch_many([Ship(gone), Ship(kept)])
-    jobs_shop.session.delete(gone)
+    removed, kept = jobs_shop.add_order("gone"), jobs_shop.add_order("kept")
+    jobs_shop.jobs.dispatch_many([Ship(removed), Ship(kept)])
+    jobs_shop.session.delete(removed)
     jobs_shop.session.commit()
 
     queue.assert_pushed_once(Ship, lambda job: job.order.state == "kept")
     queue.assert_not_pushed(Ship, lambda job: job.order.state == "gone")
-    assert "its row is gone" in refused(queue.assert_pushed, Ship, lambda job: job.order.state == "gone")
+    assert "its row is gone" in failure_message(queue.assert_pushed, Ship, lambda job: job.order.state == "gone")
 
 
-def test_an_object_of_the_test_whose_row_is_gone_is_an_error_of_the_condition(
+def test_error_from_the_tests_own_deleted_object_propagates_from_a_condition(
     jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
     order, other = jobs_shop.add_order(), jobs_shop.add_order()
@@ -332,7 +332,7 @@ def test_an_object_of_the_test_whose_row_is_gone_is_an_error_of_the_condition(
         queue.assert_not_pushed(Ship, lambda job: job.order.id == other.id)
 
 
-def test_the_fields_of_a_push_are_values_and_references(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_pushed_job_fields_hold_values_and_model_references(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     order = jobs_shop.add_order()
     jobs_shop.jobs.register("pack")(Pack)
     jobs_shop.jobs.dispatch(Pack(Basket(["book"]), {"orders": [order], "day": dt.date(2031, 5, 4)}))
@@ -348,7 +348,7 @@ def test_the_fields_of_a_push_are_values_and_references(jobs_shop: InProcessShop
 # Draining
 
 
-def test_drain_runs_what_was_recorded_with_retries(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_drain_runs_recorded_jobs_with_retries(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Burst("twice", 2))
     jobs_shop.jobs.dispatch(Burst("always"))
 
@@ -361,7 +361,7 @@ def test_drain_runs_what_was_recorded_with_retries(jobs_shop: InProcessShop, que
     queue.assert_count(2)
 
 
-def test_drain_runs_what_the_jobs_dispatch_themselves(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_drain_runs_jobs_dispatched_by_other_jobs(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Parent(Job):
         def handle(self) -> None:
             jobs_shop.jobs.dispatch(Note("child"))
@@ -373,9 +373,7 @@ def test_drain_runs_what_the_jobs_dispatch_themselves(jobs_shop: InProcessShop, 
     assert jobs_shop.noted == ["child"]
 
 
-def test_drain_with_travel_moves_the_fakes_own_clock_to_each_next_due_time(
-    jobs_shop: InProcessShop, queue: FakeQueue
-) -> None:
+def test_drain_with_travel_advances_the_fake_clock_to_each_due_time(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Slow(Burst):
         backoff = (3_600, 7_200)
 
@@ -388,7 +386,7 @@ def test_drain_with_travel_moves_the_fakes_own_clock_to_each_next_due_time(
     assert jobs_shop.noted == ["slow", "slow", "in an hour and a half", "slow"]
 
 
-def test_drain_with_travel_gives_up_a_job_whose_deadline_passes(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_drain_with_travel_fails_a_job_past_its_deadline(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Hasty(Burst):
         backoff = 60
         retry_until = dt.timedelta(seconds=150)
@@ -401,7 +399,7 @@ def test_drain_with_travel_gives_up_a_job_whose_deadline_passes(jobs_shop: InPro
     assert jobs_shop.noted == ["hasty", "hasty", "hasty", "hasty failed: ValueError"]
 
 
-def test_drain_ends_when_a_job_releases_itself_for_ever(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_drain_stops_at_its_limit_if_a_job_releases_itself_forever(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     class Restless(Job):
         max_attempts = 0
 
@@ -411,7 +409,7 @@ def test_drain_ends_when_a_job_releases_itself_for_ever(jobs_shop: InProcessShop
     jobs_shop.jobs.register("restless")(Restless)
     jobs_shop.jobs.dispatch(Restless())
 
-    message = refused(queue.drain, limit=20)
+    message = failure_message(queue.drain, limit=20)
 
     assert message.startswith("drain() has run 20 attempts, and there are still jobs due:\n  1. restless()")
 
@@ -428,7 +426,7 @@ def test_drain_leaves_the_job_beyond_its_limit_queued(jobs_shop: InProcessShop, 
     jobs_shop.jobs.dispatch(Note("now"))
     jobs_shop.jobs.dispatch(Note("later"), delay=60)
 
-    refused(queue.drain, limit=1, travel=True)
+    failure_message(queue.drain, limit=1, travel=True)
 
     assert jobs_shop.noted == ["now"]
     assert [result.settlement.reservation.counters.attempts for result in queue.drain(travel=True)] == [1]
@@ -456,9 +454,7 @@ def test_drain_leaves_the_callers_session_alone(each_shop: InProcessShop) -> Non
         assert order in each_shop.session.dirty
 
 
-def test_drain_ends_quietly_the_job_whose_row_is_gone_if_its_model_says_so(
-    jobs_shop: InProcessShop, queue: FakeQueue
-) -> None:
+def test_drain_skips_a_job_with_a_deleted_row_if_its_model_allows(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     draft = Draft()
     jobs_shop.session.add(draft)
     jobs_shop.session.commit()
@@ -474,7 +470,7 @@ def test_drain_ends_quietly_the_job_whose_row_is_gone_if_its_model_says_so(
 
 
 @pytest.mark.parametrize("freeze", [freezegun.freeze_time, lambda at: time_machine.travel(at, tick=False)])
-def test_due_is_what_is_due_by_the_tests_clock(jobs_shop: InProcessShop, queue: FakeQueue, freeze: Any) -> None:
+def test_drain_uses_the_mocked_clock_for_due_times(jobs_shop: InProcessShop, queue: FakeQueue, freeze: Any) -> None:
     with freeze(START):
         jobs_shop.jobs.dispatch(Note("x"), delay=3_600)
         assert queue.drain() == []
@@ -484,7 +480,7 @@ def test_due_is_what_is_due_by_the_tests_clock(jobs_shop: InProcessShop, queue: 
         assert len(queue.drain()) == 1
 
 
-# What the fake refuses and honours, as production does
+# Parity with production
 
 
 @dataclass
@@ -501,13 +497,13 @@ class Pack(Job):
         note(",".join(self.basket.items))
 
 
-def outcome(
-    shop: InProcessShop, connection: str, make: Callable[[InProcessShop], Job]
+def dispatch_error(
+    shop: InProcessShop, connection: str, create_job: Callable[[InProcessShop], Job]
 ) -> tuple[type[BaseException] | None, str]:
-    """The error that a dispatch raises there, if any."""
+    """Dispatch on `connection`, and return the type and message of the error, if any."""
     try:
-        shop.jobs.dispatch(make(shop), connection=connection)
-    except Exception as error:  # any error is compared
+        shop.jobs.dispatch(create_job(shop), connection=connection)
+    except Exception as error:  # errors of any type are compared
         return type(error), str(error)
     return None, ""
 
@@ -538,7 +534,7 @@ def misrouted(shop: InProcessShop) -> Job:
 
 
 @pytest.mark.parametrize(
-    ("make", "error"),
+    ("create_job", "error"),
     [
         (lambda shop: Pack(Basket(), lambda: None), UnserializableJob),
         (lambda shop: Pack(Basket(), Path(__file__).open()), UnserializableJob),  # noqa: SIM115
@@ -553,16 +549,16 @@ def misrouted(shop: InProcessShop) -> Job:
 )
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_the_fake_refuses_what_production_refuses(
-    open_shop: Open, make: Callable[[InProcessShop], Job], error: type[BaseException] | None
+def test_fake_rejects_what_production_rejects(
+    open_shop: Open, create_job: Callable[[InProcessShop], Job], error: type[BaseException] | None
 ) -> None:
     shop = open_shop()
     shop.jobs.register("pack")(Pack)
     with shop.context():
-        real = [outcome(shop, connection, make) for connection in ("database", "sync")]
+        real = [dispatch_error(shop, connection, create_job) for connection in ("database", "sync")]
         shop.session.rollback()
         with shop.jobs.fake() as queue:
-            faked = outcome(shop, "database", make)
+            faked = dispatch_error(shop, "database", create_job)
             shop.session.rollback()
 
     assert real == [faked, faked]
@@ -584,10 +580,10 @@ def test_a_mutation_after_the_dispatch_is_not_seen(jobs_shop: InProcessShop, que
     assert jobs_shop.noted == ["book"]
 
 
-def test_nothing_is_recorded_of_a_block_that_was_rolled_back(each_shop: InProcessShop) -> None:
+def test_rolled_back_dispatches_are_not_recorded(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         each_shop.session.add(Order())
-        answer = each_shop.jobs.dispatch(Note("x"))
+        dispatched = each_shop.jobs.dispatch(Note("x"))
         each_shop.session.rollback()
 
         with each_shop.session.begin_nested() as savepoint:
@@ -597,7 +593,7 @@ def test_nothing_is_recorded_of_a_block_that_was_rolled_back(each_shop: InProces
         each_shop.session.commit()
 
     queue.assert_nothing_pushed()
-    assert answer.status is Status.DISCARDED
+    assert dispatched.status is Status.DISCARDED
 
 
 def test_leaving_the_inner_fake_restores_the_outer_and_then_the_store(jobs_shop: InProcessShop) -> None:
@@ -614,7 +610,7 @@ def test_leaving_the_inner_fake_restores_the_outer_and_then_the_store(jobs_shop:
     assert jobs_shop.stored() == ["note"]
 
 
-def test_a_fake_is_left_when_the_block_raises(jobs_shop: InProcessShop) -> None:
+def test_fake_is_removed_when_the_block_raises(jobs_shop: InProcessShop) -> None:
     with pytest.raises(ZeroDivisionError), jobs_shop.jobs.fake():
         raise ZeroDivisionError
 
@@ -622,7 +618,7 @@ def test_a_fake_is_left_when_the_block_raises(jobs_shop: InProcessShop) -> None:
     assert jobs_shop.stored() == ["note"]
 
 
-def test_a_job_dispatched_under_a_fake_never_reaches_the_store_even_if_it_is_committed_later(
+def test_job_dispatched_under_a_fake_is_not_stored_by_a_later_commit(
     jobs_shop: InProcessShop,
 ) -> None:
     with jobs_shop.jobs.fake() as queue:
@@ -675,13 +671,13 @@ def test_middleware_and_its_releases_are_honoured(jobs_shop: InProcessShop, queu
     assert jobs_shop.noted == ["gate", "gate", "in"]
 
 
-def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
-    gone, _ = jobs_shop.jobs.dispatch_many([Note("gone"), Note("stays")])
+def test_cancelled_jobs_are_tracked_and_not_drained(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+    removed, _ = jobs_shop.jobs.dispatch_many([Note("gone"), Note("stays")])
 
-    jobs_shop.jobs.cancel(gone.id)
+    jobs_shop.jobs.cancel(removed.id)
 
     queue.assert_cancelled(Note, lambda job: job.word == "gone")
-    assert [push.id for push in queue.cancelled()] == [gone.id]
+    assert [push.id for push in queue.cancelled()] == [removed.id]
     with pytest.raises(AssertionError, match="Note was not cancelled matching the condition"):
         queue.assert_cancelled(Note, lambda job: job.word == "stays")
     queue.drain()
@@ -689,7 +685,7 @@ def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: InPro
 
 
 @pytest.mark.parametrize(
-    "ask",
+    "call",
     [
         lambda queue, job: queue.assert_pushed(job),
         lambda queue, job: queue.assert_not_pushed(job),
@@ -707,10 +703,10 @@ def test_what_was_cancelled_is_told_apart_from_what_still_waits(jobs_shop: InPro
         lambda queue, job: queue.has_pushed(job),
     ],
 )
-def test_one_job_is_no_kind_of_job(
-    jobs_shop: InProcessShop, queue: FakeQueue, ask: Callable[[FakeQueue, Any], object]
+def test_assertions_reject_a_job_instance(
+    jobs_shop: InProcessShop, queue: FakeQueue, call: Callable[[FakeQueue, Any], object]
 ) -> None:
     jobs_shop.jobs.dispatch(Note("x"))
 
     with pytest.raises(InvalidArgument, match=r"give the class, and where="):
-        ask(queue, Note("zzz"))
+        call(queue, Note("zzz"))

@@ -1,4 +1,4 @@
-"""Which connections and jobs a fake replaces, and connections that are fakes themselves."""
+"""Which connections and jobs `jobs.fake()` replaces, and connections that use the fake driver."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def shop(jobs_shop: InProcessShop) -> Iterator[InProcessShop]:
     current_jobs.pop()
 
 
-# Connections that are fakes
+# Connections with the fake driver
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def shop(jobs_shop: InProcessShop) -> Iterator[InProcessShop]:
 def test_a_fake_connection_records_jobs_for_its_queue(open_shop: Open, config: Any, connection: str | None) -> None:
     shop = open_shop(**config)
     with shop.context():
-        answer = shop.jobs.dispatch(Note("x"), connection=connection)
+        dispatched = shop.jobs.dispatch(Note("x"), connection=connection)
         shop.session.add(Order())
         shop.jobs.dispatch(Note("rolled back"), connection=connection)
         shop.session.rollback()
@@ -71,7 +71,7 @@ def test_a_fake_connection_records_jobs_for_its_queue(open_shop: Open, config: A
 
         queue.assert_pushed_once(Note, lambda job: job.word == "x")
         assert [push.connection for push in queue.pushed()] == [connection or "fake"]
-        assert (answer.status, shop.noted, shop.stored()) == (Status.PUSHED, [], [])
+        assert (dispatched.status, shop.noted, shop.stored()) == (Status.PUSHED, [], [])
 
         [result] = queue.drain()
         result.assert_done()
@@ -100,7 +100,7 @@ def test_a_fake_connection_records_duplicates_cancelled_jobs_chains_and_batches(
     assert batch.is_finished
 
 
-def test_a_fake_connection_forgets_everything_at_a_reset(shop: InProcessShop) -> None:
+def test_reset_clears_a_fake_connection(shop: InProcessShop) -> None:
     queue = shop.jobs.fake_queue("fake")
     shop.jobs.dispatch(Alone(), connection="fake")
 
@@ -112,7 +112,7 @@ def test_a_fake_connection_forgets_everything_at_a_reset(shop: InProcessShop) ->
     queue.assert_pushed_once(Alone)
 
 
-def test_time_that_was_skipped_stays_skipped(shop: InProcessShop) -> None:
+def test_time_travel_persists_between_drains(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Note("later"), connection="fake", delay=3_600)
     shop.jobs.fake_queue("fake").drain(travel=True)
     shop.jobs.dispatch(Note("much later"), connection="fake", delay=60)
@@ -121,14 +121,14 @@ def test_time_that_was_skipped_stays_skipped(shop: InProcessShop) -> None:
     shop.jobs.fake_queue("fake").assert_pushed_in(Note, 60, delta=0)
 
 
-def test_a_connection_that_stores_its_jobs_has_no_fake_queue(shop: InProcessShop) -> None:
+def test_real_connection_has_no_fake_queue(shop: InProcessShop) -> None:
     with pytest.raises(ConfigurationError, match=r"The connection 'database' is not a fake.*jobs\.fake\(\)"):
         shop.jobs.fake_queue()
     with pytest.raises(InvalidArgument, match="no connection 'fkae'"):
         shop.jobs.fake_queue("fkae")
 
 
-def test_within_a_fake_its_queue_is_that_of_the_block(shop: InProcessShop) -> None:
+def test_fake_queue_returns_the_active_fake(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         shop.jobs.dispatch(Note("x"))
         shop.jobs.fake_queue().assert_pushed_once(Note)
@@ -148,7 +148,7 @@ def test_outside_of_tests_a_fake_connection_warns_once(
     assert caplog.text.count("no worker runs them") == warnings
 
 
-def test_a_fake_is_no_store_for_locks(open_shop: Open) -> None:
+def test_fake_cannot_be_the_lock_store(open_shop: Open) -> None:
     with pytest.raises(ConfigurationError, match="JOBS_STORE names the store 'fake'"):
         open_shop(JOBS_STORE="fake")
 
@@ -156,7 +156,7 @@ def test_a_fake_is_no_store_for_locks(open_shop: Open) -> None:
 # What a fake replaces
 
 
-def test_only_some_connections_are_replaced(shop: InProcessShop) -> None:
+def test_connection_option_replaces_only_the_named_connections(shop: InProcessShop) -> None:
     with shop.jobs.fake(connection="sync") as queue:
         shop.jobs.dispatch(Note("recorded"), connection="sync")
         shop.jobs.dispatch(Note("stored"))
@@ -170,15 +170,15 @@ def test_only_some_connections_are_replaced(shop: InProcessShop) -> None:
     assert (shop.stored(), shop.noted) == (["note", "ship"], [])
 
 
-def test_only_some_jobs_are_replaced_and_the_others_go_their_usual_way(shop: InProcessShop) -> None:
+def test_only_option_records_the_named_jobs_and_dispatches_the_rest(shop: InProcessShop) -> None:
     @shop.jobs.task("nightly")
     def nightly() -> None:
         pass
 
     with shop.jobs.fake(only=[Note, nightly, "ship"]) as queue:
         shop.session.add(Order())
-        answers = shop.jobs.dispatch_many([Note("1"), Burst("2"), Note("3"), nightly(), Alone()])
-        assert {answer.status for answer in answers} == {Status.DEFERRED}
+        results = shop.jobs.dispatch_many([Note("1"), Burst("2"), Note("3"), nightly(), Alone()])
+        assert {dispatched.status for dispatched in results} == {Status.DEFERRED}
         shop.session.commit()
         shop.jobs.dispatch(Note("now"), connection="sync")
         shop.jobs.dispatch(Alone(), connection="sync")
@@ -188,7 +188,7 @@ def test_only_some_jobs_are_replaced_and_the_others_go_their_usual_way(shop: InP
     assert shop.noted == []
 
 
-def test_some_jobs_of_some_connections(shop: InProcessShop) -> None:
+def test_only_and_connection_options_combine(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note], connection="sync") as queue:
         shop.jobs.dispatch(Note("recorded"), connection="sync")
         shop.jobs.dispatch(Note("stored"))
@@ -197,7 +197,7 @@ def test_some_jobs_of_some_connections(shop: InProcessShop) -> None:
     assert shop.stored() == ["note"]
 
 
-def test_a_chain_or_batch_is_recorded_whole_if_it_has_such_a_job(shop: InProcessShop) -> None:
+def test_whole_chain_or_batch_is_recorded_if_any_job_matches(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note]) as queue:
         shop.jobs.chain([Alone(), Note("link")])
         shop.jobs.chain([Alone()], catch=Note("catch"))
@@ -207,7 +207,7 @@ def test_a_chain_or_batch_is_recorded_whole_if_it_has_such_a_job(shop: InProcess
         queue.drain()
 
     assert queue.chains[0].names == ["alone", "note"]
-    assert len(queue.chains) == 1  # the second one had its unique key held
+    assert len(queue.chains) == 1  # the second chain was a duplicate: its unique key was held
     assert len(queue.duplicates(Alone)) == 1
     assert found is not None
     assert found.is_finished
@@ -215,7 +215,7 @@ def test_a_chain_or_batch_is_recorded_whole_if_it_has_such_a_job(shop: InProcess
     assert shop.noted == ["member", "link", "finally"]
 
 
-def test_a_job_is_cancelled_where_it_is(shop: InProcessShop) -> None:
+def test_cancel_finds_both_recorded_and_stored_jobs(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note]) as queue:
         recorded, stored = shop.jobs.dispatch(Note("x")), shop.jobs.dispatch(Alone())
 
@@ -226,7 +226,7 @@ def test_a_job_is_cancelled_where_it_is(shop: InProcessShop) -> None:
     assert shop.stored() == []
 
 
-def test_nested_fakes_share_the_jobs(shop: InProcessShop) -> None:
+def test_nested_fakes_each_record_their_own_jobs(shop: InProcessShop) -> None:
     with shop.jobs.fake() as rest, shop.jobs.fake(only=[Note]) as notes:
         shop.jobs.dispatch_many([Note("x"), Alone()])
 
@@ -237,7 +237,7 @@ def test_nested_fakes_share_the_jobs(shop: InProcessShop) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "error"),
+    ("options", "error"),
     [
         ({"connection": "redsi"}, InvalidArgument),
         ({"only": [Note("x")]}, InvalidArgument),
@@ -248,15 +248,15 @@ def test_nested_fakes_share_the_jobs(shop: InProcessShop) -> None:
         ({"only": "note"}, InvalidArgument),
     ],
 )
-def test_a_fake_of_what_there_is_not_is_refused(shop: InProcessShop, given: Any, error: type[Exception]) -> None:
-    with pytest.raises(error), shop.jobs.fake(**given):
+def test_fake_rejects_invalid_arguments(shop: InProcessShop, options: Any, error: type[Exception]) -> None:
+    with pytest.raises(error), shop.jobs.fake(**options):
         pass
 
 
 # Draining
 
 
-def test_drained_jobs_dispatch_to_their_fake_also_after_its_block(shop: InProcessShop) -> None:
+def test_drained_jobs_dispatch_to_their_fake_even_after_the_block_exits(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         shop.jobs.dispatch(Parent())
 
@@ -267,7 +267,7 @@ def test_drained_jobs_dispatch_to_their_fake_also_after_its_block(shop: InProces
 
 
 @pytest.mark.parametrize("store", [None, "database", "memory"])
-def test_drained_jobs_are_limited_in_the_memory_of_their_fake(open_shop: Open, store: str | None) -> None:
+def test_each_fake_keeps_its_own_rate_limits_in_memory(open_shop: Open, store: str | None) -> None:
     class Mail(Note):
         def middleware(self) -> list[Any]:
             return [RateLimited("emails")]
@@ -279,7 +279,7 @@ def test_drained_jobs_are_limited_in_the_memory_of_their_fake(open_shop: Open, s
     shop.jobs.register("mail")(Mail)
     shop.jobs.limiter("emails", lambda job: Limit.every(1_000_000))
     with shop.context():
-        for word in "ab":  # the second fake knows nothing of the first
+        for word in "ab":  # the second fake shares no state with the first
             with shop.jobs.fake(only=[Mail]) as queue:
                 shop.jobs.dispatch_many([Mail(word), Mail("waits")])
                 first, second = queue.drain()

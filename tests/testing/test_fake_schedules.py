@@ -1,4 +1,4 @@
-"""Schedules in tests: they fire when the clock of the fake is moved, and at no other time."""
+"""In tests, schedules fire only when the fake's clock is advanced."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def jobs() -> Iterator[Jobs]:
         yield jobs
 
 
-def test_a_schedule_fires_when_the_clock_passes_its_tick(jobs: Jobs) -> None:
+def test_schedule_fires_when_the_clock_passes_its_due_time(jobs: Jobs) -> None:
     dispatched: list[str] = []
 
-    def note(sender: object, *, job_name: str, **_: object) -> None:
+    def record(sender: object, *, job_name: str, **_: object) -> None:
         dispatched.append(job_name)
 
-    with jobs.fake() as queue, job_dispatched.connected_to(note):
+    with jobs.fake() as queue, job_dispatched.connected_to(record):
         queue.travel(MONDAY)
         queue.assert_nothing_pushed()
         queue.travel(60)
@@ -58,7 +58,7 @@ def test_a_schedule_fires_when_the_clock_passes_its_tick(jobs: Jobs) -> None:
     assert (days, dispatched) == ([dt.date(2026, 3, 2)], ["report"])
 
 
-def test_each_tick_on_the_way_fires_once(jobs: Jobs) -> None:
+def test_travel_fires_each_due_run_once(jobs: Jobs) -> None:
     with jobs.fake() as queue:
         queue.travel(MONDAY)
         queue.travel(dt.timedelta(days=7))
@@ -75,7 +75,7 @@ def test_running_delayed_jobs_fires_no_schedule(jobs: Jobs) -> None:
         assert len(queue.drain(travel=True)) == 1
 
 
-def test_of_a_unique_job_one_is_pushed_and_the_others_are_duplicates(jobs: Jobs) -> None:
+def test_unique_scheduled_job_is_pushed_once_and_later_runs_are_duplicates(jobs: Jobs) -> None:
     jobs.schedule("0 * * * *", job=Unique)
     with jobs.fake(only=[Unique]) as queue:
         queue.travel(MONDAY)
@@ -85,7 +85,7 @@ def test_of_a_unique_job_one_is_pushed_and_the_others_are_duplicates(jobs: Jobs)
     assert len(queue.duplicates(Unique)) == 4
 
 
-def test_a_job_runs_for_the_tick_that_a_test_names(jobs: Jobs) -> None:
+def test_run_accepts_scheduled_for(jobs: Jobs) -> None:
     jobs.run(Report(), scheduled_for=dt.datetime(2030, 1, 7, 0, 30, tzinfo=BERLIN)).assert_done()
 
     assert days == [dt.date(2030, 1, 7)]

@@ -1,4 +1,4 @@
-"""The pytest plugin, in projects of its users: each test runs pytest in a process of its own."""
+"""The pytest plugin, as a user's project sees it. Each test runs pytest in a subprocess."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ APP = """
 
 
 def run(folder: Path, *arguments: str, **files: str) -> str:
-    """What pytest says in a project with these files."""
+    """Run pytest in a project with these files, and return its output."""
     for name, text in files.items():
         (folder / f"{name}.py").write_text(dedent(text).replace("{folder}", str(folder)))
     (folder / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\n")
     done = subprocess.run(
-        # Other plugins of this environment take longer to load than the tests need.
+        # Autoload is off because loading the other installed plugins takes longer than the tests.
         [sys.executable, "-m", "pytest", "-q", "-p", "flask_jobs", "-p", "no:cacheprovider", *arguments],
         env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         cwd=folder,
@@ -54,7 +54,7 @@ def run(folder: Path, *arguments: str, **files: str) -> str:
     return done.stdout + done.stderr
 
 
-def test_the_fixture_takes_the_users_own_app(tmp_path: Path) -> None:
+def test_fixture_uses_the_projects_app_fixture(tmp_path: Path) -> None:
     output = run(
         tmp_path,
         shop=APP,
@@ -88,11 +88,11 @@ def test_the_fixture_takes_the_users_own_app(tmp_path: Path) -> None:
     assert "2 passed" in output
     assert "1 failed" in output
     assert "AssertionError: Greet was not pushed." in output
-    assert "flask_jobs/testing" not in output  # only the lines of the test are shown
+    assert "flask_jobs/testing" not in output  # the traceback shows only the test's own frames
     assert not (tmp_path / "jobs.sqlite").exists()
 
 
-def test_an_app_without_jobs_is_named(tmp_path: Path) -> None:
+def test_app_without_jobs_is_named_in_the_error(tmp_path: Path) -> None:
     output = run(
         tmp_path,
         test_plain="""
@@ -110,13 +110,13 @@ def test_an_app_without_jobs_is_named(tmp_path: Path) -> None:
     assert "The app 'plain' has no Jobs: call jobs.init_app(app) in its factory." in output
 
 
-def test_a_project_without_an_app_fixture_is_told_which_one_is_missing(tmp_path: Path) -> None:
+def test_missing_app_fixture_is_reported(tmp_path: Path) -> None:
     output = run(tmp_path, test_it="def test_it(jobs_fake): pass")
 
     assert "fixture 'app' not found" in output
 
 
-def test_a_project_that_does_not_use_it_pays_nothing(tmp_path: Path) -> None:
+def test_unused_plugin_imports_no_heavy_modules(tmp_path: Path) -> None:
     output = run(
         tmp_path,
         test_other="""

@@ -132,7 +132,7 @@ def count_stored(shop):
 
 
 def request(shop, view):
-    """Send a request that has an app context of its own."""
+    """Send a request in a separate app context."""
     shop.view = view
     with shop.context():
         assert shop.app.test_client().post("/").status_code == 200
@@ -236,7 +236,7 @@ def test_a_unique_key_or_id_in_the_transaction_of_the_test_blocks_no_dispatch(sh
     assert count_stored(shop) == 2
 
 
-def test_on_a_server_the_app_can_follow_up_on_an_immediate_dispatch(shop):
+def test_immediate_dispatch_can_be_cancelled_or_run_on_a_database_server(shop):
     if shop.engine.name == "sqlite":
         shop.add_order()
         shop.jobs.dispatch(Note("in the test's transaction"))
@@ -269,7 +269,7 @@ def test_work_one_says_why_it_finds_no_job(shop, caplog):
     assert "rollback fixture" in caplog.text
 
 
-def test_a_session_that_begins_its_own_transaction_on_a_connection_is_no_fixture(open_shop, url):
+def test_session_bound_to_a_plain_connection_is_not_treated_as_a_fixture(open_shop, url):
     shop = open_shop("scoped_session", url=url, TESTING=True)
     with shop.engine.connect() as connection, shop.context():
         shop.session.configure(bind=connection)

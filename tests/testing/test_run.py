@@ -16,7 +16,7 @@ from tests.support.apps import Burst, Draft, InProcessShop, Note, Order, Ship, T
 
 
 class Acting(Job):
-    """Does what the word says."""
+    """Performs the action named by `word`."""
 
     max_attempts = 3
     backoff = (10, 20)
@@ -73,7 +73,7 @@ def test_a_job_that_returns_is_done(shop: InProcessShop) -> None:
     assert (shop.noted, shop.stored()) == (["x"], [])
 
 
-def test_a_job_that_raises_is_put_back_by_its_backoff(shop: InProcessShop) -> None:
+def test_job_that_raises_is_released_with_its_backoff(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("raise"))
 
     result.assert_released()
@@ -100,19 +100,19 @@ def test_an_attempt_beyond_the_limit_does_not_start_the_body(shop: InProcessShop
 
 
 @pytest.mark.parametrize("attempt", [0, -1, 1.5, True, "1"])
-def test_an_attempt_that_is_no_number_from_one_is_refused(shop: InProcessShop, attempt: Any) -> None:
+def test_attempt_must_be_a_positive_integer(shop: InProcessShop, attempt: Any) -> None:
     with pytest.raises(InvalidArgument, match="attempt"):
         shop.jobs.run(Note("x"), attempt=attempt)
 
 
-def test_a_job_that_releases_itself_is_put_back(shop: InProcessShop) -> None:
+def test_job_can_release_itself(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("release"))
 
     result.assert_released(30)
     assert isinstance(result.outcome, Released)
 
 
-def test_a_job_that_fails_itself_has_failed(shop: InProcessShop) -> None:
+def test_job_can_fail_itself(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("fail"))
 
     result.assert_failed()
@@ -129,7 +129,7 @@ def test_a_job_that_deletes_itself_is_skipped(shop: InProcessShop) -> None:
     assert str(result) == "skipped (deleted by the job)"
 
 
-def test_a_job_whose_row_is_gone_is_skipped_or_fails_by_its_model(shop: InProcessShop) -> None:
+def test_missing_row_skips_or_fails_the_job_depending_on_the_model(shop: InProcessShop) -> None:
     from flask_jobs import ModelNotFound
 
     order, draft = shop.add_order(), Draft()
@@ -139,7 +139,7 @@ def test_a_job_whose_row_is_gone_is_skipped_or_fails_by_its_model(shop: InProces
     for row in (order, draft):
         shop.session.delete(row)
         shop.session.commit()
-    # A deleted row is refused at dispatch in the session that knows of it.
+    # Dispatch rejects a row that the current session knows to be deleted.
     shop.session.expunge_all()
     jobs = [Ship(detached(Order, 1)), Tidy(detached(Draft, 1))]
 
@@ -148,7 +148,7 @@ def test_a_job_whose_row_is_gone_is_skipped_or_fails_by_its_model(shop: InProces
 
 
 def detached(cls: type[Any], key: int) -> Any:
-    """A row as another session once loaded it."""
+    """Return a detached row, as if another session had loaded it."""
     from sqlalchemy.orm import make_transient_to_detached
 
     row = cls(id=key)
@@ -156,7 +156,7 @@ def detached(cls: type[Any], key: int) -> Any:
     return row
 
 
-def test_a_job_is_run_by_the_time_limit_of_a_worker(shop: InProcessShop) -> None:
+def test_run_enforces_the_job_timeout(shop: InProcessShop) -> None:
     job = Acting("hang")
     job.timeout = 0.05
     before = signal.getsignal(signal.SIGALRM)
@@ -168,8 +168,8 @@ def test_a_job_is_run_by_the_time_limit_of_a_worker(shop: InProcessShop) -> None
     assert signal.getsignal(signal.SIGALRM) is before
 
 
-def test_a_test_runners_own_alarm_runs_on(shop: InProcessShop) -> None:
-    before = signal.getitimer(signal.ITIMER_REAL)[0]  # that of pytest-timeout
+def test_run_preserves_the_test_runners_alarm(shop: InProcessShop) -> None:
+    before = signal.getitimer(signal.ITIMER_REAL)[0]  # set by pytest-timeout
 
     shop.jobs.run(Note("x"))
 
@@ -188,19 +188,19 @@ def test_the_callers_session_is_left_alone(each_shop: InProcessShop) -> None:
     assert order in each_shop.session.dirty
 
 
-def test_what_production_refuses_is_refused(shop: InProcessShop) -> None:
-    misused = Note("x")
-    misused.backoff = -1
+def test_run_rejects_what_production_rejects(shop: InProcessShop) -> None:
+    misconfigured = Note("x")
+    misconfigured.backoff = -1
 
     with pytest.raises(UnserializableJob):
         shop.jobs.run(Note(object()))  # type: ignore[arg-type]
     with pytest.raises(InvalidArgument, match=r"Note\.backoff"):
-        shop.jobs.run(misused)
+        shop.jobs.run(misconfigured)
     with pytest.raises(InvalidArgument, match="the class Note"):
         shop.jobs.run(Note)  # type: ignore[arg-type]
 
 
-def test_neither_a_store_nor_a_key_is_needed(tmp_path: Any) -> None:
+def test_run_needs_no_store_or_secret_key(tmp_path: Any) -> None:
     shop = InProcessShop("flask_sqlalchemy", tmp_path, url="sqlite://", SECRET_KEY=None)
     with shop.context():
         shop.jobs.run(Note("x")).assert_done()
@@ -208,7 +208,7 @@ def test_neither_a_store_nor_a_key_is_needed(tmp_path: Any) -> None:
     shop.close()
 
 
-def test_what_the_job_dispatches_goes_where_it_would_go(shop: InProcessShop) -> None:
+def test_jobs_dispatched_during_run_are_routed_normally(shop: InProcessShop) -> None:
     class Parent(Job):
         def handle(self) -> None:
             shop.jobs.dispatch(Note("child"))
@@ -220,8 +220,8 @@ def test_what_the_job_dispatches_goes_where_it_would_go(shop: InProcessShop) -> 
     queue.assert_pushed_once(Note)
 
 
-def test_listeners_that_hear_of_the_job_store_nothing(shop: InProcessShop) -> None:
-    page = paging(shop)
+def test_queued_listeners_are_not_stored_during_run(shop: InProcessShop) -> None:
+    page = add_page_listener(shop)
 
     shop.jobs.run(Acting("fail")).assert_failed()
     with shop.jobs.fake() as queue:
@@ -231,10 +231,10 @@ def test_listeners_that_hear_of_the_job_store_nothing(shop: InProcessShop) -> No
     queue.assert_pushed_once(page)
 
 
-def test_listeners_that_run_at_once_hear_of_the_job(open_shop: Any) -> None:
+def test_listeners_on_a_sync_connection_are_called_during_run(open_shop: Any) -> None:
     shop = open_shop(JOBS_DEFAULT="sync")
     shop.jobs.register("acting")(Acting)
-    paging(shop)
+    add_page_listener(shop)
 
     with shop.context():
         shop.jobs.run(Acting("fail"))
@@ -242,7 +242,7 @@ def test_listeners_that_run_at_once_hear_of_the_job(open_shop: Any) -> None:
     assert shop.noted[-1] == "page acting"
 
 
-def paging(shop: InProcessShop) -> Any:
+def add_page_listener(shop: InProcessShop) -> Any:
     @shop.jobs.listen(job_failed, "page")
     def page(app: None, job_name: str) -> None:
         note(f"page {job_name}")
@@ -263,9 +263,7 @@ def paging(shop: InProcessShop) -> Any:
         ("fail", lambda r: r.assert_done(), "acting is not done: failed with"),
     ],
 )
-def test_an_assertion_that_fails_says_what_came_of_the_job(
-    shop: InProcessShop, word: str, assertion: Any, message: str
-) -> None:
+def test_failed_assertion_reports_the_job_outcome(shop: InProcessShop, word: str, assertion: Any, message: str) -> None:
     result = shop.jobs.run(Acting(word))
 
     with pytest.raises(AssertionError) as caught:
@@ -277,24 +275,24 @@ def test_an_assertion_that_fails_says_what_came_of_the_job(
         assert traceback.extract_tb(result.error.__traceback__)[0].name == "handle"
 
 
-def test_the_traceback_of_a_failure_begins_in_the_job_also_where_it_is_a_coroutine(shop: InProcessShop) -> None:
+def test_traceback_of_an_async_job_starts_in_the_job(shop: InProcessShop) -> None:
     result = shop.jobs.run(Awaiting("x"))
 
     assert isinstance(result.settlement, Fail)
-    told = result.settlement.error.traceback.splitlines()
-    assert "test_run.py" in told[1]
-    assert "in handle" in told[1]
-    assert told[-1] == "ValueError: x"
+    lines = result.settlement.error.traceback.splitlines()
+    assert "test_run.py" in lines[1]
+    assert "in handle" in lines[1]
+    assert lines[-1] == "ValueError: x"
 
 
-def test_the_traceback_of_a_failure_on_the_way_to_the_job_is_whole(shop: InProcessShop) -> None:
+def test_failure_before_the_job_starts_has_a_traceback(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("x"), attempt=4)
 
     assert isinstance(result.settlement, Fail)
     assert "MaxAttemptsExceeded" in result.settlement.error.traceback
 
 
-def test_a_result_is_shown_in_one_short_line(shop: InProcessShop) -> None:
+def test_result_has_a_short_one_line_repr(shop: InProcessShop) -> None:
     result = shop.jobs.run(Acting("raise"))
 
     assert repr(result) == "<Result acting: released for 10 s (error: ValueError: bad luck)>"
@@ -307,7 +305,7 @@ def failure(message: str) -> Fail:
     return Fail(reservation, ErrorRecord("ValueError", message), Counters())
 
 
-def test_a_job_that_swallows_nothing_of_the_run_leaves_no_context(shop: InProcessShop) -> None:
+def test_run_leaves_no_current_job_behind(shop: InProcessShop) -> None:
     shop.jobs.run(Burst("x"))
 
     with pytest.raises(RuntimeError, match="No job is running"):

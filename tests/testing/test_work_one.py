@@ -1,4 +1,4 @@
-"""`jobs.work_one()`: one job from code, as a worker runs it."""
+"""`jobs.work_one()` runs one job from code, as a worker would."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from tests.support.apps import Burst, InProcessShop, Note, note
 Open = Callable[..., InProcessShop]
 
 
-def test_the_most_urgent_due_job_runs_and_the_result_says_what_came_of_it(jobs_shop: InProcessShop) -> None:
+def test_work_one_runs_the_highest_priority_due_job_and_returns_its_result(jobs_shop: InProcessShop) -> None:
     jobs = jobs_shop.jobs
     jobs.dispatch(Note("low"), queue="low")
     jobs.dispatch(Note("later"), queue="high", delay=3_600)
-    answer = jobs.dispatch(Note("high"), queue="high")
+    dispatched = jobs.dispatch(Note("high"), queue="high")
 
     first, second = jobs.work_one("high", "low"), jobs.work_one("high", "low")
 
     assert first is not None
     assert second is not None
     first.assert_done()
-    assert (first.id, first.name) == (answer.id, "note")
+    assert (first.id, first.name) == (dispatched.id, "note")
     assert jobs_shop.noted == ["high", "low"]
     assert jobs.work_one("high", "low") is None
 
 
-def test_without_a_name_the_queue_is_the_connections_own(open_shop: Open) -> None:
+def test_queue_defaults_to_the_connections_queue(open_shop: Open) -> None:
     shop = open_shop(JOBS_CONNECTIONS={"database": {"queue": "own"}})
     with shop.context():
-        assert shop.jobs.work_one() is None  # and nothing was ever stored
+        assert shop.jobs.work_one() is None  # works before any job has been stored
         shop.jobs.dispatch(Note("elsewhere"), queue="default")
         shop.jobs.dispatch(Note("own"))
         assert shop.jobs.work_one()
@@ -44,7 +44,7 @@ def test_without_a_name_the_queue_is_the_connections_own(open_shop: Open) -> Non
     assert shop.noted == ["own"]
 
 
-def test_a_job_that_fails_is_tried_again_and_kept_in_the_end(jobs_shop: InProcessShop) -> None:
+def test_failing_job_is_retried_and_finally_stored_as_failed(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.dispatch(Burst("x"))
 
     results = list(iter(jobs_shop.jobs.work_one, None))
@@ -55,7 +55,7 @@ def test_a_job_that_fails_is_tried_again_and_kept_in_the_end(jobs_shop: InProces
     assert [failed.name for failed in jobs_shop.driver().failed()] == ["burst"]
 
 
-def test_a_recorded_job_can_be_run_one_by_one(jobs_shop: InProcessShop) -> None:
+def test_recorded_jobs_can_be_run_one_at_a_time(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake():
         jobs_shop.jobs.dispatch_many([Note("1"), Note("2")])
         assert jobs_shop.jobs.work_one()
@@ -82,7 +82,7 @@ def test_a_lease_is_renewed_while_the_job_runs(open_shop: Open) -> None:
     assert shop.noted == ["renewed"]
 
 
-def test_during_a_maintenance_no_job_runs(open_shop: Open) -> None:
+def test_no_job_runs_in_maintenance_mode(open_shop: Open) -> None:
     is_on = [True]
     shop = open_shop(JOBS_MAINTENANCE=lambda: is_on[0])
     with shop.context():
@@ -109,7 +109,7 @@ def test_ctrl_c_interrupts_the_job_and_reaches_the_caller(jobs_shop: InProcessSh
     assert (waiting.state, waiting.counters.attempts, waiting.counters.interruptions) == (State.READY, 0, 1)
 
 
-def test_a_job_whose_reply_was_lost_goes_back(jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_is_released_if_the_pop_reply_is_lost(jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     driver = jobs_shop.driver()
     jobs_shop.jobs.dispatch(Note("x"))
 
@@ -126,18 +126,18 @@ def test_a_job_whose_reply_was_lost_goes_back(jobs_shop: InProcessShop, monkeypa
     assert (waiting.state, waiting.counters.attempts) == (State.READY, 0)
 
 
-def test_a_job_of_a_dead_worker_is_taken_over_and_reported(open_shop: Open) -> None:
+def test_job_of_a_dead_worker_is_reclaimed_and_reported(open_shop: Open) -> None:
     shop = open_shop(JOBS_CONNECTIONS={"database": {"retry_after": 0.05}}, TESTING=True)
-    heard: list[str] = []
-    with shop.context(), lease_expired.connected_to(lambda sender, **facts: heard.append(facts["job_name"])):
+    received: list[str] = []
+    with shop.context(), lease_expired.connected_to(lambda sender, **payload: received.append(payload["job_name"])):
         shop.jobs.dispatch(Note("x"))
         shop.driver().pop(["default"], "dead", Room())
         while not shop.jobs.work_one():
             pass
 
-    assert (heard, shop.noted) == (["note"], ["x"])
+    assert (received, shop.noted) == (["note"], ["x"])
 
 
-def test_a_queue_that_cannot_be_is_refused(jobs_shop: InProcessShop) -> None:
+def test_invalid_queue_name_is_rejected(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="high,low"):
         jobs_shop.jobs.work_one("high,low")

@@ -35,7 +35,7 @@ def _load() -> ModuleType:
 
 
 class CliShop:
-    """The shop in a folder of its own: as an app in this process, and behind `flask jobs` in others."""
+    """The shop in a temporary folder. Runs `flask jobs` in this process or in a subprocess."""
 
     def __init__(self, module: ModuleType, folder: Path) -> None:
         self.module = module
@@ -62,11 +62,11 @@ class CliShop:
         return [sys.executable, "-m", "flask", "--app", f"{HERE / 'shop.py'}:create_app", "jobs", *arguments]
 
     @property
-    def surroundings(self) -> dict[str, str]:
-        """The environment of a command in another process: nothing of this one's but what is needed to start."""
-        kept = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
-        ours = {"SHOP_INSTANCE": str(self.folder), "SHOP_CONFIG": json.dumps(self.config)}
-        return {**kept, **ours, **self.environment}
+    def subprocess_env(self) -> dict[str, str]:
+        """The environment for a subprocess. It inherits only the variables that it needs to start."""
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        shop_variables = {"SHOP_INSTANCE": str(self.folder), "SHOP_CONFIG": json.dumps(self.config)}
+        return {**inherited, **shop_variables, **self.environment}
 
     def flask(
         self,
@@ -75,10 +75,10 @@ class CliShop:
         stdout: Any = subprocess.PIPE,
         stderr: Any = subprocess.PIPE,
     ) -> subprocess.CompletedProcess[str]:
-        """`flask jobs ...` in a process of its own, to its end."""
+        """Run `flask jobs ...` in a subprocess and wait for it to exit."""
         return subprocess.run(
             self.command(*arguments),
-            env=self.surroundings,
+            env=self.subprocess_env,
             cwd=self.folder,
             stdin=stdin,
             stdout=stdout,
@@ -90,12 +90,12 @@ class CliShop:
 
     @contextmanager
     def running(self, *arguments: str, stdin: Any = subprocess.DEVNULL) -> Iterator[subprocess.Popen[str]]:
-        """`flask jobs ...` in a process of its own, which is ended with the block if it has not ended before."""
+        """Start `flask jobs ...` in a subprocess, which is killed when the block exits."""
         with subprocess.Popen(
             self.command(*arguments),
-            env=self.surroundings,
+            env=self.subprocess_env,
             cwd=self.folder,
-            # A shell that runs the tests in the background lets them ignore Ctrl-C, and what they start as well.
+            # If a shell runs the tests in the background, they and their child processes ignore SIGINT.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
             stdin=stdin,
             stdout=subprocess.PIPE,
@@ -108,20 +108,20 @@ class CliShop:
                 process.kill()
 
     def invoke(self, *arguments: str) -> Result:
-        """`flask jobs ...` in this process."""
+        """Run `flask jobs ...` in this process."""
         return self.app.test_cli_runner().invoke(jobs_cli, list(arguments))  # type: ignore[no-any-return]
 
     def work(self, *options: str) -> Result:
-        """`flask jobs work` in this process, until no job is due, with its log on stderr."""
+        """Run `flask jobs work` in this process until no job is due, logging to stderr."""
         logger = logging.getLogger("flask_jobs")
-        logger.propagate = False  # pytest has set up logging at the root
+        logger.propagate = False  # pytest has configured the root logger
         try:
             return self.invoke("work", "--in-process", "--stop-when-empty", *options)
         finally:
             logger.propagate = True
 
     def json(self, *arguments: str, exit_code: int = 0) -> Any:
-        """The document that a command prints with --json, in this process."""
+        """Run a command with --json in this process, and return the parsed output."""
         result = self.invoke(*arguments, "--json")
         assert result.exit_code == exit_code, result.output
         return json.loads(result.stdout)
@@ -131,13 +131,13 @@ class CliShop:
             return str(self.module.jobs.dispatch(job, **options).id)
 
     def reserve(self, queue: str = "default", count: int = 1) -> Sequence[Reservation]:
-        """Take jobs as a worker would."""
+        """Reserve jobs as a worker would."""
         with self.driver() as driver:
             room = Room(limit=count, box=1.0, means={"shop.note": 0.0})
             return driver.pop([queue], new_id(), room).reservations
 
     def fail(self, count: int = 1, *, queue: str = "default", text: str = "x", error: str = "broken") -> list[str]:
-        """So many failed jobs, oldest first."""
+        """Create `count` failed jobs and return their ids, oldest first."""
         with self.app.app_context():
             notes = [self.module.Note(text, token="secret") for _ in range(count)]
             ids = [dispatched.id for dispatched in self.module.jobs.dispatch_many(notes, queue=queue)]
@@ -149,7 +149,7 @@ class CliShop:
 
     @property
     def notes(self) -> list[str]:
-        """What the jobs have written."""
+        """The lines that the jobs have written."""
         path = self.folder / "notes"
         return path.read_text().splitlines() if path.exists() else []
 

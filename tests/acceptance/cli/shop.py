@@ -1,4 +1,4 @@
-"""The application that the tests of the command line run, in this process and in others."""
+"""The application used by the CLI tests, both in-process and in subprocesses."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Voucher(db.Model):  # type: ignore[name-defined,misc]
 
 @jobs.register("shop.note")
 class Note(Job):
-    """Writes a line into a file of the instance folder, by which tests see that it ran."""
+    """Appends a line to a file in the instance folder, so that tests can see that it ran."""
 
     sensitive = ("token",)
 
@@ -77,7 +77,7 @@ class Invoice(Job):
 
 @jobs.register("shop.change")
 class Change(Note):
-    """A note that waits for the earlier ones of its customer."""
+    """A note that runs in order with the other changes of its customer."""
 
     def __init__(self, customer: str, text: str) -> None:
         super().__init__(text)
@@ -109,7 +109,7 @@ class Sleep(Job):
 
 @jobs.register("shop.import")
 class Import(Job):
-    """Only one import of a customer runs at a time, and one in an hour."""
+    """Imports for one customer never overlap, and are limited to one per hour."""
 
     def __init__(self, customer: str, seconds: float = 0.0) -> None:
         self.customer = customer
@@ -128,7 +128,7 @@ jobs.limiter("imports", lambda job: Limit.per_hour(1).by("of customer", job.cust
 
 @jobs.register("shop.tidy")
 class Tidy(Job):
-    """Runs for a while, and cleans up if it is cut short."""
+    """Runs until it is interrupted, then cleans up."""
 
     timeout = 0
 
@@ -175,15 +175,15 @@ def parcel(
     way: Literal["1", "post"] = "post",
     to: Elsewhere | None = None,
 ) -> None:
-    given = {name: value for name, value in locals().items() if value != PARCEL[name]}
-    note(" ".join(f"{name}={value!r}" for name, value in given.items()))
+    passed = {name: value for name, value in locals().items() if value != PARCEL[name]}
+    note(" ".join(f"{name}={value!r}" for name, value in passed.items()))
 
 
 PARCEL = {name: each.default for name, each in inspect.signature(parcel.call).parameters.items()}
 
 
 @jobs.task("shop.any")
-def anything(value) -> None:  # type: ignore[no-untyped-def]  # that is what it is for
+def anything(value) -> None:  # type: ignore[no-untyped-def]  # deliberately unannotated
     note(repr(value))
 
 
@@ -218,9 +218,9 @@ def note(text: str) -> None:
 
 
 def logging_tree() -> dict[str, Any]:
-    """All that a worker must leave alone."""
+    """Return the logging configuration, which a worker must not change."""
     names = ["", "app.x", "flask_jobs", "flask_jobs.lifecycle", "shop", "sqlalchemy"]
-    found = {name: logging.getLogger(name) for name in names}
+    by_name = {name: logging.getLogger(name) for name in names}
     return {
         name: [
             [type(handler).__name__ for handler in logger.handlers],
@@ -230,7 +230,7 @@ def logging_tree() -> dict[str, Any]:
             logger.disabled,
             logger.propagate,
         ]
-        for name, logger in found.items()
+        for name, logger in by_name.items()
     }
 
 
@@ -252,5 +252,5 @@ def create_app(instance: str | None = None, config: dict[str, Any] | None = None
 
 
 def create_bare() -> Flask:
-    """An app whose author has forgotten `init_app`."""
+    """Create an app that never calls `init_app`."""
     return Flask("bare")

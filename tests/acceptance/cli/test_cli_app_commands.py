@@ -23,8 +23,8 @@ def app() -> Flask:
     return app
 
 
-def run(app: Flask, *words: str) -> Result:
-    return CliRunner().invoke(FlaskGroup(create_app=lambda: app), words)
+def run(app: Flask, *arguments: str) -> Result:
+    return CliRunner().invoke(FlaskGroup(create_app=lambda: app), arguments)
 
 
 def add_subcommand(group: click.Group, name: str = "run-worker") -> None:
@@ -55,8 +55,8 @@ def test_both_sets_of_commands_run_and_are_listed(app: Flask, add: Callable[[Fla
     assert app.test_cli_runner().invoke(args="jobs run-worker --burst").output == expected
     assert "needs no tables" in run(app, "jobs", "init-db").output
     assert "needs no worker" in run(app, "jobs", "work").output
-    for words in (["jobs"], ["jobs", "--help"]):
-        assert {"run-worker", "init-db"} <= {*run(app, *words).output.split()}
+    for arguments in (["jobs"], ["jobs", "--help"]):
+        assert {"run-worker", "init-db"} <= {*run(app, *arguments).output.split()}
 
 
 def test_the_options_and_callback_of_the_apps_group_apply(app: Flask) -> None:
@@ -88,7 +88,7 @@ def test_a_plain_command_keeps_its_arguments(app: Flask) -> None:
 
 
 @pytest.mark.parametrize("name", ["status", "work"])
-def test_the_app_wins_a_name_that_both_have(app: Flask, name: str) -> None:
+def test_app_command_wins_a_name_conflict(app: Flask, name: str) -> None:
     add_group(app, name)
 
     assert run(app, "jobs", name).output == f"{name} of shop, burst: False\n"
@@ -134,8 +134,8 @@ def test_old_and_new_workers_start_from_the_flask_command(tmp_path: Path) -> Non
     (tmp_path / "app.py").write_text(APP)
 
     old, new = (
-        subprocess.run([sys.executable, "-m", "flask", *words], cwd=tmp_path, capture_output=True, text=True)
-        for words in (["jobs", "work"], ["queue", "work", "--stop-when-empty"])
+        subprocess.run([sys.executable, "-m", "flask", *arguments], cwd=tmp_path, capture_output=True, text=True)
+        for arguments in (["jobs", "work"], ["queue", "work", "--stop-when-empty"])
     )
 
     assert (old.returncode, old.stdout, old.stderr) == (0, "old worker\n", "")

@@ -10,7 +10,7 @@ from flask_jobs import Job
 
 
 def batch(shop: Any, *words: str, **options: Any) -> str:
-    """The id of a dispatched batch of notes."""
+    """Dispatch a batch of notes and return its id."""
     with shop.app.app_context():
         notes = [shop.module.Note(word, token="secret") for word in words]
         return str(shop.module.jobs.batch(notes, **options).id)
@@ -33,12 +33,12 @@ def test_batches_are_listed_newest_first_with_their_counts(shop: Any) -> None:
     assert shop.json("batches", "--before", second, "--limit", "1")["batches"][0]["id"] == first
 
 
-def test_the_state_of_a_batch_is_said_in_words(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_state_is_shown_with_its_age(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     running, cancelled = batch(shop, "a"), batch(shop, "b")
     with shop.app.app_context():
         shop.module.jobs.driver().cancel_batch(cancelled)
-    began = dt.datetime.fromisoformat(shop.json("show", running)["created_at"]).timestamp()
-    monkeypatch.setattr("flask_jobs.clock.now", lambda: began + 15.1)
+    created_at = dt.datetime.fromisoformat(shop.json("show", running)["created_at"]).timestamp()
+    monkeypatch.setattr("flask_jobs.clock.now", lambda: created_at + 15.1)
     monkeypatch.setenv("COLUMNS", "120")
 
     table = shop.invoke("batches").stdout
@@ -49,34 +49,34 @@ def test_the_state_of_a_batch_is_said_in_words(shop: Any, monkeypatch: pytest.Mo
     assert re.fullmatch(r"state cancelled 1\d s ago", shown[1])
 
 
-def test_there_may_be_no_batches(shop: Any) -> None:
+def test_batches_prints_a_message_when_there_are_none(shop: Any) -> None:
     assert shop.invoke("batches").stdout == "No batches.\n"
 
 
-def test_prune_deletes_what_is_old_and_keeps_what_runs(shop: Any) -> None:
+def test_prune_deletes_old_entries_and_keeps_running_batches(shop: Any) -> None:
     batch(shop, "a")
     shop.invoke("work", "--stop-when-empty")
     running = batch(shop, "b", queue="mail")
     shop.fail(2)
 
-    too_young = shop.json("prune", "--force")
+    too_recent = shop.json("prune", "--force")
     only_batches = shop.json("prune", "--hours", "0", "--batches", "--force")
     rest = shop.json("prune", "--hours", "0", "--force")
 
-    assert too_young["pruned"] == {"failed": 0, "batches": 0}
+    assert too_recent["pruned"] == {"failed": 0, "batches": 0}
     assert only_batches["pruned"] == {"failed": 0, "batches": 1}
     assert rest["pruned"]["failed"] == 2
     assert [one["id"] for one in shop.json("batches")["batches"]] == [running]
 
 
-def test_prune_asks_first(shop: Any) -> None:
+def test_prune_requires_confirmation(shop: Any) -> None:
     result = shop.invoke("prune", "--hours", "0")
 
     assert result.exit_code == 1
     assert "--force" in result.output
 
 
-def test_a_failed_job_whose_unique_key_is_held_is_named_and_stays(shop: Any) -> None:
+def test_retry_is_rejected_while_another_job_holds_the_unique_key(shop: Any) -> None:
     class Alone(Job):
         unique = True
 
@@ -100,20 +100,20 @@ def test_a_failed_job_whose_unique_key_is_held_is_named_and_stays(shop: Any) -> 
     assert shop.json("show", failed)["unique_key"] == "cli.alone"
 
 
-def test_a_link_shows_its_chain_and_its_place(shop: Any) -> None:
+def test_show_reports_the_chain_and_position_of_a_link(shop: Any) -> None:
     with shop.app.app_context():
         notes = [shop.module.Note(word, token="secret") for word in "ab"]
-        answer = shop.module.jobs.chain(notes)
+        dispatched = shop.module.jobs.chain(notes)
 
-    shown = shop.json("show", answer.id)
-    assert (shown["chain"], shown["link"]) == (answer.chain, 1)
-    assert answer.chain in shop.invoke("show", answer.id).stdout
+    shown = shop.json("show", dispatched.id)
+    assert (shown["chain"], shown["link"]) == (dispatched.chain, 1)
+    assert dispatched.chain in shop.invoke("show", dispatched.id).stdout
 
 
-def test_a_batch_is_cancelled_once_and_what_has_failed_of_it_is_retried(shop: Any) -> None:
+def test_batch_can_be_cancelled_once_and_its_failed_jobs_retried(shop: Any) -> None:
     with shop.app.app_context():
         batch = shop.module.jobs.batch([shop.module.Boom(), shop.module.Note("x")], allow_failures=True).id
-    lone = shop.fail(1, queue="mail")
+    unrelated = shop.fail(1, queue="mail")
     shop.work("--tries", "1")
     with shop.app.app_context():
         other = shop.module.jobs.batch([shop.module.Note("never")]).id
@@ -122,7 +122,7 @@ def test_a_batch_is_cancelled_once_and_what_has_failed_of_it_is_retried(shop: An
     cancelled = [shop.invoke("batches", "cancel", other, "--force") for _ in range(2)]
     shop.work("--tries", "1")
 
-    assert [job["id"] for job in shop.json("failed")["failed"]] == [pair["new_id"], *lone]
+    assert [job["id"] for job in shop.json("failed")["failed"]] == [pair["new_id"], *unrelated]
     assert [(each.exit_code, each.stdout) for each in cancelled] == [(0, f"The batch {other} is cancelled.\n"), (1, "")]
     assert "never" not in shop.notes
     actions = [(each["action"], each["subject"]) for each in shop.json("log")["actions"]]

@@ -21,11 +21,11 @@ def app_with(jobs: Jobs, folder: Any, **config: Any) -> Flask:
     return app
 
 
-def checked(app: Flask, *options: str) -> Any:
+def run_check(app: Flask, *options: str) -> Any:
     return app.test_cli_runner().invoke(jobs_cli, ["check", *options])
 
 
-def test_an_app_in_order_has_no_findings(shop: Any) -> None:
+def test_healthy_app_has_no_findings(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
 
     result = shop.invoke("check")
@@ -34,14 +34,14 @@ def test_an_app_in_order_has_no_findings(shop: Any) -> None:
     assert shop.json("check") == {"connections": ["database"], "findings": []}
 
 
-def test_a_name_that_two_classes_have_is_a_finding(shop: Any) -> None:
-    def make() -> Flask:
+def test_duplicate_job_name_is_a_finding(shop: Any) -> None:
+    def create_app() -> Flask:
         jobs = Jobs()
         jobs.register("billing.send")(type("First", (Job,), {}))
         jobs.register("billing.send")(type("Second", (Job,), {}))
         return app_with(jobs, shop.folder)
 
-    result = CliRunner().invoke(jobs_cli, ["check"], obj=ScriptInfo(create_app=make))
+    result = CliRunner().invoke(jobs_cli, ["check"], obj=ScriptInfo(create_app=create_app))
 
     assert result.exit_code == 1
     assert "The job name 'billing.send' is used twice: by" in result.stdout
@@ -49,7 +49,7 @@ def test_a_name_that_two_classes_have_is_a_finding(shop: Any) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:Job 'billing.send'")
-def test_jobs_that_no_dispatch_would_take_are_findings(shop: Any) -> None:
+def test_invalid_job_options_are_findings(shop: Any) -> None:
     jobs = Jobs()
     jobs.limiter("letters", lambda job: Limit.per_minute(30))
 
@@ -63,7 +63,7 @@ def test_jobs_that_no_dispatch_would_take_are_findings(shop: Any) -> None:
         def middleware(self) -> list[Any]:
             return [WithoutOverlapping(self.order.customer.id), RateLimited("leters")]
 
-    result = checked(app_with(jobs, shop.folder))
+    result = run_check(app_with(jobs, shop.folder))
 
     assert result.exit_code == 1
     assert len(result.stdout.splitlines()) == 4
@@ -76,13 +76,13 @@ def test_jobs_that_no_dispatch_would_take_are_findings(shop: Any) -> None:
         assert f"The job billing.send cannot be dispatched. {problem}" in result.stdout
 
 
-def test_time_limits_are_compared_with_leases(shop: Any) -> None:
+def test_timeouts_are_compared_with_leases(shop: Any) -> None:
     jobs = Jobs()
     jobs.register("video.convert")(type("Convert", (Job,), {"timeout": 100}))
     app = app_with(jobs, shop.folder, JOBS_CONNECTIONS={"database": {"renew": False}})
 
-    lease = checked(app).stdout.splitlines()[0]
-    intended = checked(app, "--grace", "30", "--timeout", "0").stdout.splitlines()
+    lease = run_check(app).stdout.splitlines()[0]
+    intended = run_check(app, "--grace", "30", "--timeout", "0").stdout.splitlines()
 
     assert lease.startswith("video.convert allows a run time of 100 s, but retry_after is 90 s, and renew is off")
     assert [line.split(",")[0] for line in intended] == [
@@ -91,12 +91,12 @@ def test_time_limits_are_compared_with_leases(shop: Any) -> None:
     ]
 
 
-def test_waiting_jobs_whose_name_no_class_has_are_a_finding(shop: Any) -> None:
+def test_stored_jobs_with_an_unregistered_name_are_a_finding(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"), queue="mail")
     shop.dispatch(shop.module.Note("x"), queue="mail")
 
     url = f"sqlite:///{shop.folder}/shop.sqlite"
-    result = checked(app_with(Jobs(), shop.folder, JOBS_CONNECTIONS={"database": {"url": url}}), "--json")
+    result = run_check(app_with(Jobs(), shop.folder, JOBS_CONNECTIONS={"database": {"url": url}}), "--json")
 
     (finding,) = json.loads(result.stdout)["findings"]
     assert (result.exit_code, finding["kind"], finding["subject"]) == (1, "name", "shop.note")
@@ -118,29 +118,29 @@ def test_tables_of_a_newer_release_are_a_finding(shop: Any) -> None:
     assert shop.invoke("check", "--no-store").exit_code == 0
 
 
-def test_a_missing_key_is_a_finding(shop: Any) -> None:
+def test_missing_secret_key_is_a_finding(shop: Any) -> None:
     shop.config["SECRET_KEY"] = None
 
     assert "the app has no SECRET_KEY" in shop.invoke("check").stdout
 
 
-def test_a_store_that_is_away_is_a_finding_unless_it_is_left_out(shop: Any) -> None:
+def test_unavailable_store_is_a_finding_unless_no_store_is_set(shop: Any) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"redis": {"url": "redis://127.0.0.1:1/0"}}
 
-    away, without = shop.json("check", exit_code=1), shop.json("check", "--no-store")
+    with_store, without_store = shop.json("check", exit_code=1), shop.json("check", "--no-store")
 
-    assert [(found["kind"], found["connection"]) for found in away["findings"]] == [("store", "redis")]
-    assert without == {"connections": ["database", "redis"], "findings": []}
+    assert [(finding["kind"], finding["connection"]) for finding in with_store["findings"]] == [("store", "redis")]
+    assert without_store == {"connections": ["database", "redis"], "findings": []}
 
 
 @pytest.mark.filterwarnings("ignore:Job 'video.convert'")
-def test_a_worker_says_the_same_at_its_start(shop: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_worker_logs_the_same_findings_at_startup(shop: Any, caplog: pytest.LogCaptureFixture) -> None:
     jobs = Jobs()
     jobs.register("video.convert")(type("Convert", (Job,), {"queue": "video", "prefetch": 7}))
     app = app_with(jobs, shop.folder, JOBS_TIMEOUT=100)
 
     result = app.test_cli_runner().invoke(jobs_cli, ["work", "--once", "--queue", "vidoe"])
-    findings = checked(app).stdout.replace("Warning: ", "").splitlines()
+    findings = run_check(app).stdout.replace("Warning: ", "").splitlines()
 
     assert result.exit_code == 0
     assert "There are no jobs in queue 'vidoe'. Did you mean 'video'?" in result.stderr
@@ -156,12 +156,12 @@ def test_an_explicit_timeout_is_compared_with_the_grace_period(shop: Any) -> Non
     assert shop.invoke("check", "--timeout", "300", "--grace", "300").exit_code == 0
 
 
-def test_a_warning_at_import_is_not_followed_by_an_all_clear(shop: Any) -> None:
+def test_import_warning_suppresses_the_no_problems_message(shop: Any) -> None:
     jobs = Jobs()
     with pytest.warns(UserWarning, match="Did you mean"):
         jobs.register("video.convert")(type("Convert", (Job,), {"max_atempts": 10}))
 
-    result = checked(app_with(jobs, shop.folder))
+    result = run_check(app_with(jobs, shop.folder))
 
     assert result.exit_code == 0
     assert result.stdout.startswith("Warning: Convert.max_atempts is not an option")

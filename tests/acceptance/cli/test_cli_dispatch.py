@@ -35,9 +35,7 @@ def test_a_job_is_dispatched_by_its_name_and_runs(shop: Any) -> None:
         (["--field", "text=hello", "there"], "--field 'KEY=VALUE'"),
     ],
 )
-def test_an_argument_that_is_no_option_is_refused_with_the_form_of_fields(
-    shop: Any, arguments: list[str], form: str
-) -> None:
+def test_positional_field_is_rejected_with_the_correct_syntax(shop: Any, arguments: list[str], form: str) -> None:
     result = shop.invoke("dispatch", "shop.note", *arguments)
 
     assert result.exit_code == 2
@@ -45,14 +43,14 @@ def test_an_argument_that_is_no_option_is_refused_with_the_form_of_fields(
     assert shop.json("list")["jobs"] == []
 
 
-def test_the_answer_in_json_holds_the_id(shop: Any) -> None:
+def test_json_output_includes_the_id(shop: Any) -> None:
     document = shop.json("dispatch", "shop.note", "--field", "text=x", "--id", JOB_ID.replace("-", ""))
 
     assert document == {"connection": "database", "id": JOB_ID, "name": "shop.note", "status": "pushed"}
     assert [job["id"] for job in shop.json("list")["jobs"]] == [JOB_ID]
 
 
-def test_queue_and_delay_are_those_of_the_call(shop: Any) -> None:
+def test_queue_and_delay_options_are_applied(shop: Any) -> None:
     shop.invoke("dispatch", "shop.note", "--field", "text=x", "--queue", "mail", "--delay", "300")
 
     (job,) = shop.json("list")["jobs"]
@@ -63,16 +61,14 @@ def test_queue_and_delay_are_those_of_the_call(shop: Any) -> None:
     ("value", "stored"),
     [("7", "7"), ("[1, null]", "[1, None]"), ('"7"', "'7'"), ("007", "'007'"), ("a=b", "'a=b'"), ('"@x"', "'@x'")],
 )
-def test_a_value_without_annotation_is_json_if_it_can_be_read_as_such_and_else_text(
-    shop: Any, value: str, stored: str
-) -> None:
+def test_unannotated_value_is_parsed_as_json_or_kept_as_text(shop: Any, value: str, stored: str) -> None:
     job_id = shop.json("dispatch", "shop.any", "--field", f"value={value}")["id"]
 
     assert shop.json("show", job_id)["fields"]["value"] == stored
 
 
 @pytest.mark.parametrize(
-    ("field", "value", "read"),
+    ("field", "value", "expected"),
     [
         ("day", "2030-03-01", "datetime.date(2030, 3, 1)"),
         ("at", "2030-03-01T09:30:00+00:00", "datetime.datetime(2030, 3, 1, 9, 30, tzinfo=datetime.timezone.utc)"),
@@ -90,10 +86,10 @@ def test_a_value_without_annotation_is_json_if_it_can_be_read_as_such_and_else_t
         ("way", "1", "'1'"),
     ],
 )
-def test_a_value_is_what_the_annotation_asks_for(shop: Any, field: str, value: str, read: str) -> None:
+def test_value_is_converted_to_the_annotated_type(shop: Any, field: str, value: str, expected: str) -> None:
     assert shop.invoke("dispatch", "shop.parcel", "--field", f"{field}={value}", "--connection", "sync").exit_code == 0
 
-    assert shop.notes[0] == f"{field}={read}"
+    assert shop.notes[0] == f"{field}={expected}"
 
 
 @pytest.mark.parametrize(
@@ -109,9 +105,7 @@ def test_a_value_is_what_the_annotation_asks_for(shop: Any, field: str, value: s
         ("way", "2", "one of 1, post"),
     ],
 )
-def test_a_value_that_does_not_fit_is_refused_by_the_name_of_its_field(
-    shop: Any, field: str, value: str, expected: str
-) -> None:
+def test_invalid_value_is_rejected_naming_the_field(shop: Any, field: str, value: str, expected: str) -> None:
     result = shop.invoke("dispatch", "shop.parcel", "--field", f"{field}={value}")
 
     assert result.exit_code == 1
@@ -147,7 +141,7 @@ def test_a_model_is_named_by_its_registered_name_and_key(shop: Any) -> None:
         ("@order", "'@order' does not have the form @model:key."),
     ],
 )
-def test_a_model_that_is_not_there_is_said(shop: Any, value: str, message: str) -> None:
+def test_invalid_model_reference_is_reported(shop: Any, value: str, message: str) -> None:
     result = shop.invoke("dispatch", "shop.invoice", "--field", f"order={value}")
 
     assert result.exit_code == 1
@@ -155,7 +149,7 @@ def test_a_model_that_is_not_there_is_said(shop: Any, value: str, message: str) 
     assert shop.json("list")["jobs"] == []
 
 
-def test_a_job_that_waits_for_commits_is_sent_all_the_same(shop: Any) -> None:
+def test_after_commit_job_is_pushed_without_a_commit(shop: Any) -> None:
     store(shop, shop.module.Order(id=7, customer="Ada"))
 
     assert shop.json("dispatch", "shop.commit", "--field", "order=@order:7")["status"] == "pushed"
@@ -175,7 +169,7 @@ def test_a_job_that_waits_for_commits_is_sent_all_the_same(shop: Any) -> None:
         (["shop.add", "--field", "c=1"], "shop.add cannot be created with these fields: TypeError: "),
     ],
 )
-def test_a_job_that_cannot_be_made_ends_with_1_and_the_reason(shop: Any, arguments: list[str], message: str) -> None:
+def test_job_that_cannot_be_created_exits_with_1_and_the_reason(shop: Any, arguments: list[str], message: str) -> None:
     result = shop.invoke("dispatch", *arguments)
 
     assert (result.exit_code, result.stdout) == (1, "")
@@ -196,12 +190,12 @@ def test_a_job_that_cannot_be_made_ends_with_1_and_the_reason(shop: Any, argumen
         ["--field", "text=x", "--id", "7"],
     ],
 )
-def test_a_command_line_that_cannot_be_used_ends_with_2(shop: Any, options: list[str]) -> None:
+def test_invalid_options_exit_with_2(shop: Any, options: list[str]) -> None:
     assert shop.invoke("dispatch", "shop.note", *options).exit_code == 2
     assert shop.json("list")["jobs"] == []
 
 
-def test_on_a_sync_connection_the_job_runs_at_once(shop: Any) -> None:
+def test_sync_connection_runs_the_job_immediately(shop: Any) -> None:
     document = shop.json("dispatch", "shop.note", "--field", "text=now", "--connection", "sync")
 
     assert (document["connection"], document["status"]) == ("sync", "ran")

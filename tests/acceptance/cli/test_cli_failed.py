@@ -30,27 +30,27 @@ def waiting(shop: Any) -> list[dict[str, Any]]:
 
 
 class Terminal(io.BytesIO):
-    """What is typed, for a command in this process."""
+    """A stdin that claims to be a terminal, for in-process commands."""
 
     def isatty(self) -> bool:
         return True
 
 
 def on_terminal(shop: Any, answer: str, *arguments: str) -> Result:
-    """The command with a terminal as its stdin, on which the answer is typed."""
+    """Run the command with a terminal as stdin, and type `answer` at the prompt."""
     result: Result = shop.app.test_cli_runner().invoke(jobs_cli, arguments, input=Terminal(f"{answer}\n".encode()))
     return result
 
 
-def test_ctrl_c_at_a_question_is_an_interruption_and_destroys_nothing(shop: Any) -> None:
+def test_ctrl_c_at_the_prompt_exits_with_130_and_deletes_nothing(shop: Any) -> None:
     ids = shop.fail(1)
     ours, theirs = pty.openpty()
     try:
         with shop.running("flush", stdin=theirs) as process:
-            said = ""
-            while "Continue?" not in said:
-                said += process.stderr.read(1)
-            # Between the question and the reading of its answer Python only takes note of a signal.
+            output = ""
+            while "Continue?" not in output:
+                output += process.stderr.read(1)
+            # Python defers a signal that arrives after the prompt is printed but before the read starts, so resend it.
             for _ in range(4):
                 process.send_signal(signal.SIGINT)
                 with contextlib.suppress(subprocess.TimeoutExpired):
@@ -64,13 +64,13 @@ def test_ctrl_c_at_a_question_is_an_interruption_and_destroys_nothing(shop: Any)
     assert failed_ids(shop) == ids
 
 
-def opening(process: subprocess.Popen[str]) -> str:
-    """What a document begins with, up to its first item: by then the first portion is done."""
+def read_json_start(process: subprocess.Popen[str]) -> str:
+    """Read the JSON output up to its first item. By then, the first chunk has been processed."""
     assert process.stdout is not None
     return "".join(process.stdout.readline() for _ in range(3))
 
 
-def test_failed_lists_the_newest_first_in_pages(shop: Any) -> None:
+def test_failed_is_paginated_newest_first(shop: Any) -> None:
     ids = shop.fail(45)
 
     first = shop.json("failed", "--limit", "30")["failed"]
@@ -83,7 +83,7 @@ def test_failed_lists_the_newest_first_in_pages(shop: Any) -> None:
     )
 
 
-def test_failed_names_the_next_commands_on_a_terminal_only(shop: Any) -> None:
+def test_failed_suggests_next_commands_only_on_a_terminal(shop: Any) -> None:
     shop.fail(1)
     terminal, end = pty.openpty()
 
@@ -97,7 +97,7 @@ def test_failed_names_the_next_commands_on_a_terminal_only(shop: Any) -> None:
     assert "flask jobs" not in shop.flask("failed").stdout
 
 
-def test_failed_shows_only_the_queue_and_name_that_are_asked_for(shop: Any) -> None:
+def test_failed_filters_by_queue_and_name(shop: Any) -> None:
     mail = shop.fail(2, queue="mail")
     shop.fail(1)
 
@@ -128,7 +128,7 @@ def test_a_listed_failed_job_has_stable_keys(shop: Any) -> None:
     }
 
 
-def test_retry_gives_a_new_id_that_names_the_old_one(shop: Any) -> None:
+def test_retry_creates_a_new_job_that_references_the_old_one(shop: Any) -> None:
     old, other = shop.fail(2)
 
     (pair,) = shop.json("retry", old)["retried"]
@@ -139,7 +139,7 @@ def test_retry_gives_a_new_id_that_names_the_old_one(shop: Any) -> None:
     assert failed_ids(shop) == [other]
 
 
-def test_a_job_that_was_retried_already_is_named_by_its_new_id(shop: Any) -> None:
+def test_retrying_twice_is_an_error_that_names_the_new_id(shop: Any) -> None:
     (old,) = shop.fail(1)
     (pair,) = shop.json("retry", old)["retried"]
 
@@ -152,27 +152,27 @@ def test_a_job_that_was_retried_already_is_named_by_its_new_id(shop: Any) -> Non
     )
 
 
-def test_retrying_a_job_that_waits_for_its_next_attempt_says_how_to_run_it_now(shop: Any) -> None:
+def test_retrying_a_waiting_job_suggests_run_now(shop: Any) -> None:
     waiting_job = shop.dispatch(shop.module.Note("x"), delay=60)
 
-    refused = shop.invoke("retry", waiting_job)
+    result = shop.invoke("retry", waiting_job)
 
-    assert refused.exit_code == 1
-    assert f"it is still waiting, and `flask jobs run-now {waiting_job}` runs it immediately" in refused.stderr
+    assert result.exit_code == 1
+    assert f"it is still waiting, and `flask jobs run-now {waiting_job}` runs it immediately" in result.stderr
 
 
 def test_a_retried_job_runs(shop: Any) -> None:
     (old,) = shop.fail(1, text="at last")
 
-    said = shop.invoke("retry", old).stdout
+    output = shop.invoke("retry", old).stdout
     shop.work()
 
-    assert said.splitlines()[0].startswith(f"{old} -> ")
+    assert output.splitlines()[0].startswith(f"{old} -> ")
     assert shop.notes == ["at last"]
 
 
 @pytest.mark.parametrize("unknown", [UNKNOWN, "nonsense"])
-def test_retry_does_the_rest_beside_an_unknown_id(shop: Any, unknown: str) -> None:
+def test_retry_reports_an_unknown_id_and_retries_the_rest(shop: Any, unknown: str) -> None:
     first, second = shop.fail(2)
 
     document = shop.json("retry", first, unknown, second, exit_code=1)
@@ -194,7 +194,7 @@ def test_retry_does_the_rest_beside_an_unknown_id(shop: Any, unknown: str) -> No
         (["--name", "shop.boom"], []),
     ],
 )
-def test_retry_takes_all_of_a_queue_or_name(shop: Any, arguments: list[str], queues: list[str]) -> None:
+def test_retry_all_filters_by_queue_and_name(shop: Any, arguments: list[str], queues: list[str]) -> None:
     shop.fail(1)
     shop.fail(1, queue="mail")
 
@@ -214,17 +214,17 @@ def test_retry_takes_all_of_a_queue_or_name(shop: Any, arguments: list[str], que
         [UNKNOWN, "--name", "x"],
     ],
 )
-def test_retry_refuses_what_is_not_clear(shop: Any, arguments: list[str]) -> None:
+def test_retry_rejects_ambiguous_or_invalid_arguments(shop: Any, arguments: list[str]) -> None:
     shop.fail(1)
 
     assert shop.invoke("retry", *arguments).exit_code == 2
     assert waiting(shop) == []
 
 
-def test_a_retry_of_all_that_is_interrupted_goes_on_with_the_rest(shop: Any) -> None:
+def test_interrupted_retry_all_can_be_resumed(shop: Any) -> None:
     ids = shop.fail(2_500)
 
-    # A pipe holds fewer lines than a portion has, so the command is within its first portion when the signal comes.
+    # A chunk's output exceeds the pipe buffer, so the signal arrives while the command is still in its first chunk.
     with shop.running("retry", "all") as process:
         first = process.stdout.readline()
         process.send_signal(signal.SIGINT)
@@ -232,18 +232,18 @@ def test_a_retry_of_all_that_is_interrupted_goes_on_with_the_rest(shop: Any) -> 
         assert process.wait(20) == 130
     second = shop.json("retry", "all")
 
-    begun = [line.split(" -> ")[0] for line in lines[:-1]]
+    retried_first = [line.split(" -> ")[0] for line in lines[:-1]]
     assert lines[-1] == "1,000 retried.\n"
-    assert begun + [pair["id"] for pair in second["retried"]] == ids
+    assert retried_first + [pair["id"] for pair in second["retried"]] == ids
     assert sorted(job["retried_from"] for job in waiting(shop)) == sorted(ids)
     assert failed_ids(shop) == []
 
 
-def test_a_retry_of_all_leaves_alone_what_fails_meanwhile(shop: Any) -> None:
+def test_retry_all_skips_jobs_that_fail_while_it_runs(shop: Any) -> None:
     shop.fail(1_500)
 
     with shop.running("retry", "all", "--json") as process:
-        opening(process)
+        read_json_start(process)
         (late,) = shop.fail(1, queue="late")
         process.stdout.read()
         progress = process.stderr.read()
@@ -253,11 +253,11 @@ def test_a_retry_of_all_leaves_alone_what_fails_meanwhile(shop: Any) -> None:
     assert progress == "1,000 of 1,500 failed jobs retried …\n"
 
 
-def test_an_interrupted_retry_still_prints_a_whole_document(shop: Any) -> None:
+def test_interrupted_retry_still_prints_valid_json(shop: Any) -> None:
     shop.fail(1_500)
 
     with shop.running("retry", "all", "--json") as process:
-        first = opening(process)
+        first = read_json_start(process)
         process.send_signal(signal.SIGINT)
         document = json.loads(first + process.stdout.read())
         assert process.wait(20) == 130
@@ -266,7 +266,7 @@ def test_an_interrupted_retry_still_prints_a_whole_document(shop: Any) -> None:
     assert document["interrupted"] is True
 
 
-def test_a_document_is_whole_even_if_the_store_fails_half_way(shop: Any) -> None:
+def test_retry_prints_valid_json_if_the_store_fails_midway(shop: Any) -> None:
     (first,) = shop.fail(1)
     (other,) = shop.fail(1)
     with sqlite3.connect(shop.folder / "shop.sqlite") as connection:
@@ -283,7 +283,7 @@ def test_a_document_is_whole_even_if_the_store_fails_half_way(shop: Any) -> None
     assert failed_ids(shop) == [other]
 
 
-def test_a_spread_retry_is_due_evenly_over_its_time_also_after_an_interruption(shop: Any) -> None:
+def test_retry_spread_spaces_jobs_evenly_even_after_an_interruption(shop: Any) -> None:
     old = shop.fail(1_500)
 
     with shop.running("retry", "all", "--spread", "10m") as process:
@@ -294,15 +294,15 @@ def test_a_spread_retry_is_due_evenly_over_its_time_also_after_an_interruption(s
     interrupted = waiting(shop)
     shop.invoke("retry", "--queue", "default", "--spread", "3 min")
 
-    def dues(jobs: list[dict[str, Any]]) -> list[float]:
-        instants = sorted(dt.datetime.fromisoformat(job["due"]).timestamp() for job in jobs)
-        return [due - instants[0] for due in instants]
+    def due_offsets(jobs: list[dict[str, Any]]) -> list[float]:
+        timestamps = sorted(dt.datetime.fromisoformat(job["due"]).timestamp() for job in jobs)
+        return [due - timestamps[0] for due in timestamps]
 
     found = waiting(shop)
     rest = [job for job in found if job["id"] not in {job["id"] for job in interrupted}]
     assert sorted(job["retried_from"] for job in found) == sorted(old)
-    assert dues(interrupted) == pytest.approx([0.4 * place for place in range(1_000)], abs=0.01)
-    assert dues(rest) == pytest.approx([0.36 * place for place in range(500)], abs=0.01)
+    assert due_offsets(interrupted) == pytest.approx([0.4 * index for index in range(1_000)], abs=0.01)
+    assert due_offsets(rest) == pytest.approx([0.36 * index for index in range(500)], abs=0.01)
 
 
 @pytest.mark.parametrize(
@@ -317,11 +317,11 @@ def test_a_spread_retry_is_due_evenly_over_its_time_also_after_an_interruption(s
         [UNKNOWN, "--json-fields", "["],
     ],
 )
-def test_a_retry_refuses_a_spread_of_one_job_and_changes_of_many(shop: Any, arguments: list[str]) -> None:
+def test_retry_rejects_invalid_spread_and_field_options(shop: Any, arguments: list[str]) -> None:
     assert shop.invoke("retry", *arguments).exit_code == 2
 
 
-def test_a_job_is_retried_with_changes_and_its_hidden_fields_keep_their_values(shop: Any) -> None:
+def test_retry_with_changes_preserves_hidden_fields(shop: Any) -> None:
     (old,) = shop.fail(1, text="wrong")
 
     (pair,) = shop.json("retry", old, "--field", "text=right", "--why", "typo")["retried"]
@@ -345,7 +345,7 @@ def test_a_job_is_retried_with_changes_and_its_hidden_fields_keep_their_values(s
         ("day=soon", "The field 'day' of shop.parcel takes a date"),
     ],
 )
-def test_a_change_that_the_job_does_not_allow_is_refused_with_a_sentence(shop: Any, field: str, problem: str) -> None:
+def test_retry_rejects_an_unknown_field_or_invalid_value(shop: Any, field: str, problem: str) -> None:
     job_id = shop.dispatch(shop.module.parcel(day=dt.date(2030, 3, 1)))
     with shop.driver() as driver:
         error = ErrorRecord("builtins.ValueError", "broken", "")
@@ -357,7 +357,7 @@ def test_a_change_that_the_job_does_not_allow_is_refused_with_a_sentence(shop: A
     assert problem in result.stderr
 
 
-def test_an_argument_that_a_task_got_by_default_can_be_given_at_a_retry(shop: Any) -> None:
+def test_retry_can_set_an_argument_that_was_left_at_its_default(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.parcel(postcode="01234"))
     with shop.driver() as driver:
         error = ErrorRecord("builtins.ValueError", "broken", "")
@@ -370,12 +370,12 @@ def test_an_argument_that_a_task_got_by_default_can_be_given_at_a_retry(shop: An
 
 
 def add_language(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Deploy a `Note` with a new field, without a new version."""
+    """Simulate a deploy that adds a field to `Note` without raising its version."""
 
-    def make(self: Any, text: str, language: str) -> None:
+    def init(self: Any, text: str, language: str) -> None:
         self.text, self.language = text, language
 
-    monkeypatch.setattr(shop.module.Note, "__init__", make)
+    monkeypatch.setattr(shop.module.Note, "__init__", init)
     monkeypatch.setattr(shop.module.Note, "handle", lambda self: shop.module.note(self.language))
 
 
@@ -385,9 +385,7 @@ UPCAST = (
 )
 
 
-def test_a_job_that_fails_for_want_of_a_new_field_says_how_to_add_it(
-    shop: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_job_missing_a_new_field_suggests_an_upcaster(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     add_language(shop, monkeypatch)
 
@@ -397,9 +395,7 @@ def test_a_job_that_fails_for_want_of_a_new_field_says_how_to_add_it(
     assert UPCAST in shop.invoke("explain", job_id).stdout
 
 
-def test_a_retry_with_a_field_that_is_newer_than_the_job_says_how_to_add_it(
-    shop: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_retry_with_a_newly_added_field_suggests_an_upcaster(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     (job_id,) = shop.fail(1)
     add_language(shop, monkeypatch)
 
@@ -410,11 +406,11 @@ def test_a_retry_with_a_field_that_is_newer_than_the_job_says_how_to_add_it(
     assert misspelt == "Error: The stored job shop.note has no field 'txt'. It has text, token.\n"
 
 
-@pytest.mark.parametrize("place", ["chain", "batch"])
-def test_a_job_whose_place_a_new_one_cannot_take_is_not_retried_with_changes(shop: Any, place: str) -> None:
+@pytest.mark.parametrize("workflow", ["chain", "batch"])
+def test_chain_link_or_batch_member_cannot_be_retried_with_changes(shop: Any, workflow: str) -> None:
     module = shop.module
     with shop.app.app_context():
-        match place:
+        match workflow:
             case "chain":
                 module.jobs.chain([module.Note("a"), module.Note("b")])
             case "batch":
@@ -427,11 +423,11 @@ def test_a_job_whose_place_a_new_one_cannot_take_is_not_retried_with_changes(sho
     result = shop.invoke("retry", job_id, "--field", "text=x")
 
     assert result.exit_code == 1
-    assert f"belongs to a {place}" in result.stderr
+    assert f"belongs to a {workflow}" in result.stderr
     assert failed_ids(shop) == [job_id]
 
 
-def test_a_retry_of_all_that_matches_says_if_nothing_does(shop: Any) -> None:
+def test_filtered_retry_reports_when_nothing_matches(shop: Any) -> None:
     shop.fail(1)
 
     for options in (["--name", "nosuch"], ["all", "--queue", "nosuch"]):
@@ -440,16 +436,16 @@ def test_a_retry_of_all_that_matches_says_if_nothing_does(shop: Any) -> None:
         assert (result.exit_code, result.output) == (0, "No failed job matches.\n")
 
 
-def test_what_is_asked_is_asked_of_the_jobs_that_are_there(shop: Any) -> None:
-    (failed,), waiting_one = shop.fail(1), shop.dispatch(shop.module.Note("x"))
+def test_confirmation_counts_only_existing_jobs(shop: Any) -> None:
+    (failed,), waiting_id = shop.fail(1), shop.dispatch(shop.module.Note("x"))
 
-    forget, cancel = shop.invoke("forget", UNKNOWN, failed), shop.invoke("cancel", UNKNOWN, waiting_one)
+    forget, cancel = shop.invoke("forget", UNKNOWN, failed), shop.invoke("cancel", UNKNOWN, waiting_id)
 
     assert "This would delete 1 failed job from" in forget.stderr
     assert "This would delete 1 waiting job from" in cancel.stderr
 
 
-def test_forget_deletes_and_does_the_rest_beside_an_unknown_id(shop: Any) -> None:
+def test_forget_reports_unknown_ids_and_deletes_the_rest(shop: Any) -> None:
     first, second, third = shop.fail(3)
 
     document = shop.json("forget", first, UNKNOWN, "nonsense", third, "--force", exit_code=1)
@@ -468,14 +464,14 @@ def test_flush_deletes_all_failed_jobs(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("option", [["--hours", "1"], ["--older-than", "3600"]])
-def test_flush_spares_what_has_failed_of_late(shop: Any, option: list[str]) -> None:
+def test_flush_keeps_recent_failures(shop: Any, option: list[str]) -> None:
     ids = shop.fail(2)
 
     assert shop.json("flush", *option, "--force")["flushed"] == 0
     assert failed_ids(shop) == ids
 
 
-def test_flush_deletes_in_portions_and_tells_how_far_it_is(shop: Any) -> None:
+def test_flush_deletes_in_chunks_and_reports_progress(shop: Any) -> None:
     shop.fail(1_200)
 
     result = shop.invoke("flush", "--force")
@@ -485,31 +481,31 @@ def test_flush_deletes_in_portions_and_tells_how_far_it_is(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("options", [["--hours", "1", "--older-than", "1"], ["--hours", "-1"], ["--hours", "nan"]])
-def test_flush_refuses_a_time_that_is_none(shop: Any, options: list[str]) -> None:
+def test_flush_rejects_an_invalid_age(shop: Any, options: list[str]) -> None:
     assert shop.invoke("flush", "--force", *options).exit_code == 2
 
 
-DESTROYING: Sequence[Sequence[str]] = [["flush"], ["forget", "{failed}"], ["clear"], ["cancel", "{waiting}"]]
+DESTRUCTIVE_COMMANDS: Sequence[Sequence[str]] = [["flush"], ["forget", "{failed}"], ["clear"], ["cancel", "{waiting}"]]
 
 
-def prepared(shop: Any, command: Sequence[str]) -> list[str]:
+def prepare_command(shop: Any, command: Sequence[str]) -> list[str]:
     (failed,) = shop.fail(1)
     job_id = shop.dispatch(shop.module.Note("x"))
     return [part.format(failed=failed, waiting=job_id) for part in command]
 
 
-@pytest.mark.parametrize("command", DESTROYING)
-def test_what_destroys_refuses_where_there_is_no_terminal(shop: Any, command: Sequence[str]) -> None:
-    result = shop.invoke(*prepared(shop, command))
+@pytest.mark.parametrize("command", DESTRUCTIVE_COMMANDS)
+def test_destructive_commands_require_force_without_a_terminal(shop: Any, command: Sequence[str]) -> None:
+    result = shop.invoke(*prepare_command(shop, command))
 
     assert (result.exit_code, result.stdout) == (1, "")
     assert "Cannot prompt without a terminal: add --force to skip confirmation." in result.stderr
     assert (len(failed_ids(shop)), len(waiting(shop))) == (1, 1)
 
 
-@pytest.mark.parametrize("command", DESTROYING)
-def test_no_is_an_answer_and_not_an_error(shop: Any, command: Sequence[str]) -> None:
-    result = on_terminal(shop, "n", *prepared(shop, command), "--json")
+@pytest.mark.parametrize("command", DESTRUCTIVE_COMMANDS)
+def test_declining_the_prompt_is_not_an_error(shop: Any, command: Sequence[str]) -> None:
+    result = on_terminal(shop, "n", *prepare_command(shop, command), "--json")
 
     document = json.loads(result.stdout)
     assert result.exit_code == 0
@@ -518,8 +514,8 @@ def test_no_is_an_answer_and_not_an_error(shop: Any, command: Sequence[str]) -> 
     assert (len(failed_ids(shop)), len(waiting(shop))) == (1, 1)
 
 
-def test_what_destroys_goes_on_after_yes_and_keeps_stdout_for_its_answer(shop: Any) -> None:
-    result = on_terminal(shop, "y", *prepared(shop, ["clear"]), "--json")
+def test_confirming_the_prompt_deletes_and_keeps_stdout_valid_json(shop: Any) -> None:
+    result = on_terminal(shop, "y", *prepare_command(shop, ["clear"]), "--json")
 
     assert result.exit_code == 0
     assert json.loads(result.stdout)["cleared"] == 1

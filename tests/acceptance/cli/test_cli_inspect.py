@@ -28,7 +28,7 @@ def rows(output: str) -> list[str]:
     return output.splitlines()[2:]
 
 
-def test_status_shows_each_queue_and_how_many_have_failed(shop: Any) -> None:
+def test_status_shows_each_queue_and_the_failed_count(shop: Any) -> None:
     shop.fail(2, queue="mail")
     for delay in (0, 0, 60):
         shop.dispatch(shop.module.Note("x"), queue="mail", delay=delay)
@@ -75,7 +75,7 @@ def test_status_shows_each_queue_and_how_many_have_failed(shop: Any) -> None:
     }
 
 
-def test_status_is_a_table_for_people(shop: Any) -> None:
+def test_status_prints_a_table(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
     shop.invoke("pause", "reports")
 
@@ -89,26 +89,26 @@ def test_status_is_a_table_for_people(shop: Any) -> None:
     ]
 
 
-def test_status_and_explain_tell_whether_a_living_worker_serves_a_queue(shop: Any) -> None:
+def test_status_and_explain_report_whether_a_live_worker_serves_a_queue(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), queue="mail")
     shop.dispatch(shop.module.Note("x"))
 
     with shop.running("work", "--queue", "default") as worker:
         wait_until(lambda: shop.json("status")["queues"][0]["served"], what="the worker reports", within=60)
-        queues, said = shop.json("status")["queues"], shop.invoke("status").stdout
+        queues, output = shop.json("status")["queues"], shop.invoke("status").stdout
         document = shop.json("explain", job_id)
         worker.terminate()
         worker.communicate(timeout=30)
 
     assert [(queue["queue"], queue["served"]) for queue in queues] == [("default", True), ("mail", False)]
-    assert [row.split()[-1] for row in rows(said)[:2]] == ["yes", "none"]
+    assert [row.split()[-1] for row in rows(output)[:2]] == ["yes", "none"]
     assert document["served"] is False
     assert document["explanation"].endswith(
         "it is due and waiting for a free worker on queue 'mail'; no live worker serves this queue."
     )
 
 
-def test_explain_names_the_queue_with_workers_that_was_probably_meant(shop: Any) -> None:
+def test_explain_suggests_a_similar_queue_that_has_workers(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), queue="dfault")
 
     with shop.driver() as driver, SupervisorHeartbeat(driver, lambda: SupervisorReport("web-1", 7, ("default",), 1.0)):
@@ -120,7 +120,7 @@ def test_explain_names_the_queue_with_workers_that_was_probably_meant(shop: Any)
     )
 
 
-def test_list_shows_the_oldest_first_and_goes_on_after_an_id(shop: Any) -> None:
+def test_list_is_paginated_oldest_first(shop: Any) -> None:
     ids = [shop.dispatch(shop.module.Note("x"), queue=f"queue-{number % 3}") for number in range(50)]
 
     first = shop.json("list", "--limit", "45")["jobs"]
@@ -129,7 +129,7 @@ def test_list_shows_the_oldest_first_and_goes_on_after_an_id(shop: Any) -> None:
     assert [job["id"] for job in first + rest] == ids
 
 
-def test_a_page_of_the_list_says_how_to_go_on(shop: Any) -> None:
+def test_list_prints_the_option_for_the_next_page(shop: Any) -> None:
     ids = [shop.dispatch(shop.module.Note("x")) for _ in range(3)]
 
     assert shop.invoke("list", "--limit", "2").stdout.splitlines()[-1] == f"For more: --after {ids[1]}"
@@ -139,11 +139,11 @@ def test_a_page_of_the_list_says_how_to_go_on(shop: Any) -> None:
 @pytest.mark.parametrize(
     "arguments", [("list", "--limit", "9" * 30), ("failed", "--limit", "9" * 30), ("failed", "--before", "9" * 30)]
 )
-def test_a_number_that_no_store_can_count_to_is_refused(shop: Any, arguments: tuple[str, ...]) -> None:
+def test_out_of_range_limit_or_cursor_is_rejected(shop: Any, arguments: tuple[str, ...]) -> None:
     assert shop.invoke(*arguments).exit_code == 2
 
 
-def test_list_shows_only_the_queue_and_state_that_are_asked_for(shop: Any) -> None:
+def test_list_filters_by_queue_and_state(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"), queue="mail")
     running = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
@@ -157,7 +157,7 @@ def test_list_shows_only_the_queue_and_state_that_are_asked_for(shop: Any) -> No
     assert listed("--state", "delayed", "--queue", "mail") == []
 
 
-def test_a_listed_job_has_stable_keys_and_instants_in_utc(shop: Any) -> None:
+def test_listed_job_has_stable_keys_and_utc_timestamps(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), delay=60)
 
     (job,) = shop.json("list")["jobs"]
@@ -191,24 +191,24 @@ def in_phoenix(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("in_phoenix")
-def test_displayed_instants_do_not_depend_on_the_zone_of_the_host(shop: Any) -> None:
+def test_displayed_timestamps_do_not_depend_on_the_host_time_zone(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), delay=3600)
 
-    said = shop.invoke("show", job_id).stdout
+    output = shop.invoke("show", job_id).stdout
 
-    (instant,) = re.findall(r"due +(\S+Z) \(in 60 min\)", said)
-    due = dt.datetime.fromisoformat(instant)
+    (timestamp,) = re.findall(r"due +(\S+Z) \(in 60 min\)", output)
+    due = dt.datetime.fromisoformat(timestamp)
     assert 3500 < (due - dt.datetime.now(dt.UTC)).total_seconds() < 3601
 
 
-def test_an_instant_beyond_all_calendars_can_be_shown(shop: Any) -> None:
+def test_timestamp_beyond_year_9999_is_clamped(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), delay=9_999 * 365 * 86_400)
 
     assert shop.json("show", job_id)["due"] == "9999-12-31T23:59:59.000Z"
     assert shop.invoke("list").exit_code == 0
 
 
-def test_a_list_of_failed_jobs_is_asked_of_another_command(shop: Any) -> None:
+def test_list_state_failed_points_to_the_failed_command(shop: Any) -> None:
     result = shop.invoke("list", "--state", "failed")
 
     assert result.exit_code == 2
@@ -216,7 +216,9 @@ def test_a_list_of_failed_jobs_is_asked_of_another_command(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("columns", [60, 80, 200])
-def test_tables_fit_the_terminal_and_never_cut_an_id(shop: Any, monkeypatch: pytest.MonkeyPatch, columns: int) -> None:
+def test_tables_fit_the_terminal_and_never_truncate_an_id(
+    shop: Any, monkeypatch: pytest.MonkeyPatch, columns: int
+) -> None:
     shop.fail(1, queue="q" * 80, error=LONG)
     job_id = shop.dispatch(shop.module.Note("x"), queue="r" * 80)
     monkeypatch.setenv("COLUMNS", str(columns))
@@ -229,7 +231,7 @@ def test_tables_fit_the_terminal_and_never_cut_an_id(shop: Any, monkeypatch: pyt
     assert job_id in shop.invoke("list").stdout
 
 
-def test_a_narrow_terminal_shows_names_and_errors_whole(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_narrow_terminal_shows_names_and_errors_in_full(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     error = "there is no tax rate for the country DR, which is none of the 27 that the table of 2026 has"
     (job_id,) = shop.fail(1, error=error)
     monkeypatch.setenv("COLUMNS", "80")
@@ -257,7 +259,7 @@ def test_a_worker_writes_no_line_wider_than_its_terminal(shop: Any) -> None:
     assert [line for line in lines if line.startswith("    shop.note (queue default, attempt 1) processed in ")]
 
 
-def test_a_table_in_a_pipe_is_not_cut_and_has_no_colour(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_piped_table_is_not_truncated_or_coloured(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     text = "x" * 150
     shop.fail(1, error=text)
     monkeypatch.delenv("COLUMNS", raising=False)
@@ -268,7 +270,7 @@ def test_a_table_in_a_pipe_is_not_cut_and_has_no_colour(shop: Any, monkeypatch: 
     assert "\x1b" not in result.stdout
 
 
-def test_ctrl_c_ends_a_command_that_waits_for_the_store_with_its_own_exit_code(shop: Any) -> None:
+def test_ctrl_c_while_waiting_for_the_store_exits_with_130(shop: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(30)
         port = silent.getsockname()[1]
@@ -278,13 +280,13 @@ def test_ctrl_c_ends_a_command_that_waits_for_the_store_with_its_own_exit_code(s
             with connection:
                 assert connection.recv(1)
                 process.send_signal(signal.SIGINT)
-                said = process.communicate(timeout=30)
+                output = process.communicate(timeout=30)
 
     assert process.returncode == 130
-    assert said == ("", "Interrupted.\n")
+    assert output == ("", "Interrupted.\n")
 
 
-def test_what_an_error_says_cannot_steer_the_terminal(shop: Any) -> None:
+def test_control_characters_in_error_messages_are_escaped(shop: Any) -> None:
     (job_id,) = shop.fail(1, error="\x1b[2J[bold]gone[/bold]\r")
 
     for command in (["failed"], ["show", job_id], ["explain", job_id]):
@@ -293,7 +295,7 @@ def test_what_an_error_says_cannot_steer_the_terminal(shop: Any) -> None:
         assert "\x1b" not in shown
 
 
-def test_what_an_output_cannot_show_is_escaped(shop: Any) -> None:
+def test_characters_that_the_output_cannot_encode_are_escaped(shop: Any) -> None:
     shop.environment |= {"LC_ALL": "C", "PYTHONIOENCODING": "ascii"}
     failed = shop.dispatch(shop.module.Boom("Müller 漢"))
     shop.dispatch(shop.module.say("Grüße"))
@@ -314,12 +316,12 @@ def test_show_hides_sensitive_fields_of_waiting_and_of_failed_jobs(shop: Any) ->
 
     for job_id in (failed, waiting):
         assert shop.json("show", job_id)["fields"] == {"text": "'hello'", "token": "[hidden]"}
-        said = shop.invoke("show", job_id).output
-        assert "hello" in said
-        assert "secret" not in said
+        output = shop.invoke("show", job_id).output
+        assert "hello" in output
+        assert "secret" not in output
 
 
-def test_show_tells_where_a_running_job_is(shop: Any) -> None:
+def test_show_reports_the_lease_of_a_running_job(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
 
@@ -330,7 +332,7 @@ def test_show_tells_where_a_running_job_is(shop: Any) -> None:
     assert "running, lease ends in " in shop.invoke("show", job_id).stdout
 
 
-def test_show_tells_of_a_failed_job_with_its_traceback(shop: Any) -> None:
+def test_show_prints_the_traceback_of_a_failed_job(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Boom("no card"))
     assert shop.work("--tries", "1").exit_code == 0
 
@@ -340,17 +342,17 @@ def test_show_tells_of_a_failed_job_with_its_traceback(shop: Any) -> None:
     assert document["error"]["type"] == "ValueError"
     assert document["error"]["message"] == "no card"
     assert "raise ValueError(self.text)" in document["error"]["traceback"]
-    assert [noted["event"] for noted in document["history"]] == ["error"]
+    assert [entry["event"] for entry in document["history"]] == ["error"]
     assert "raise ValueError(self.text)" in shop.invoke("show", job_id).stdout
 
 
-def test_an_id_may_be_written_in_any_form_of_a_uuid(shop: Any) -> None:
+def test_id_is_accepted_in_upper_case_and_without_hyphens(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
 
     assert shop.json("show", job_id.replace("-", "").upper())["id"] == job_id
 
 
-def test_the_beginning_of_an_id_stands_for_it_where_no_other_has_it(shop: Any) -> None:
+def test_unique_id_prefix_is_accepted(shop: Any) -> None:
     ids = {
         "waiting": shop.dispatch(shop.module.Note("x"), id="a1b20000-0000-7000-8000-000000000000"),
         "running": shop.dispatch(shop.module.Note("x"), id="a1b30000-0000-7000-8000-000000000000", queue="mail"),
@@ -358,16 +360,16 @@ def test_the_beginning_of_an_id_stands_for_it_where_no_other_has_it(shop: Any) -
     shop.reserve("mail")
     (failed,) = shop.fail(1, queue="reports")
 
-    assert [shop.json("show", beginning)["id"] for beginning in ("a1b2", "A1B3")] == [ids["waiting"], ids["running"]]
+    assert [shop.json("show", prefix)["id"] for prefix in ("a1b2", "A1B3")] == [ids["waiting"], ids["running"]]
     assert shop.json("explain", failed[:35])["id"] == failed
-    several = shop.invoke("show", "a1b")
-    assert (several.exit_code, several.stdout) == (1, "")  # too short to be one
+    too_short = shop.invoke("show", "a1b")
+    assert (too_short.exit_code, too_short.stdout) == (1, "")  # too short for a prefix
     assert shop.json("cancel", "a1b2", "--force")["cancelled"] == [ids["waiting"]]
     (retried,) = shop.json("retry", failed[:30])["retried"]
     assert retried["id"] == failed
 
 
-def test_the_id_of_a_failed_job_leads_to_its_retries_also_when_the_last_one_is_done(shop: Any) -> None:
+def test_id_of_a_failed_job_resolves_to_its_retry_after_it_succeeded(shop: Any) -> None:
     (first,) = shop.fail(1)
     (retried,) = shop.json("retry", first)["retried"]
     shop.work()
@@ -376,7 +378,7 @@ def test_the_id_of_a_failed_job_leads_to_its_retries_also_when_the_last_one_is_d
     assert shop.json("explain", first)["id"] == retried["new_id"]
 
 
-def test_a_beginning_that_several_ids_have_changes_nothing(shop: Any) -> None:
+def test_ambiguous_id_prefix_is_rejected_and_changes_nothing(shop: Any) -> None:
     ids = [shop.dispatch(shop.module.Note("x"), id=f"a1b2000{end}-0000-7000-8000-000000000000") for end in "01"]
 
     result = shop.invoke("cancel", ids[0], "a1b2", "--force")
@@ -398,23 +400,23 @@ def test_explain_says_why_a_job_waits(shop: Any) -> None:
         "Attempt 1 raised an error (ValueError: no card); it is waiting for its next attempt and is due in 5 min, "
         f"and queue 'default' is paused by {ME} until it is resumed; no live worker serves this queue."
     )
-    assert [noted["event"] for noted in document["history"]] == ["error"]
+    assert [entry["event"] for entry in document["history"]] == ["error"]
     assert shop.invoke("explain", job_id).stdout.splitlines()[1].endswith("delayed by 5 min")
 
 
 @pytest.mark.parametrize("command", ["show", "explain"])
-def test_a_job_that_is_tried_again_keeps_its_last_traceback(shop: Any, command: str) -> None:
+def test_retrying_job_keeps_only_its_last_traceback(shop: Any, command: str) -> None:
     job_id = shop.dispatch(shop.module.Boom("no card"))
     work = ("work", "--in-process", "--stop-when-empty", "--backoff", "0,300", "--tries", "3")
     assert shop.invoke(*work).exit_code == 0
 
     first, second = shop.json(command, job_id)["history"]
-    said = shop.invoke(command, job_id).stdout
+    output = shop.invoke(command, job_id).stdout
 
     assert (first["traceback"], second["reason"]) == ("", "ValueError: no card")
     assert second["traceback"].splitlines()[0] == "Traceback (most recent call last):"
     assert "shop.py" in second["traceback"].splitlines()[1]
-    assert said.endswith(f"\n\n{second['traceback']}\n")
+    assert output.endswith(f"\n\n{second['traceback']}\n")
 
 
 @pytest.mark.parametrize("command", ["show", "explain"])
@@ -425,7 +427,7 @@ def test_a_job_that_is_tried_again_keeps_its_last_traceback(shop: Any, command: 
         ("nonsense", "'nonsense' is neither an id nor a schedule on connection 'database'."),
     ],
 )
-def test_an_unknown_id_ends_with_1_and_a_message(shop: Any, command: str, unknown: str, message: str) -> None:
+def test_unknown_id_exits_with_1_and_a_message(shop: Any, command: str, unknown: str, message: str) -> None:
     result = shop.invoke(command, unknown, "--json")
 
     assert (result.exit_code, result.stdout) == (1, "")
@@ -435,7 +437,7 @@ def test_an_unknown_id_ends_with_1_and_a_message(shop: Any, command: str, unknow
 @pytest.mark.parametrize(
     "command", [["status"], ["workers"], ["list"], ["failed"], ["clear", "--force"], ["pause", "q"]]
 )
-def test_what_a_driver_cannot_do_is_said_with_connection_and_driver(shop: Any, command: list[str]) -> None:
+def test_unsupported_command_names_the_connection_and_driver(shop: Any, command: list[str]) -> None:
     result = shop.invoke(*command, "--connection", "sync")
 
     assert (result.exit_code, result.stdout) == (1, "")
@@ -449,7 +451,7 @@ def test_an_unknown_connection_is_a_usage_error_that_names_the_known_ones(shop: 
     assert "There is no connection 'redis7'; the choices are database, redis, sync" in result.stderr
 
 
-def test_an_app_without_jobs_is_told_what_to_write(shop: Any) -> None:
+def test_app_without_jobs_gets_a_hint_to_call_init_app(shop: Any) -> None:
     result = shop.module.create_bare().test_cli_runner().invoke(jobs_cli, ["status"])
 
     assert (result.exit_code, result.stdout) == (1, "")

@@ -1,4 +1,4 @@
-"""`flask jobs log`: who did what, how often, when and why."""
+"""`flask jobs log`: the audit log of operator actions."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ UNKNOWN = "01890000-0000-7000-8000-000000000000"
 
 
 def logged(shop: Any, *options: str) -> list[tuple[Any, ...]]:
-    """What the log says, without names and times, the oldest action first."""
+    """Return the action, subject and count of each log entry, oldest first."""
     actions = shop.json("log", *options)["actions"]
     return [(each["action"], each["subject"], each["count"]) for each in reversed(actions)]
 
 
-def test_each_command_that_changes_something_is_noted(shop: Any) -> None:
+def test_each_modifying_command_is_logged(shop: Any) -> None:
     first, second, third, *_ = shop.fail(5)
     waiting = shop.dispatch(shop.module.Note("x"))
     delayed = shop.dispatch(shop.module.Note("x"), delay=60)
@@ -49,7 +49,7 @@ def test_each_command_that_changes_something_is_noted(shop: Any) -> None:
     ]
 
 
-def test_an_entry_says_who_when_and_why(shop: Any) -> None:
+def test_entry_records_who_when_and_why(shop: Any) -> None:
     shop.invoke("pause", "mail", "--why", "the provider is\x1b[31m down")
 
     (entry,) = shop.json("log")["actions"]
@@ -69,7 +69,7 @@ def test_an_entry_says_who_when_and_why(shop: Any) -> None:
     assert "the provider is\\x1b[31m down" in shown
 
 
-def test_what_was_refused_is_noted_with_the_reason(shop: Any) -> None:
+def test_rejected_action_is_logged_with_the_reason(shop: Any) -> None:
     running = shop.dispatch(shop.module.Note("x"), delay=60)
     shop.invoke("run-now", running)
     shop.reserve()
@@ -78,15 +78,15 @@ def test_what_was_refused_is_noted_with_the_reason(shop: Any) -> None:
     shop.invoke("resume", "mail")
     shop.invoke("cancel", UNKNOWN, "--force")
 
-    refused = [(each["action"], each["count"], each["refused"]) for each in shop.json("log")["actions"]]
-    assert refused == [
+    entries = [(each["action"], each["count"], each["refused"]) for each in shop.json("log")["actions"]]
+    assert entries == [
         ("resume", None, "The queue was not paused."),
         ("run-now", 0, "The job is running."),
         ("run-now", 1, None),
     ]
 
 
-def test_a_job_is_explained_with_what_operators_did_and_who_has_paused_its_queue(shop: Any) -> None:
+def test_explain_includes_operator_actions_and_who_paused_the_queue(shop: Any) -> None:
     (old,) = shop.fail(1)
     (pair,) = shop.json("retry", old, "--why", "try again")["retried"]
     shop.invoke("pause", "default", "--why", "wait for the provider")
@@ -100,7 +100,7 @@ def test_a_job_is_explained_with_what_operators_did_and_who_has_paused_its_queue
     assert [action["action"] for action in document["actions"]] == ["retry"]
 
 
-def test_the_log_comes_in_pages_the_latest_first(shop: Any) -> None:
+def test_log_is_paginated_newest_first(shop: Any) -> None:
     for queue in "abcde":
         shop.invoke("pause", queue)
 
@@ -112,7 +112,7 @@ def test_the_log_comes_in_pages_the_latest_first(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("text", [UNKNOWN, "nonsense", "ä b"])
-def test_a_page_after_an_entry_that_is_gone_is_refused_with_a_sentence(shop: Any, text: str) -> None:
+def test_paginating_from_an_unknown_entry_is_an_error(shop: Any, text: str) -> None:
     result = shop.invoke("log", "--before", text)
 
     assert (result.exit_code, result.stdout) == (1, "")

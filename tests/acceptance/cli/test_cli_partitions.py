@@ -7,11 +7,11 @@ import pytest
 
 @pytest.fixture
 def waiting(shop: Any) -> list[str]:
-    """Three jobs of one customer."""
+    """Three jobs in one customer's partition."""
     return [shop.dispatch(shop.module.Change("7", f"change {number}")) for number in range(3)]
 
 
-def test_explain_names_the_first_job_and_the_place_in_line(shop: Any, waiting: list[str]) -> None:
+def test_explain_names_the_blocking_job_and_the_position_in_line(shop: Any, waiting: list[str]) -> None:
     explained = shop.invoke("explain", waiting[2]).output
 
     assert f"it is waiting behind job {waiting[0]} of customer:7, third in line" in explained
@@ -29,25 +29,25 @@ def test_waiting_jobs_are_listed_and_counted(shop: Any, waiting: list[str]) -> N
     assert "In partitions" in shop.invoke("status").output
 
 
-def test_cancel_and_clear_reach_waiting_jobs(shop: Any, waiting: list[str]) -> None:
+def test_cancel_and_clear_remove_waiting_jobs(shop: Any, waiting: list[str]) -> None:
     shop.invoke("cancel", "--force", waiting[1])
-    left = [job["id"] for job in shop.json("list")["jobs"]]
+    remaining = [job["id"] for job in shop.json("list")["jobs"]]
     cleared = shop.json("clear", "--force")["cleared"]
 
-    assert left == [waiting[0], waiting[2]]
+    assert remaining == [waiting[0], waiting[2]]
     assert cleared == 2
     assert shop.json("list")["jobs"] == []
 
 
-def test_a_worker_runs_them_in_order(shop: Any, waiting: list[str]) -> None:
+def test_worker_runs_a_partition_in_order(shop: Any, waiting: list[str]) -> None:
     shop.work()
 
     assert shop.notes == ["change 0", "change 1", "change 2"]
 
 
 def test_run_now_cannot_break_the_order(shop: Any, waiting: list[str]) -> None:
-    refused = shop.invoke("run-now", waiting[1])
+    result = shop.invoke("run-now", waiting[1])
 
-    assert refused.exit_code == 1
-    assert f"{waiting[1]} is waiting for another job in its partition" in refused.stderr
+    assert result.exit_code == 1
+    assert f"{waiting[1]} is waiting for another job in its partition" in result.stderr
     assert shop.json("run-now", waiting[1], exit_code=1)["waiting"] == waiting[1:2]

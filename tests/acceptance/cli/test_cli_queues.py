@@ -10,7 +10,7 @@ from tests.support.processes import wait_until
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
 
-NO_QUEUES = ["a:b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", "*", "{x}", "a ", "a\n"]
+INVALID_NAMES = ["a:b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", "*", "{x}", "a ", "a\n"]
 
 
 @pytest.mark.parametrize(
@@ -25,8 +25,8 @@ NO_QUEUES = ["a:b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", "*",
         ["resume"],
     ],
 )
-def test_a_queue_name_that_dispatch_refuses_is_refused_everywhere(shop: Any, command: list[str]) -> None:
-    for name in [*NO_QUEUES, "a,b"]:
+def test_commands_reject_invalid_queue_names(shop: Any, command: list[str]) -> None:
+    for name in [*INVALID_NAMES, "a,b"]:
         result = shop.invoke(*command, name)
 
         assert result.exit_code == 2
@@ -35,9 +35,9 @@ def test_a_queue_name_that_dispatch_refuses_is_refused_everywhere(shop: Any, com
 
 
 @pytest.mark.parametrize("command", [["work", "--once", "--queue"], ["clear", "--force", "--queue"], ["clear"]])
-def test_a_list_of_queues_refuses_them_too(shop: Any, command: list[str]) -> None:
-    for name in NO_QUEUES:
-        # Beside the commas of a list, space does not count.
+def test_queue_lists_reject_invalid_queue_names(shop: Any, command: list[str]) -> None:
+    for name in INVALID_NAMES:
+        # Whitespace around the commas of a list is ignored.
         if name.strip() == name:
             result = shop.invoke(*command, f"default,{name}")
 
@@ -45,7 +45,7 @@ def test_a_list_of_queues_refuses_them_too(shop: Any, command: list[str]) -> Non
             assert "is not a valid queue name" in result.stderr
 
 
-def test_names_that_differ_in_case_are_two_queues(shop: Any) -> None:
+def test_queue_names_are_case_sensitive(shop: Any) -> None:
     shop.invoke("dispatch", "shop.note", "--field", "text=large", "--queue", "A.b")
     shop.invoke("dispatch", "shop.note", "--field", "text=small", "--queue", "a.b")
 
@@ -53,7 +53,7 @@ def test_names_that_differ_in_case_are_two_queues(shop: Any) -> None:
     assert shop.notes == ["large"]
 
 
-def test_clear_empties_one_queue_and_spares_what_runs(shop: Any) -> None:
+def test_clear_empties_one_queue_and_keeps_running_jobs(shop: Any) -> None:
     running = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
     shop.dispatch(shop.module.Note("x"))
@@ -72,17 +72,17 @@ def test_clear_empties_one_queue_and_spares_what_runs(shop: Any) -> None:
     assert [job["id"] for job in shop.json("list")["jobs"]] == [running, other]
 
 
-def test_one_job_is_not_called_jobs(shop: Any) -> None:
+def test_clear_uses_the_singular_for_one_job(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
 
-    asked = shop.invoke("clear")
+    unconfirmed = shop.invoke("clear")
     done = shop.invoke("clear", "--force")
 
-    assert "would delete 1 waiting job from queue 'default'" in asked.stderr
+    assert "would delete 1 waiting job from queue 'default'" in unconfirmed.stderr
     assert done.stdout == "1 job deleted from queue default.\n"
 
 
-def test_clear_goes_in_portions_and_tells_how_far_it_is(shop: Any) -> None:
+def test_clear_deletes_in_chunks_and_reports_progress(shop: Any) -> None:
     with shop.app.app_context():
         shop.module.jobs.dispatch_many([shop.module.Note("x")] * 1_200, queue="mail")
 
@@ -92,7 +92,7 @@ def test_clear_goes_in_portions_and_tells_how_far_it_is(shop: Any) -> None:
     assert result.stderr == "1,000 jobs deleted …\n"
 
 
-def test_clear_takes_the_queue_as_pause_does_and_refuses_to_be_told_twice(shop: Any) -> None:
+def test_clear_takes_the_queue_as_an_argument_or_an_option_but_not_both(shop: Any) -> None:
     kept = shop.dispatch(shop.module.Note("x"))
     shop.dispatch(shop.module.Note("x"), queue="mail")
 
@@ -103,27 +103,27 @@ def test_clear_takes_the_queue_as_pause_does_and_refuses_to_be_told_twice(shop: 
     assert [job["id"] for job in shop.json("list")["jobs"]] == [kept]
 
 
-def test_clear_takes_several_queues_and_checks_all_names_before_it_deletes(shop: Any) -> None:
+def test_clear_validates_all_queue_names_before_deleting(shop: Any) -> None:
     for queue in ("mail", "mail", "reports", "default"):
         shop.dispatch(shop.module.Note("x"), queue=queue)
 
-    refused = shop.invoke("clear", "--queue", "mail,reports,a b", "--force")
-    asked = shop.invoke("clear", "--queue", "mail,reports")
-    left = len(shop.json("list")["jobs"])
+    rejected = shop.invoke("clear", "--queue", "mail,reports,a b", "--force")
+    unconfirmed = shop.invoke("clear", "--queue", "mail,reports")
+    remaining = len(shop.json("list")["jobs"])
     done = shop.invoke("clear", "--queue", "mail, reports", "--force")
 
-    assert (refused.exit_code, left) == (2, 4)
-    assert "would delete 3 waiting jobs from queues 'mail', 'reports' of connection 'database'" in asked.stderr
+    assert (rejected.exit_code, remaining) == (2, 4)
+    assert "would delete 3 waiting jobs from queues 'mail', 'reports' of connection 'database'" in unconfirmed.stderr
     assert done.stdout == "2 jobs deleted from queue mail.\n1 job deleted from queue reports.\n"
     assert [job["queue"] for job in shop.json("list")["jobs"]] == ["default"]
 
 
-def test_there_is_no_question_where_there_is_nothing_to_delete(shop: Any) -> None:
+def test_no_confirmation_is_needed_when_there_is_nothing_to_delete(shop: Any) -> None:
     running = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
 
     cleared, cancelled, forgotten = (
-        shop.invoke(*words) for words in (["clear"], ["cancel", running], ["forget", running])
+        shop.invoke(*arguments) for arguments in (["clear"], ["cancel", running], ["forget", running])
     )
 
     assert (cleared.exit_code, cleared.output) == (0, "0 jobs deleted from queue default.\n")
@@ -135,7 +135,7 @@ def test_there_is_no_question_where_there_is_nothing_to_delete(shop: Any) -> Non
     assert forgotten.exit_code == 1
 
 
-def test_cancel_removes_waiting_jobs_and_complains_of_the_rest(shop: Any) -> None:
+def test_cancel_removes_waiting_jobs_and_reports_the_rest(shop: Any) -> None:
     running = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
     first = shop.dispatch(shop.module.Note("x"))
@@ -150,7 +150,7 @@ def test_cancel_removes_waiting_jobs_and_complains_of_the_rest(shop: Any) -> Non
     assert [job["id"] for job in shop.json("list")["jobs"]] == [running]
 
 
-def test_cancel_says_in_json_what_became_of_each_id(shop: Any) -> None:
+def test_cancel_json_reports_the_outcome_of_each_id(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
 
     document = shop.json("cancel", job_id, UNKNOWN, "--force", exit_code=1)
@@ -158,7 +158,7 @@ def test_cancel_says_in_json_what_became_of_each_id(shop: Any) -> None:
     assert document == {"connection": "database", "cancelled": [job_id], "unknown": [UNKNOWN], "running": []}
 
 
-def test_a_paused_queue_gives_out_nothing_until_it_is_resumed(shop: Any) -> None:
+def test_paused_queue_runs_no_jobs_until_resumed(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
 
     assert shop.json("pause", "default") == {
@@ -187,7 +187,7 @@ QUEUE_COMMANDS = [
 
 
 @pytest.mark.parametrize("command", QUEUE_COMMANDS)
-def test_a_misspelt_queue_is_said(shop: Any, command: list[str]) -> None:
+def test_misspelt_queue_gets_a_suggestion(shop: Any, command: list[str]) -> None:
     shop.dispatch(shop.module.Note("x"), queue="reports")
     shop.fail(1, queue="letters")
 
@@ -198,7 +198,7 @@ def test_a_misspelt_queue_is_said(shop: Any, command: list[str]) -> None:
     assert failed.stderr.startswith("There are no jobs in queue 'leters'. Did you mean 'letters'?")
 
 
-def test_a_pause_of_a_misspelt_queue_says_that_the_other_one_goes_on(shop: Any) -> None:
+def test_pausing_a_misspelt_queue_warns_that_the_similar_queue_is_unaffected(shop: Any) -> None:
     with shop.driver() as driver, SupervisorHeartbeat(driver, lambda: SupervisorReport("web-1", 7, ("mail",), 1.0)):
         wait_until(lambda: shop.json("workers")["supervisors"], what="the worker reports")
         misspelt, new, empty = (shop.invoke("pause", queue) for queue in ("maill", "reports", "mail"))
@@ -209,7 +209,7 @@ def test_a_pause_of_a_misspelt_queue_says_that_the_other_one_goes_on(shop: Any) 
 
 
 @pytest.mark.parametrize("command", QUEUE_COMMANDS)
-def test_a_queue_that_is_only_empty_is_not_called_misspelt(shop: Any, command: list[str]) -> None:
+def test_empty_queue_is_not_reported_as_misspelt(shop: Any, command: list[str]) -> None:
     shop.dispatch(shop.module.Note("x"), queue="reports-1")
     shop.fail(1, queue="letters")
 
@@ -225,27 +225,29 @@ def test_resuming_a_queue_that_is_not_paused_says_so(shop: Any) -> None:
 
 
 def test_pause_and_resume_send_their_signals(shop: Any) -> None:
-    told: list[tuple[str, object]] = []
+    received: list[tuple[str, object]] = []
 
-    def paused(sender: object, **facts: Any) -> None:
-        told.append(("paused", (facts["queue"], facts["seconds"], facts["connection"])))
+    def paused(sender: object, **payload: Any) -> None:
+        received.append(("paused", (payload["queue"], payload["seconds"], payload["connection"])))
 
-    def resumed(sender: object, **facts: Any) -> None:
-        told.append(("resumed", facts["queue"]))
+    def resumed(sender: object, **payload: Any) -> None:
+        received.append(("resumed", payload["queue"]))
 
     with queue_paused.connected_to(paused, shop.app), queue_resumed.connected_to(resumed, shop.app):
         shop.invoke("pause", "mail", "--for", "90")
         shop.invoke("resume", "mail")
         shop.invoke("resume", "mail")
 
-    assert told == [("paused", ("mail", 90.0, "database")), ("resumed", "mail")]
+    assert received == [("paused", ("mail", 90.0, "database")), ("resumed", "mail")]
 
 
-@pytest.mark.parametrize(("span", "seconds"), [("90", 90), ("0.5", 0.5), ("1e2", 100), ("10m", 600), ("2 h", 7_200)])
-def test_a_time_is_given_in_seconds_or_with_its_unit(shop: Any, span: str, seconds: float) -> None:
-    assert shop.json("pause", "mail", "--for", span)["seconds"] == seconds
+@pytest.mark.parametrize(
+    ("duration", "seconds"), [("90", 90), ("0.5", 0.5), ("1e2", 100), ("10m", 600), ("2 h", 7_200)]
+)
+def test_pause_accepts_seconds_or_a_duration_with_a_unit(shop: Any, duration: str, seconds: float) -> None:
+    assert shop.json("pause", "mail", "--for", duration)["seconds"] == seconds
 
 
-@pytest.mark.parametrize("span", ["-1", "nan", "inf", "soon"])
-def test_a_pause_of_no_time_is_refused(shop: Any, span: str) -> None:
-    assert shop.invoke("pause", "mail", "--for", span).exit_code == 2
+@pytest.mark.parametrize("duration", ["-1", "nan", "inf", "soon"])
+def test_pause_rejects_an_invalid_duration(shop: Any, duration: str) -> None:
+    assert shop.invoke("pause", "mail", "--for", duration).exit_code == 2

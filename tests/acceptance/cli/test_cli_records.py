@@ -15,12 +15,12 @@ from tests.support.processes import wait_until
 
 
 def outcomes(shop: Any) -> dict[str, int]:
-    """How the attempts of all jobs have ended."""
+    """Return the number of attempts per outcome, across all jobs."""
     with shop.driver() as driver:
         return dict(sum_stats(read_stats(driver, since=0.0).values()).total().outcomes)
 
 
-def test_the_attempts_of_all_worker_processes_are_counted_also_those_of_a_killed_one(shop: Any) -> None:
+def test_attempts_are_counted_across_workers_including_a_killed_one(shop: Any) -> None:
     for number in range(20):
         shop.dispatch(shop.module.Note(str(number)))
     shop.dispatch(shop.module.Boom())
@@ -54,18 +54,20 @@ def test_a_worker_without_supervisor_counts_its_attempts_too(shop: Any) -> None:
     assert outcomes(shop) == {"done": 1}
 
 
-def test_finished_jobs_are_listed_the_latest_first_and_page_by_page(shop: Any) -> None:
-    ids = [shop.dispatch(shop.module.Sleep(0.01), queue="mail") for _ in range(3)]  # the clock counts milliseconds
+def test_finished_jobs_are_paginated_newest_first(shop: Any) -> None:
+    ids = [
+        shop.dispatch(shop.module.Sleep(0.01), queue="mail") for _ in range(3)
+    ]  # the clock has millisecond resolution
     shop.dispatch(shop.module.Note("x"))
     shop.work("--queue", "mail,default")
 
     pages = [shop.json("list", "--state", "finished", "--queue", "mail", "--limit", "2")["jobs"]]
     pages.append(shop.json("list", "--state", "finished", "--queue", "mail", "--after", pages[0][-1]["id"])["jobs"])
-    said = shop.invoke("list", "--state", "finished").stdout
+    output = shop.invoke("list", "--state", "finished").stdout
 
     assert [[job["id"] for job in page] for page in pages] == [[ids[2], ids[1]], [ids[0]]]
     assert pages[0][0]["state"] == "finished"
-    assert all(job_id in said for job_id in ids)
+    assert all(job_id in output for job_id in ids)
 
 
 def test_a_finished_job_is_shown_and_explained(shop: Any) -> None:
@@ -73,16 +75,16 @@ def test_a_finished_job_is_shown_and_explained(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("hello", token="secret"))
     shop.work()
 
-    document, said = shop.json("show", job_id), shop.invoke("show", job_id).stdout
+    document, output = shop.json("show", job_id), shop.invoke("show", job_id).stdout
     explained = shop.invoke("explain", job_id).stdout
 
     assert (document["id"], document["outcome"], document["attempts"]) == (job_id, "done", 1)
     assert document["fields"]["text"] == "'hello'"
-    assert "secret" not in said
+    assert "secret" not in output
     assert "It succeeded now on " in explained
 
 
-def test_a_connection_that_keeps_no_finished_jobs_has_none_and_still_has_figures(shop: Any) -> None:
+def test_keep_finished_0_stores_no_jobs_but_still_counts_them(shop: Any) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"database": {"keep_finished": 0}}
     job_id = shop.dispatch(shop.module.Note("x"))
     shop.work()
@@ -93,34 +95,34 @@ def test_a_connection_that_keeps_no_finished_jobs_has_none_and_still_has_figures
     assert outcomes(shop) == {"done": 1}
 
 
-def test_status_tells_how_many_jobs_end_in_each_queue(shop: Any) -> None:
+def test_status_reports_the_throughput_of_each_queue(shop: Any) -> None:
     for _ in range(6):
         shop.dispatch(shop.module.Note("x"), queue="mail")
     shop.dispatch(shop.module.Note("x"), queue="mail", delay=60)
     shop.work("--queue", "mail")
 
-    (_, mail), said = shop.json("status")["queues"], shop.invoke("status").stdout
+    (_, mail), output = shop.json("status")["queues"], shop.invoke("status").stdout
 
     assert 0.9 <= mail["out_a_minute"] <= 1.3
     assert mail["in_a_minute"] is None
-    assert " Jobs/min" in said  # what came in is not known yet
+    assert " Jobs/min" in output  # the arrival rate is not known yet
 
 
-def test_status_tells_how_the_jobs_of_the_last_hour_have_ended(shop: Any) -> None:
+def test_status_reports_the_outcomes_of_the_last_hour(shop: Any) -> None:
     before = shop.json("status")["last_hour"]
     shop.dispatch(shop.module.Note("x"))
     shop.dispatch(shop.module.Boom())
     shop.work("--tries", "1")
 
-    document, said = shop.json("status")["last_hour"], shop.invoke("status").stdout
+    document, output = shop.json("status")["last_hour"], shop.invoke("status").stdout
 
     assert (before["done"], before["wait_p95"]) == (0, None)
     assert (document["done"], document["failed"], document["retried"]) == (1, 1, 0)
     assert document["run_p95"] > 0
-    assert "Last hour: 1 done, 1 failed, wait p95 " in said
+    assert "Last hour: 1 done, 1 failed, wait p95 " in output
 
 
-def test_status_tells_of_jobs_that_are_between_two_attempts(shop: Any) -> None:
+def test_status_reports_jobs_that_are_waiting_to_retry(shop: Any) -> None:
     shop.dispatch(shop.module.Boom())
     shop.work("--tries", "2", "--backoff", "60")
 
@@ -128,30 +130,30 @@ def test_status_tells_of_jobs_that_are_between_two_attempts(shop: Any) -> None:
     assert "next attempt in " in shop.invoke("list").stdout
 
 
-def test_failed_jobs_are_grouped_by_their_cause_and_retried_by_it(shop: Any) -> None:
+def test_failed_jobs_are_grouped_retried_and_flushed_by_cause(shop: Any) -> None:
     ids = [shop.dispatch(shop.module.Boom(f"order {number}")) for number in range(3)]
     shop.fail(1, queue="mail", error="elsewhere")
     shop.work("--tries", "1")
 
     boom, note = sorted(shop.json("failed", "--by-cause")["causes"], key=lambda cause: -cause["count"])
-    said = shop.invoke("failed", "--by-cause").stdout
+    output = shop.invoke("failed", "--by-cause").stdout
     listed = shop.json("failed", "--cause", boom["cause"])["failed"]
     retried = shop.json("retry", "--cause", boom["cause"])["retried"]
     flushed = shop.json("flush", "--cause", note["cause"], "--force")["flushed"]
 
     assert (boom["name"], boom["count"], boom["place"]) == ("shop.boom", 3, "shop.py, handle")
-    assert boom["cause"] in said
+    assert boom["cause"] in output
     assert [job["id"] for job in listed] == ids[2::-1]
     assert [job["id"] for job in retried] == ids[:3]
     assert flushed == 1
     assert shop.invoke("failed", "--by-cause").stdout == "No failed jobs.\n"
 
 
-def test_causes_are_listed_for_all_failed_jobs_only(shop: Any) -> None:
+def test_by_cause_cannot_be_combined_with_a_queue_filter(shop: Any) -> None:
     assert shop.invoke("failed", "--by-cause", "--queue", "mail").exit_code == 2
 
 
-def test_a_failure_that_rises_needs_attention_until_its_jobs_are_gone(shop: Any) -> None:
+def test_rising_failure_is_reported_until_its_jobs_are_deleted(shop: Any) -> None:
     for _ in range(10):
         shop.dispatch(shop.module.Boom())
     shop.work("--tries", "1")
@@ -166,18 +168,18 @@ def test_a_failure_that_rises_needs_attention_until_its_jobs_are_gone(shop: Any)
     assert shop.json("status")["findings"] == []
 
 
-def test_a_worker_tells_the_application_what_needs_attention(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_sends_finding_opened(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "ROUND_EVERY", 0.01)
-    heard = []
+    received = []
 
-    def hear(sender: object, **facts: Any) -> None:
-        heard.append((facts["kind"], facts["subject"]))
+    def receive(sender: object, **payload: Any) -> None:
+        received.append((payload["kind"], payload["subject"]))
 
     job_id = shop.dispatch(shop.module.Note("x"), queue="mail")
     with closing(sqlite3.connect(shop.folder / "shop.sqlite")) as connection, connection:
         connection.execute("UPDATE flask_jobs SET pushed_at = pushed_at - 600 WHERE id = ?", [job_id])
-    with finding_opened.connected_to(hear, shop.app):
+    with finding_opened.connected_to(receive, shop.app):
         shop.dispatch(shop.module.Sleep(1))
         shop.work()
 
-    assert heard == [("unserved-queue", "mail")]
+    assert received == [("unserved-queue", "mail")]

@@ -33,11 +33,11 @@ create_app = shop.create_app
 
 @contextmanager
 def supervising(shop: Any, *options: str) -> Iterator[Path]:
-    """Run `flask jobs work` for the app in the shop's folder, and give the file with its log."""
+    """Run `flask jobs work` for the app in the shop's folder, and yield its log file."""
     log = shop.folder / "log"
     command = [sys.executable, "-m", "flask", "--app", "wrapper:create_app", *options, "--sleep", "1"]
     with log.open("w") as stderr:
-        process = subprocess.Popen(command, env=shop.surroundings, cwd=shop.folder, stderr=stderr)
+        process = subprocess.Popen(command, env=shop.subprocess_env, cwd=shop.folder, stderr=stderr)
     try:
         yield log
     finally:
@@ -45,7 +45,7 @@ def supervising(shop: Any, *options: str) -> Iterator[Path]:
         process.wait(20)
 
 
-def test_a_worker_runs_changed_code_with_its_next_job_and_cuts_none(shop: Any) -> None:
+def test_worker_reloads_changed_code_without_interrupting_a_job(shop: Any) -> None:
     (shop.folder / "wrapper.py").write_text(APP)
     (shop.folder / "texts.py").write_text("TEXT = 'old'")
     shop.dispatch(shop.module.Note("first"))
@@ -53,13 +53,13 @@ def test_a_worker_runs_changed_code_with_its_next_job_and_cuts_none(shop: Any) -
         wait_until(lambda: shop.notes == ["first: old"])
         shop.dispatch(shop.module.Sleep(2))
         wait_until(lambda: shop.notes[-1] == "asleep")
-        # The worker has imported this file in a job, and the supervisor not at all.
+        # Only the worker has imported this file, inside a job. The supervisor has not.
         (shop.folder / "texts.py").write_text("TEXT = 'changed'")
         wait_until(lambda: "the code has changed; replacing the process" in log.read_text())
         shop.dispatch(shop.module.Note("second"))
         wait_until(lambda: len(shop.notes) == 3)
 
-        # A file that cannot be loaded ends the command as little as the next change has to wait.
+        # A file that fails to import neither stops the command nor delays the next reload.
         (shop.folder / "wrapper.py").write_text("a typo")
         wait_until(lambda: "could not start; trying again when a file changes" in log.read_text())
         (shop.folder / "wrapper.py").write_text(f"{APP}\n")
@@ -103,7 +103,7 @@ def test_a_reload_needs_a_supervisor(shop: Any) -> None:
     assert "--reload needs a supervisor" in result.stderr
 
 
-def test_a_file_that_was_saved_again_before_the_first_look_has_changed(
+def test_file_saved_between_import_and_the_first_poll_counts_as_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.syspath_prepend(tmp_path)

@@ -11,13 +11,13 @@ from flask_jobs.worker import stopping
 
 
 def mark(shop: Any, connection: str | None = None) -> int:
-    """What a worker of the connection sees."""
+    """Return the restart mark that the connection's workers see."""
     with shop.driver(connection) as driver:
         assert isinstance(driver, KeepsLocks)
         return stopping.restart_mark(driver.store)
 
 
-def test_restart_asks_the_workers_and_says_what_will_happen(shop: Any) -> None:
+def test_restart_updates_the_mark_and_prints_what_will_happen(shop: Any) -> None:
     before = mark(shop)
 
     result = shop.invoke("restart")
@@ -29,18 +29,18 @@ def test_restart_asks_the_workers_and_says_what_will_happen(shop: Any) -> None:
     assert mark(shop) != before
 
 
-def test_each_restart_is_seen_by_workers_that_have_seen_the_one_before(shop: Any) -> None:
+def test_second_restart_is_seen_by_workers_that_saw_the_first(shop: Any) -> None:
     shop.invoke("restart")
     seen = mark(shop)
 
-    asked = shop.invoke("restart")
+    result = shop.invoke("restart")
 
-    assert asked.exit_code == 0, asked.stderr
+    assert result.exit_code == 0, result.stderr
     with shop.driver() as driver:
         assert stopping.is_restart_requested(driver.store, seen)
 
 
-def test_restart_in_json(shop: Any) -> None:
+def test_restart_json_output(shop: Any) -> None:
     assert shop.json("restart") == {
         "connection": "database",
         "asked": True,
@@ -57,7 +57,7 @@ def two_databases(shop: Any, **settings: Any) -> None:
     }
 
 
-def test_restart_reaches_the_workers_of_all_connections_that_the_settings_name(shop: Any) -> None:
+def test_restart_reaches_all_configured_connections(shop: Any) -> None:
     two_databases(shop)
 
     result = shop.invoke("restart")
@@ -67,7 +67,7 @@ def test_restart_reaches_the_workers_of_all_connections_that_the_settings_name(s
     assert 0 not in (mark(shop), mark(shop, "reports"))
 
 
-def test_restart_asks_the_others_when_a_store_is_away(shop: Any) -> None:
+def test_restart_reaches_the_other_connections_if_one_store_is_unavailable(shop: Any) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         two_databases(shop, url=f"postgresql://x@127.0.0.1:{unused.getsockname()[1]}/x")
@@ -80,9 +80,7 @@ def test_restart_asks_the_others_when_a_store_is_away(shop: Any) -> None:
     assert mark(shop, "database") != 0
 
 
-def test_a_connection_that_cannot_have_workers_here_does_not_fail_a_restart(
-    shop: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restart_skips_a_connection_whose_client_is_not_installed(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "psycopg", None)
     monkeypatch.setitem(sys.modules, "psycopg2", None)
     two_databases(shop, url="postgresql://x@127.0.0.1/x")
@@ -94,7 +92,7 @@ def test_a_connection_that_cannot_have_workers_here_does_not_fail_a_restart(
     assert mark(shop) != 0
 
 
-def test_restart_asks_the_workers_of_the_named_connection_only(shop: Any) -> None:
+def test_restart_reaches_only_the_named_connection(shop: Any) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"reports": {"driver": "database", "url": f"sqlite:///{shop.folder}/reports.db"}}
 
     document = shop.json("restart", "--connection", "reports")

@@ -20,7 +20,7 @@ def clock() -> Iterator[time_machine.Traveller]:
 
 @pytest.fixture
 def scheduled(shop: Any, clock: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """The shop with a note on each working day, at 8:00 in Berlin."""
+    """The shop with a note scheduled on weekdays at 8:00 Berlin time."""
     shop.config["JOBS_CONNECTIONS"] = {"database": {"clock": "local"}}
     jobs = shop.module.jobs
     monkeypatch.setattr(jobs.registry.schedules, "by_name", {})
@@ -28,21 +28,21 @@ def scheduled(shop: Any, clock: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     return shop
 
 
-def look(shop: Any) -> None:
-    """Look at the schedules, as each supervisor does."""
+def fire_schedules(shop: Any) -> None:
+    """Fire the schedules that are due, as a supervisor does."""
     with shop.app.app_context():
         state = shop.module.jobs.state
         driver, schedules = shop.module.jobs.driver("database"), state.schedules("database")
-        keeper = state.schedule_keeper("database", driver, schedules, report=lambda push, answer: None)
+        keeper = state.schedule_keeper("database", driver, schedules, report=lambda push, dispatched: None)
         keeper.fire()
         keeper.fire()
 
 
-def test_schedules_are_listed_in_words_with_their_next_and_last_ticks(scheduled: Any, clock: Any) -> None:
+def test_schedules_are_described_with_their_next_and_last_runs(scheduled: Any, clock: Any) -> None:
     new = scheduled.invoke("schedules").stdout
-    look(scheduled)
+    fire_schedules(scheduled)
     clock.shift(dt.timedelta(hours=1))
-    look(scheduled)
+    fire_schedules(scheduled)
 
     fired = scheduled.invoke("schedules").stdout
 
@@ -56,7 +56,7 @@ def test_schedules_are_listed_in_words_with_their_next_and_last_ticks(scheduled:
     ]
 
 
-def test_a_schedule_runs_now_and_keeps_its_next_tick(scheduled: Any) -> None:
+def test_running_a_schedule_now_does_not_move_its_next_run(scheduled: Any) -> None:
     job_id = scheduled.json("schedules", "run", "daily")["id"]
 
     (schedule,) = scheduled.json("schedules")["schedules"]
@@ -69,26 +69,26 @@ def test_a_schedule_runs_now_and_keeps_its_next_tick(scheduled: Any) -> None:
     assert scheduled.json("show", job_id)["scheduled_for"] == "2026-03-02T06:30:00.000Z"
 
 
-def test_a_paused_schedule_does_not_fire_and_makes_up_for_nothing(scheduled: Any, clock: Any) -> None:
+def test_paused_schedule_does_not_fire_or_catch_up(scheduled: Any, clock: Any) -> None:
     assert "is paused until" in scheduled.invoke("schedules", "pause", "daily").stdout
     assert "is paused already" in scheduled.invoke("schedules", "pause", "daily").stdout
     clock.shift(dt.timedelta(days=1))
 
     paused = scheduled.invoke("explain", "daily").stdout
     assert "is resumed" in scheduled.invoke("schedules", "resume", "daily").stdout
-    look(scheduled)
+    fire_schedules(scheduled)
 
     assert "paused until it is resumed" in paused
     assert scheduled.json("list")["jobs"] == []
     assert [tick["outcome"] for tick in scheduled.json("explain", "daily")["last"]] == ["paused"]
 
 
-def test_a_misspelt_schedule_is_answered_with_the_nearest_name(scheduled: Any) -> None:
+def test_explain_suggests_a_name_for_a_misspelt_schedule(scheduled: Any) -> None:
     assert "Did you mean the schedule 'daily'?" in scheduled.invoke("explain", "dayly").stderr
 
 
-def test_status_tells_of_a_schedule_that_no_worker_fires(scheduled: Any, clock: Any) -> None:
-    look(scheduled)
+def test_status_reports_an_overdue_schedule(scheduled: Any, clock: Any) -> None:
+    fire_schedules(scheduled)
     clock.shift(dt.timedelta(hours=2))
 
     status = scheduled.invoke("status", "--check")
@@ -97,7 +97,7 @@ def test_status_tells_of_a_schedule_that_no_worker_fires(scheduled: Any, clock: 
     assert "The schedule daily has been due for 90 min, but no worker has dispatched it." in status.stdout
 
 
-def test_options_before_the_command_of_a_group_hold_for_the_command(scheduled: Any) -> None:
+def test_group_options_apply_to_the_subcommand(scheduled: Any) -> None:
     paused = scheduled.invoke("schedules", "--json", "pause", "daily")
     elsewhere = scheduled.invoke("schedules", "--connection", "nowhere", "resume", "daily")
 
@@ -127,7 +127,7 @@ def test_schedules_of_a_connection_without_workers_are_reported(
     assert "cannot fire: daily" in scheduled.invoke("schedules").stdout
 
 
-def test_a_delayed_job_runs_now(shop: Any) -> None:
+def test_run_now_makes_a_delayed_job_due(shop: Any) -> None:
     delayed = shop.dispatch(shop.module.Note("x"), delay=3_600)
 
     assert shop.json("run-now", delayed)["due"] == [delayed]
@@ -138,7 +138,7 @@ def test_a_delayed_job_runs_now(shop: Any) -> None:
     assert shop.json("run-now", "0" * 32, exit_code=1)["unknown"] != []
 
 
-def test_a_worker_that_ends_with_its_queue_fires_first(shop: Any) -> None:
+def test_stop_when_empty_fires_due_schedules_before_exiting(shop: Any) -> None:
     shop.config["NOTE_EVERY"] = 1
 
     shop.flask("work", "--in-process", "--stop-when-empty")

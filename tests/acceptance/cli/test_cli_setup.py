@@ -15,7 +15,7 @@ def tables(shop: Any) -> set[str]:
     return {name for (name,) in rows}
 
 
-def test_init_db_makes_the_tables_and_may_be_repeated(shop: Any) -> None:
+def test_init_db_creates_the_tables_and_is_idempotent(shop: Any) -> None:
     first, again = shop.invoke("init-db"), shop.invoke("init-db")
 
     assert (first.exit_code, again.exit_code) == (0, 0)
@@ -23,21 +23,21 @@ def test_init_db_makes_the_tables_and_may_be_repeated(shop: Any) -> None:
     assert {"flask_jobs", "flask_jobs_failed"} <= tables(shop)
 
 
-def test_init_db_says_in_json_that_the_tables_are_ready(shop: Any) -> None:
+def test_init_db_json_reports_ready(shop: Any) -> None:
     assert shop.json("init-db") == {"connection": "database", "driver": "database", "ready": True}
 
 
-def test_a_store_without_tables_needs_nothing(shop: Any) -> None:
+def test_init_db_does_nothing_for_a_driver_without_tables(shop: Any) -> None:
     shop.config["JOBS_DEFAULT"] = "sync"
 
-    said = shop.invoke("init-db")
+    result = shop.invoke("init-db")
 
-    assert (said.exit_code, said.stdout) == (0, "Connection sync (driver sync) needs no tables.\n")
+    assert (result.exit_code, result.stdout) == (0, "Connection sync (driver sync) needs no tables.\n")
     assert shop.json("init-db") == {"connection": "sync", "driver": "sync", "ready": True}
     assert shop.invoke("init-db", "--sql").stdout.strip() == ""
 
 
-def test_init_db_prints_statements_that_make_the_tables(shop: Any) -> None:
+def test_init_db_sql_prints_the_schema_without_applying_it(shop: Any) -> None:
     statements = shop.invoke("init-db", "--sql").stdout
 
     assert tables(shop) == set()
@@ -48,29 +48,29 @@ def test_init_db_prints_statements_that_make_the_tables(shop: Any) -> None:
     assert shop.json("init-db", "--sql")["sql"].rstrip() == statements.rstrip()
 
 
-def test_the_commands_are_found_with_an_app_factory_of_a_package(shop: Any) -> None:
+def test_commands_work_with_an_app_factory_given_by_import_name(shop: Any) -> None:
     command = [part.replace("/shop.py:", "/shop:") for part in shop.command("status")]
     folder, _, _ = next(part for part in command if part.endswith(":create_app")).rpartition("/")
     command = ["shop:create_app" if part.endswith(":create_app") else part for part in command]
 
     result = subprocess.run(
-        command, env={**shop.surroundings, "PYTHONPATH": folder}, cwd=shop.folder, capture_output=True, text=True
+        command, env={**shop.subprocess_env, "PYTHONPATH": folder}, cwd=shop.folder, capture_output=True, text=True
     )
 
     assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_every_command_has_its_help(shop: Any) -> None:
+def test_every_command_has_help(shop: Any) -> None:
     for name in jobs_cli.commands:
         result = shop.invoke(name, "--help")
 
         assert result.exit_code == 0
-        if name != "dashboard":  # its pages have a choice of the connection and documents of their own
+        if name != "dashboard":  # its pages have their own connection selector and JSON output
             assert "--connection" in result.stdout
             assert "--json" in result.stdout
 
 
-def test_the_library_is_imported_without_its_command_line() -> None:
+def test_importing_the_library_does_not_import_the_cli() -> None:
     code = "import sys; from flask_jobs import Jobs; print({'rich', 'flask_jobs.cli'} & set(sys.modules))"
 
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
@@ -78,7 +78,7 @@ def test_the_library_is_imported_without_its_command_line() -> None:
     assert result.stdout == "set()\n"
 
 
-def test_a_store_that_cannot_be_reached_is_a_message_and_no_traceback(shop: Any) -> None:
+def test_unreachable_store_prints_an_error_without_a_traceback(shop: Any) -> None:
     missing = f"sqlite:///{shop.folder}/missing/jobs.sqlite"
     shop.config["JOBS_CONNECTIONS"] = {"database": {"url": missing}}
 
@@ -89,7 +89,7 @@ def test_a_store_that_cannot_be_reached_is_a_message_and_no_traceback(shop: Any)
     assert result.exception is None or isinstance(result.exception, SystemExit)
 
 
-def test_a_client_package_that_the_app_itself_lacks_is_a_message_and_no_traceback(shop: Any) -> None:
+def test_missing_client_package_prints_an_error_without_a_traceback(shop: Any) -> None:
     (shop.folder / "psycopg.py").write_text('raise ModuleNotFoundError("No module named psycopg", name="psycopg")')
     shop.environment["PYTHONPATH"] = str(shop.folder)
     shop.config["SQLALCHEMY_DATABASE_URI"] = "postgresql+psycopg://x@127.0.0.1/x"

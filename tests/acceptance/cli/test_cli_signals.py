@@ -1,4 +1,4 @@
-"""What operators do is told by signals and lines of the log, as what workers do."""
+"""Operator actions send signals and are logged, just like worker events."""
 
 from __future__ import annotations
 
@@ -13,35 +13,35 @@ from flask_jobs import job_discarded, job_promoted, job_retried, jobs_discarded
 
 
 @pytest.fixture
-def told(shop: Any, caplog: pytest.LogCaptureFixture) -> Iterator[list[dict[str, Any]]]:
-    """The facts of each signal about what operators do."""
-    facts: list[dict[str, Any]] = []
+def received(shop: Any, caplog: pytest.LogCaptureFixture) -> Iterator[list[dict[str, Any]]]:
+    """The payload of each signal sent for an operator action."""
+    payloads: list[dict[str, Any]] = []
 
-    def receive(sender: object, **given: Any) -> None:
-        facts.append(given)
+    def receive(sender: object, **payload: Any) -> None:
+        payloads.append(payload)
 
     caplog.set_level(logging.INFO, "flask_jobs.lifecycle")
     with ExitStack() as stack:
         for signal in (job_retried, job_promoted, job_discarded, jobs_discarded):
             stack.enter_context(signal.connected_to(receive, shop.app))
-        yield facts
+        yield payloads
 
 
 @pytest.mark.parametrize("selection", ["ids", "--all"])
-def test_a_retry_is_told_with_both_ids(
-    shop: Any, told: list[dict[str, Any]], caplog: pytest.LogCaptureFixture, selection: str
+def test_retry_signal_and_log_include_both_ids(
+    shop: Any, received: list[dict[str, Any]], caplog: pytest.LogCaptureFixture, selection: str
 ) -> None:
     ids = shop.fail(2)
 
     retried = shop.json("retry", *(ids if selection == "ids" else ["--all"]))["retried"]
 
     pairs = [(pair["new_id"], pair["id"]) for pair in retried]
-    assert [(facts["job_id"], facts["retried_from"]) for facts in told] == pairs
+    assert [(payload["job_id"], payload["retried_from"]) for payload in received] == pairs
     assert caplog.messages == [f"[job:{new}] retried on database, as [job:{old}] had failed" for new, old in pairs]
 
 
-def test_cancelled_and_forgotten_jobs_are_told_by_their_ids(
-    shop: Any, told: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+def test_cancel_and_forget_signal_and_log_each_job(
+    shop: Any, received: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     failed = shop.fail(1)
     waiting = [shop.dispatch(shop.module.Note(text)) for text in "ab"]
@@ -49,7 +49,7 @@ def test_cancelled_and_forgotten_jobs_are_told_by_their_ids(
     shop.json("cancel", *waiting, "--force")
     shop.json("forget", *failed, "--force")
 
-    assert [(facts["job_id"], facts["reason"], facts["attempt"]) for facts in told] == [
+    assert [(payload["job_id"], payload["reason"], payload["attempt"]) for payload in received] == [
         (waiting[0], "cancelled", 0),
         (waiting[1], "cancelled", 0),
         (failed[0], "forgotten", 1),
@@ -61,8 +61,8 @@ def test_cancelled_and_forgotten_jobs_are_told_by_their_ids(
     ]
 
 
-def test_a_delayed_job_that_is_to_run_now_is_told_once(
-    shop: Any, told: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+def test_run_now_signals_and_logs_only_once_per_job(
+    shop: Any, received: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = [shop.dispatch(shop.module.Note(text), delay=3_600) for text in "ab"]
 
@@ -71,14 +71,14 @@ def test_a_delayed_job_that_is_to_run_now_is_told_once(
     with shop.app.app_context():
         assert [shop.module.jobs.run_now(second) for _ in range(2)] == [True, False]
 
-    assert told == [{"connection": "database", "job_id": job_id} for job_id in (first, second)]
+    assert received == [{"connection": "database", "job_id": job_id} for job_id in (first, second)]
     assert caplog.messages == [
         f"[job:{job_id}] on database is due now, before the end of its delay" for job_id in (first, second)
     ]
 
 
-def test_many_jobs_that_are_deleted_at_once_are_one_line_and_one_signal(
-    shop: Any, told: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+def test_bulk_delete_sends_one_signal_and_logs_one_line(
+    shop: Any, received: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     shop.fail(3, queue="mail")
     for text in "ab":
@@ -89,7 +89,7 @@ def test_many_jobs_that_are_deleted_at_once_are_one_line_and_one_signal(
     shop.fail(1)
     shop.json("prune", "--hours", "0", "--force")
 
-    assert [(facts["reason"], facts["queue"], facts["count"]) for facts in told] == [
+    assert [(payload["reason"], payload["queue"], payload["count"]) for payload in received] == [
         ("cleared", "default", 2),
         ("flushed", "mail", 3),
         ("flushed", None, 1),

@@ -35,7 +35,7 @@ def wait_for_line(process: subprocess.Popen[str], part: str) -> None:
     raise AssertionError(f"{part!r} was never said")
 
 
-def test_a_worker_runs_what_waits_and_says_so_on_stderr(shop: Any) -> None:
+def test_worker_runs_waiting_jobs_and_logs_to_stderr(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("hello"))
 
     result = shop.flask("work", "--stop-when-empty")
@@ -50,7 +50,7 @@ def test_a_worker_runs_what_waits_and_says_so_on_stderr(shop: Any) -> None:
     assert not any("secret" in line or ") running" in line for line in lines)
 
 
-def test_a_worker_with_once_looks_once(shop: Any) -> None:
+def test_once_runs_a_single_job(shop: Any) -> None:
     shop.dispatch(shop.module.Note("first"))
     shop.dispatch(shop.module.Note("second"))
 
@@ -58,7 +58,7 @@ def test_a_worker_with_once_looks_once(shop: Any) -> None:
     assert shop.notes == ["first"]
 
 
-def test_a_worker_ends_after_so_many_jobs(shop: Any) -> None:
+def test_worker_exits_after_max_jobs(shop: Any) -> None:
     for number in range(3):
         shop.dispatch(shop.module.Note(str(number)))
 
@@ -66,16 +66,16 @@ def test_a_worker_ends_after_so_many_jobs(shop: Any) -> None:
     assert shop.notes == ["0", "1"]
 
 
-def test_a_worker_ends_after_so_long(shop: Any) -> None:
-    began = time.monotonic()
+def test_worker_exits_after_max_time(shop: Any) -> None:
+    started_at = time.monotonic()
 
     result = shop.invoke("work", "--in-process", "--max-time", "0.3", "--sleep", "0.1")
 
     assert result.exit_code == 0
-    assert time.monotonic() - began > 0.3
+    assert time.monotonic() - started_at > 0.3
 
 
-def test_the_first_queue_comes_first(shop: Any) -> None:
+def test_queues_are_served_in_priority_order(shop: Any) -> None:
     for queue in ("low", "high", "other"):
         shop.dispatch(shop.module.Note(queue), queue=queue)
 
@@ -84,7 +84,7 @@ def test_the_first_queue_comes_first(shop: Any) -> None:
     assert shop.notes == ["high", "low"]
 
 
-def test_a_queue_with_a_share_comes_first_in_its_turn(shop: Any) -> None:
+def test_weighted_queues_are_served_in_proportion(shop: Any) -> None:
     for queue in ("low", "high", "high", "high"):
         shop.dispatch(shop.module.Note(queue), queue=queue)
 
@@ -94,16 +94,16 @@ def test_a_queue_with_a_share_comes_first_in_its_turn(shop: Any) -> None:
     assert "queues high:3, low:1." in result.stderr
 
 
-def test_an_idle_worker_leaves_at_once_when_it_is_told_to(shop: Any) -> None:
+def test_idle_worker_exits_promptly_on_a_stop_signal(shop: Any) -> None:
     with shop.running("work", "--sleep", "60") as worker:
         wait_for_line(worker, "worker started")
-        told = time.monotonic()
+        signalled_at = time.monotonic()
         worker.send_signal(signal.SIGINT)
         wait_for_line(worker, "worker stopping on database: a stop signal was received")
-        took = time.monotonic() - told
+        elapsed = time.monotonic() - signalled_at
 
         assert worker.wait(20) == 0
-        assert took < 30  # half of its sleep
+        assert elapsed < 30  # half of --sleep
 
 
 def test_a_busy_worker_finishes_its_job_first(shop: Any) -> None:
@@ -116,7 +116,7 @@ def test_a_busy_worker_finishes_its_job_first(shop: Any) -> None:
     assert shop.json("list")["jobs"] == []
 
 
-def test_the_options_stand_in_for_jobs_that_set_none(shop: Any) -> None:
+def test_worker_options_are_defaults_for_jobs(shop: Any) -> None:
     shop.dispatch(shop.module.Boom("no"))
     shop.dispatch(shop.module.Sleep(60))
 
@@ -126,7 +126,7 @@ def test_the_options_stand_in_for_jobs_that_set_none(shop: Any) -> None:
     assert [job["attempts"] for job in shop.json("failed")["failed"]] == [2, 2]
 
 
-def test_every_event_is_a_line_of_json_on_stdout(shop: Any) -> None:
+def test_json_prints_one_line_per_event_on_stdout(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Boom("no card"))
 
     result = shop.work("--tries", "1", "--name", "w1", "--json")
@@ -155,25 +155,25 @@ def test_every_event_is_a_line_of_json_on_stdout(shop: Any) -> None:
     }
 
 
-def test_the_name_of_a_worker_stands_in_its_lines(shop: Any) -> None:
+def test_worker_name_appears_in_its_log_lines(shop: Any) -> None:
     result = shop.work("--name", "100% w1")
 
     assert result.stderr.startswith("Worker '100% w1' (pid ")
     assert "INFO    100% w1 worker started on database" in result.stderr
 
 
-def test_each_of_several_workers_has_a_name(shop: Any) -> None:
+def test_worker_processes_get_numbered_names(shop: Any) -> None:
     with shop.running("work", "--max-time", "60", "--json", "--processes", "2", "--name", "w") as process:
-        told: list[str] = []
-        while len(set(told)) < 2:
-            told.append(json.loads(process.stdout.readline())["worker"])
+        names: list[str] = []
+        while len(set(names)) < 2:
+            names.append(json.loads(process.stdout.readline())["worker"])
         process.send_signal(signal.SIGTERM)
         lines = process.stderr.read().splitlines()
 
-    assert set(told) == {line.split()[2] for line in lines if "worker started on" in line} == {"w-1", "w-2"}
+    assert set(names) == {line.split()[2] for line in lines if "worker started on" in line} == {"w-1", "w-2"}
 
 
-def test_the_lines_of_jobs_in_threads_begin_with_the_thread_that_runs_them(shop: Any) -> None:
+def test_job_log_lines_name_the_thread(shop: Any) -> None:
     ids = [shop.dispatch(shop.module.Note(str(number))) for number in range(4)]
 
     result = shop.work("--threads", "2")
@@ -183,7 +183,7 @@ def test_the_lines_of_jobs_in_threads_begin_with_the_thread_that_runs_them(shop:
     assert {line[2] for line in lines} <= {"worker-1", "worker-2"}
 
 
-def test_what_an_error_says_cannot_steer_the_terminal_of_a_worker(shop: Any) -> None:
+def test_worker_escapes_control_characters_in_error_messages(shop: Any) -> None:
     shop.dispatch(shop.module.Boom())
 
     result = shop.work("--tries", "1")
@@ -192,35 +192,35 @@ def test_what_an_error_says_cannot_steer_the_terminal_of_a_worker(shop: Any) -> 
     assert "\x1b" not in result.stderr
 
 
-def test_a_worker_leaves_the_logging_of_an_app_alone(shop: Any) -> None:
+def test_worker_does_not_change_the_apps_logging_configuration(shop: Any) -> None:
     failing = shop.dispatch(shop.module.Boom("no"))
     shop.dispatch(shop.module.loggers())
     shop.environment["SHOP_LOGGING"] = json.dumps(JSON_LOGGING)
 
     result = shop.flask("work", "--stop-when-empty", "--tries", "1", "-v")
 
-    before, _, _, within = shop.notes  # the app is made by the supervisor, and by its worker
-    assert json.loads(within) == json.loads(before)
+    before, _, _, in_job = shop.notes  # the supervisor and its worker each create the app
+    assert json.loads(in_job) == json.loads(before)
     assert '"flask_jobs.lifecycle"' in result.stderr
     assert f'"job": "{failing}"' in result.stderr
     assert "INFO" not in result.stderr
     assert "processed" not in result.stderr
 
 
-def test_without_any_logging_the_lines_are_readable_on_stderr(shop: Any) -> None:
+def test_worker_logs_to_stderr_if_logging_is_not_configured(shop: Any) -> None:
     shop.dispatch(shop.module.loggers())
 
     result = shop.flask("work", "--in-process", "--stop-when-empty", "--verbose")
 
-    within = json.loads(shop.notes[0])
-    assert within[""][0] == []
-    assert within["flask_jobs"][0] == ["StreamHandler"]
-    assert within["flask_jobs.lifecycle"][0] == []
+    in_job = json.loads(shop.notes[0])
+    assert in_job[""][0] == []
+    assert in_job["flask_jobs"][0] == ["StreamHandler"]
+    assert in_job["flask_jobs.lifecycle"][0] == []
     assert result.stderr.count(") running") == 1
     assert result.stderr.count(") processed") == 1
 
 
-def test_a_level_that_the_app_has_set_is_kept(shop: Any) -> None:
+def test_worker_keeps_the_log_level_set_by_the_app(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
     shop.environment["SHOP_LOGGING"] = json.dumps({"version": 1, "loggers": {"flask_jobs": {"level": "ERROR"}}})
 
@@ -252,7 +252,7 @@ def test_a_level_that_the_app_has_set_is_kept(shop: Any) -> None:
         ),
     ],
 )
-def test_a_worker_that_cannot_work_does_not_start(
+def test_misconfigured_worker_does_not_start(
     shop: Any, options: list[str], config: dict[str, Any], message: str
 ) -> None:
     shop.config.update(config)
@@ -282,11 +282,11 @@ def test_a_worker_that_cannot_work_does_not_start(
         ["--nonsense"],
     ],
 )
-def test_an_option_that_cannot_be_used_ends_with_2(shop: Any, options: list[str]) -> None:
+def test_invalid_option_exits_with_2(shop: Any, options: list[str]) -> None:
     assert shop.invoke("work", "--once", *options).exit_code == 2
 
 
-def test_a_health_port_in_use_ends_the_command_before_a_worker_starts(shop: Any) -> None:
+def test_health_port_in_use_is_an_error_before_any_worker_starts(shop: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         result = shop.flask("work", "--stop-when-empty", "--health-port", str(port))
@@ -296,38 +296,36 @@ def test_a_health_port_in_use_ends_the_command_before_a_worker_starts(shop: Any)
     assert "pid" not in result.stderr
 
 
-def test_a_worker_continues_if_the_store_cannot_say_whether_to_restart(
-    shop: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    answers = iter([0, ConnectionLost("away")])
+def test_worker_continues_if_the_restart_check_fails(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    results = iter([0, ConnectionLost("away")])
 
-    def asked(store: object) -> int:
-        answer = next(answers, 0)
-        if isinstance(answer, ConnectionLost):
-            raise answer
-        return answer
+    def read_mark(store: object) -> int:
+        result = next(results, 0)
+        if isinstance(result, ConnectionLost):
+            raise result
+        return result
 
-    monkeypatch.setattr(stopping, "restart_mark", asked)
+    monkeypatch.setattr(stopping, "restart_mark", read_mark)
     shop.dispatch(shop.module.Note("hello"))
 
     assert shop.invoke("work", "--stop-when-empty", "--in-process").exit_code == 0
     assert shop.notes == ["hello"]
 
 
-def test_receivers_hear_of_a_stop_signal_at_once_and_of_a_pause(shop: Any) -> None:
-    heard: list[tuple[str, dict[str, Any]]] = []
+def test_pause_resume_and_interrupt_signals_are_sent_while_a_job_runs(shop: Any) -> None:
+    received: list[tuple[str, dict[str, Any]]] = []
 
-    def hear(name: str) -> Callable[..., None]:
-        return lambda sender, **facts: heard.append((name, facts))
+    def create_receiver(name: str) -> Callable[..., None]:
+        return lambda sender, **payload: received.append((name, payload))
 
-    def signal_within_job(sender: object, **facts: object) -> None:
+    def signal_within_job(sender: object, **payload: object) -> None:
         for number in (signal.SIGUSR2, signal.SIGCONT, signal.SIGTERM):
             os.kill(os.getpid(), number)
-        wait_until(lambda: len(heard) == 3)
+        wait_until(lambda: len(received) == 3)
 
     shop.dispatch(shop.module.Note("hello"))
     receivers = [(job_processing, signal_within_job)]
-    receivers += [(each, hear(each.name)) for each in (worker_paused, worker_resumed, worker_interrupted)]
+    receivers += [(each, create_receiver(each.name)) for each in (worker_paused, worker_resumed, worker_interrupted)]
     with ExitStack() as stack:
         for each, receiver in receivers:
             stack.enter_context(each.connected_to(receiver, shop.app))
@@ -335,14 +333,14 @@ def test_receivers_hear_of_a_stop_signal_at_once_and_of_a_pause(shop: Any) -> No
 
     common = {"connection": "database", "queues": ("default",)}
     assert result.exit_code == 0
-    assert heard == [
+    assert received == [
         ("worker-paused", {**common, "reason": "SIGUSR2"}),
         ("worker-resumed", common),
         ("worker-interrupted", {**common, "signal": "SIGTERM", "running": 1}),
     ]
 
 
-def test_preload_is_refused_where_processes_cannot_be_forked_safely(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_preload_is_rejected_without_fork(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr("os.fork")
 
     result = shop.invoke("work", "--preload")
@@ -365,7 +363,7 @@ def test_preload_is_refused_where_processes_cannot_be_forked_safely(shop: Any, m
         (["--processes", "1-4", "--clear-in", "0"], "--clear-in"),
     ],
 )
-def test_a_range_of_processes_that_makes_no_sense_is_refused(shop: Any, options: list[str], reason: str) -> None:
+def test_invalid_process_options_are_rejected(shop: Any, options: list[str], reason: str) -> None:
     result = shop.invoke("work", *options)
 
     assert result.exit_code == 2

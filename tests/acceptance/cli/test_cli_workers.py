@@ -1,4 +1,4 @@
-"""`flask jobs stop`, and `flask jobs workers` with its commands: orders that a supervisor follows within seconds."""
+"""Remote control with `flask jobs stop` and `flask jobs workers`, which a supervisor obeys within seconds."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ME = f"{getpass.getuser()}@{socket.gethostname()}"
 
 @pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.slow)])
 def shop(shop: Any, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
-    """The shop, with its jobs on a store that this test has to itself."""
+    """The shop, with its jobs in a store that is private to this test."""
     if request.param == "sqlite":
         yield shop
         return
@@ -37,13 +37,13 @@ def supervisors(shop: Any) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("options", [["--threads", "1"], ["--threads", "2"], ["--preload", "--processes", "0-2"]])
-def test_a_job_that_is_stopped_cleans_up_and_fails_for_good(shop: Any, options: list[str]) -> None:
+def test_stopped_job_cleans_up_and_fails_permanently(shop: Any, options: list[str]) -> None:
     job_id = shop.dispatch(shop.module.Tidy())
     with shop.running("work", *options):
         wait_until(lambda: shop.notes == ["at work"])
 
         stopped = shop.invoke("stop", job_id, "--why", "wrong file")
-        next_one = shop.dispatch(shop.module.Note("the next job"))
+        next_id = shop.dispatch(shop.module.Note("the next job"))
         wait_until(lambda: "the next job" in shop.notes)
 
     (failed,) = shop.json("failed")["failed"]
@@ -58,10 +58,10 @@ def test_a_job_that_is_stopped_cleans_up_and_fails_for_good(shop: Any, options: 
     assert failed["error"] == {"type": "flask_jobs.control.JobStopped", "message": f"The job was stopped by {ME}."}
     entry = shop.json("log")["actions"][0]
     assert (entry["action"], entry["subject"], entry["why"]) == ("stop", f"job {job_id}", "wrong file")
-    assert next_one != job_id
+    assert next_id != job_id
 
 
-def test_a_job_in_a_thread_that_does_not_react_ends_with_its_process_and_the_others_go_on(shop: Any) -> None:
+def test_stopping_an_unresponsive_thread_replaces_the_process_and_reruns_other_jobs(shop: Any) -> None:
     stubborn = shop.dispatch(shop.module.Sleep(3_600))
     other = shop.dispatch(shop.module.Sleep(6))
     with shop.running("work", "--threads", "2", "--timeout", "0"):
@@ -72,7 +72,7 @@ def test_a_job_in_a_thread_that_does_not_react_ends_with_its_process_and_the_oth
         deaths = supervisors(shop)[0]["deaths"]
 
     assert (stopped["stopped"], deaths) == ([stubborn], [])
-    # The other job was interrupted with the process, has lost no attempt, and has run to its end.
+    # The other job was interrupted along with the process, kept its attempt, and then ran to completion.
     assert [job["id"] for job in shop.json("failed")["failed"]] == [stubborn]
     assert shop.notes == ["asleep"] * 3
     assert other != stubborn
@@ -83,17 +83,17 @@ def test_a_running_job_is_shown_as_stopping_until_it_ends(shop: Any, monkeypatch
     job_id, other = shop.dispatch(shop.module.Note("x")), shop.dispatch(shop.module.Note("x"))
     shop.reserve(count=2)
 
-    asked = shop.invoke("stop", job_id)
+    result = shop.invoke("stop", job_id)
 
-    assert asked.exit_code == 1
-    assert f"{job_id} is still running" in asked.stderr
+    assert result.exit_code == 1
+    assert f"{job_id} is still running" in result.stderr
     assert f"stopping, as requested by {ME}" in " ".join(shop.invoke("show", job_id).stdout.split())
     assert f"it is stopping, as requested by {ME}." in shop.invoke("explain", job_id).stdout
     assert {job["id"]: job.get("stopped_by") for job in shop.json("list")["jobs"]} == {job_id: ME, other: None}
     assert [line.count("stopping") for line in shop.invoke("list").stdout.splitlines()[-2:]] == [1, 0]
 
 
-def test_a_job_that_does_not_run_is_not_stopped(shop: Any) -> None:
+def test_stop_reports_jobs_that_are_not_running(shop: Any) -> None:
     waiting, (failed,) = shop.dispatch(shop.module.Note("x"), delay=60), shop.fail(1)
 
     document = shop.json("stop", waiting, failed, UNKNOWN, "nonsense", exit_code=1)
@@ -108,27 +108,25 @@ def test_a_job_that_does_not_run_is_not_stopped(shop: Any) -> None:
     }
 
 
-def test_a_job_that_is_released_meanwhile_fails_instead_of_starting_again(
-    shop: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_job_released_during_stop_fails_instead_of_rerunning(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     job_id = shop.dispatch(shop.module.Note("second attempt"))
     (reserved,) = shop.reserve()
 
-    def return_it(seconds: float) -> None:
+    def release_job(seconds: float) -> None:
         with shop.driver() as driver:
             driver.settle([Release(reserved, NOW, Counters(attempts=1), Entry(Event.RELEASED, reserved.now, 1))])
         monkeypatch.undo()
         with shop.running("work", "--stop-when-empty") as process:
             assert process.wait(40) == 0
 
-    monkeypatch.setattr(module.time, "sleep", return_it)
+    monkeypatch.setattr(module.time, "sleep", release_job)
     document = shop.json("stop", job_id)
 
     assert document["stopped"] == [job_id]
     assert shop.notes == []
 
 
-def test_a_job_that_succeeds_meanwhile_is_reported(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_that_succeeds_during_stop_is_reported_as_ended(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     (reserved,) = shop.reserve()
 
@@ -142,14 +140,14 @@ def test_a_job_that_succeeds_meanwhile_is_reported(shop: Any, monkeypatch: pytes
     assert (document["stopped"], document["ended"]) == ([], [job_id])
 
 
-def test_workers_pause_resume_and_leave_as_they_are_told(shop: Any) -> None:
+def test_workers_obey_pause_resume_and_leave_commands(shop: Any) -> None:
     with shop.running("work", "--processes", "2", "--sleep", "0.2") as process:
         wait_until(
             lambda: [worker["is_ready"] for each in supervisors(shop) for worker in each["workers"]] == [True] * 2
         )
         first, second = supervisors(shop)[0]["workers"]
 
-        said = shop.invoke("workers", "pause", socket.gethostname(), "--why", "disk full").stdout
+        output = shop.invoke("workers", "pause", socket.gethostname(), "--why", "disk full").stdout
         wait_until(lambda: supervisors(shop)[0]["is_paused"])
         shop.dispatch(shop.module.Note("x"))
         shop.invoke("workers", "resume", str(second["pid"]))
@@ -161,19 +159,19 @@ def test_workers_pause_resume_and_leave_as_they_are_told(shop: Any) -> None:
         shop.invoke("workers", "leave", str(process.pid))
         code = process.wait(40)
 
-    assert said == (
+    assert output == (
         f"The workers of supervisor {process.pid} on {socket.gethostname()} will take no jobs until they are resumed.\n"
     )
     assert code == 0
-    orders = [(entry["action"], entry["why"]) for entry in shop.json("log")["actions"]]
-    assert orders == [("leave", None), ("leave", None), ("resume", None), ("pause", "disk full")]
+    commands = [(entry["action"], entry["why"]) for entry in shop.json("log")["actions"]]
+    assert commands == [("leave", None), ("leave", None), ("resume", None), ("pause", "disk full")]
 
 
 THIS_PROCESS = pytest.param(f"{socket.gethostname()}:{os.getpid()}", id="a process that is no worker")
 
 
 @pytest.mark.parametrize("text", ["web9", "1", "", "ä:b", THIS_PROCESS])
-def test_a_worker_that_is_not_there_is_refused_with_a_sentence(shop: Any, text: str) -> None:
+def test_unknown_worker_is_rejected(shop: Any, text: str) -> None:
     result = shop.invoke("workers", "pause", text)
 
     assert (result.exit_code, result.stdout) == (1, "")

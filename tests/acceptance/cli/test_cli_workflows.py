@@ -18,35 +18,35 @@ def words(output: str) -> list[list[str]]:
     return [line.split() for line in output.splitlines() if line]
 
 
-def test_the_id_of_a_chain_shows_its_links_and_how_far_it_is(shop: Any) -> None:
+def test_show_lists_the_links_and_progress_of_a_chain(shop: Any) -> None:
     note, boom = shop.module.Note, shop.module.Boom
-    answer = chain(shop, note("a"), note("b"), boom(), catch=note("sorry"))
+    dispatched = chain(shop, note("a"), note("b"), boom(), catch=note("sorry"))
     shop.invoke("work", "--once")
 
-    document = shop.json("show", answer.chain)
-    shown = words(shop.invoke("show", answer.chain).stdout)
+    document = shop.json("show", dispatched.chain)
+    shown = words(shop.invoke("show", dispatched.chain).stdout)
 
-    assert (document["chain"], document["link"], document["total"]) == (answer.chain, 2, 3)
+    assert (document["chain"], document["link"], document["total"]) == (dispatched.chain, 2, 3)
     assert (document["job"]["name"], document["job"]["state"]) == ("shop.note", "ready")
     assert [link["name"] for link in document["waiting"]] == ["shop.boom"]
     assert document["catch"]["name"] == "shop.note"
-    assert shown[:2] == [["chain", answer.chain], ["state", "at", "link", "2", "of", "3"]]
+    assert shown[:2] == [["chain", dispatched.chain], ["state", "at", "link", "2", "of", "3"]]
     assert [" ".join(row[:2]) for row in shown[-4:]] == ["1 done", "2 shop.note", "3 shop.boom", "catch shop.note"]
     assert shown[-3][2:5] == [document["job"]["id"], "ready", "for"]
 
 
-def test_a_chain_that_has_stopped_shows_where_and_what_became_of_its_catch(
+def test_show_reports_where_a_chain_stopped_and_the_state_of_its_catch_job(
     shop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     note = shop.module.Note
-    answer = chain(shop, shop.module.Boom(), note("b"), catch=note("sorry"))
+    dispatched = chain(shop, shop.module.Boom(), note("b"), catch=note("sorry"))
     shop.invoke("work", "--once", "--tries", "1")
     (sorry,) = shop.json("list")["jobs"]
 
-    stopped = shop.invoke("show", answer.chain).stdout.splitlines()
+    stopped = shop.invoke("show", dispatched.chain).stdout.splitlines()
     shop.invoke("work", "--once")
-    later = shop.invoke("show", answer.chain).stdout.splitlines()
+    later = shop.invoke("show", dispatched.chain).stdout.splitlines()
 
     assert stopped[1].split() == ["state", "stopped", "at", "link", "1", "of", "2"]
     assert stopped[-2].split()[:2] == ["2", "shop.note"]
@@ -55,20 +55,20 @@ def test_a_chain_that_has_stopped_shows_where_and_what_became_of_its_catch(
     assert (shop.notes, later[-1].split()) == (["boom", "sorry"], ["catch", "has", "ended,", "if", "any"])
 
 
-def test_explain_says_at_which_link_a_chain_has_stopped_and_why(shop: Any) -> None:
-    answer = chain(shop, shop.module.Note("a"), shop.module.Boom("no card"), shop.module.Note("c"))
+def test_explain_reports_where_and_why_a_chain_stopped(shop: Any) -> None:
+    dispatched = chain(shop, shop.module.Note("a"), shop.module.Boom("no card"), shop.module.Note("c"))
     shop.invoke("work", "--once")
     shop.invoke("work", "--once", "--tries", "1")
 
-    said = shop.invoke("explain", answer.chain).stdout.splitlines()
+    explanation = shop.invoke("explain", dispatched.chain).stdout.splitlines()
 
-    assert said[0].startswith("The chain has stopped at link 2 of 3, the job ")
-    assert "Failed permanently now after 1 attempt with ValueError: no card." in said[0]
-    assert "attempt 1 raised an error" in said[1]
-    assert shop.json("explain", answer.chain)["explanation"] == said[0]
+    assert explanation[0].startswith("The chain has stopped at link 2 of 3, the job ")
+    assert "Failed permanently now after 1 attempt with ValueError: no card." in explanation[0]
+    assert "attempt 1 raised an error" in explanation[1]
+    assert shop.json("explain", dispatched.chain)["explanation"] == explanation[0]
 
 
-def test_the_id_of_a_batch_shows_and_explains_its_counts(shop: Any) -> None:
+def test_show_and_explain_report_batch_counts(shop: Any) -> None:
     with shop.app.app_context():
         members = [shop.module.Note("a"), shop.module.Note("b"), shop.module.Boom()]
         batch = shop.module.jobs.batch(members, name="May", allow_failures=True).id
@@ -85,7 +85,7 @@ def test_the_id_of_a_batch_shows_and_explains_its_counts(shop: Any) -> None:
     )
 
 
-def test_a_link_and_a_member_are_shown_in_words(shop: Any) -> None:
+def test_show_reports_chain_and_batch_membership(shop: Any) -> None:
     first = chain(shop, shop.module.Note("a"), shop.module.Note("b"))
     with shop.app.app_context():
         batch = shop.module.jobs.batch([shop.module.Note("c")])
@@ -100,21 +100,21 @@ def test_a_link_and_a_member_are_shown_in_words(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("command", ["show", "explain"])
-def test_the_id_of_a_job_that_was_retried_leads_to_the_new_one(shop: Any, command: str) -> None:
+def test_id_of_a_retried_job_resolves_to_its_retry(shop: Any, command: str) -> None:
     (old,) = shop.fail(1)
     shop.dispatch(shop.module.Note("another"))
     new = shop.json("retry", old)["retried"][0]["new_id"]
     shop.reserve(count=10)
 
-    of_old, of_new = shop.invoke(command, old.upper()), shop.invoke(command, new)
+    old_result, new_result = shop.invoke(command, old.upper()), shop.invoke(command, new)
     document = shop.json(command, old)
 
-    assert of_old.exit_code == 0
-    assert of_old.stdout == f"{old} failed and was retried as {new}.\n{of_new.stdout}"
+    assert old_result.exit_code == 0
+    assert old_result.stdout == f"{old} failed and was retried as {new}.\n{new_result.stdout}"
     assert (document["id"], document["retried_from"], document["state"]) == (new, old, "running")
 
 
-def test_the_first_id_of_a_job_leads_to_the_latest_of_its_retries(shop: Any) -> None:
+def test_original_id_resolves_to_the_latest_retry(shop: Any) -> None:
     (first,) = shop.fail(1)
     second = shop.json("retry", first)["retried"][0]["new_id"]
     shop.fail(0)
@@ -124,7 +124,7 @@ def test_the_first_id_of_a_job_leads_to_the_latest_of_its_retries(shop: Any) -> 
     assert shop.json("explain", first)["id"] == third
 
 
-def test_an_explanation_of_a_retried_job_that_failed_again_is_that_of_its_failure(shop: Any) -> None:
+def test_explain_reports_the_failure_of_a_retry(shop: Any) -> None:
     old = shop.dispatch(shop.module.Boom())
     shop.invoke("work", "--once", "--tries", "1")
     shop.json("retry", old)
@@ -134,18 +134,18 @@ def test_an_explanation_of_a_retried_job_that_failed_again_is_that_of_its_failur
 
 
 @pytest.mark.parametrize("hook", ["none", "ran", "raised", "pending"])
-def test_what_became_of_the_hook_is_shown_in_words_if_there_is_one(shop: Any, hook: str) -> None:
+def test_show_reports_the_state_of_the_failed_hook(shop: Any, hook: str) -> None:
     (job_id,) = shop.fail(1)
     with shop.driver() as driver:
         driver.note_hook(job_id, Hook(hook))
 
     shown = [line[1:] for line in words(shop.invoke("show", job_id).stdout) if line[0] == "failed()"]
 
-    said = {"ran": "has run", "raised": "raised an error", "pending": "has not run yet"}
-    assert shown == ([said[hook].split()] if hook in said else [])
+    labels = {"ran": "has run", "raised": "raised an error", "pending": "has not run yet"}
+    assert shown == ([labels[hook].split()] if hook in labels else [])
 
 
-def test_a_lease_that_is_over_is_spoken_of_in_the_past(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_lease_is_shown_as_ended(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"database": {"retry_after": 0.01}}
     job_id = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
@@ -160,14 +160,14 @@ def test_a_lease_that_is_over_is_spoken_of_in_the_past(shop: Any, monkeypatch: p
     assert "ready, lease ended 1" in shop.invoke("show", job_id).stdout
 
 
-def test_a_retry_of_nothing_but_an_unknown_id_says_nothing_but_that(shop: Any) -> None:
+def test_retry_of_only_an_unknown_id_prints_only_the_error(shop: Any) -> None:
     result = shop.invoke("retry", "nonsense")
 
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr == "Error: No failed job has the id 'nonsense' on connection 'database'.\n"
 
 
-def test_a_traceback_begins_in_the_application(shop: Any) -> None:
+def test_traceback_starts_in_application_code(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Boom("no card"))
     logged = shop.work("--tries", "1").stderr.splitlines()
 
@@ -176,16 +176,16 @@ def test_a_traceback_begins_in_the_application(shop: Any) -> None:
     assert lines[0] == "Traceback (most recent call last):"
     assert "shop.py" in lines[1]
     assert lines[-1] == "ValueError: no card"
-    begins = logged.index(lines[0])
-    assert "failed: ValueError: no card" in logged[begins - 1]
-    assert logged[begins : begins + len(lines)] == lines
+    start = logged.index(lines[0])
+    assert "failed: ValueError: no card" in logged[start - 1]
+    assert logged[start : start + len(lines)] == lines
 
 
-def test_a_job_that_was_not_tried_yet_is_logged_without_an_attempt(shop: Any) -> None:
-    answer = chain(shop, shop.module.Note("a"), shop.module.Note("b"))
+def test_dispatch_is_logged_without_an_attempt_number(shop: Any) -> None:
+    dispatched = chain(shop, shop.module.Note("a"), shop.module.Note("b"))
 
     log = shop.work("--once", "-v").stderr
 
-    (dispatched,) = [line for line in log.splitlines() if line.endswith("dispatched")]
-    assert "shop.note (queue default) dispatched" in dispatched
-    assert f"[job:{answer.id}] shop.note (queue default, attempt 1) processed" in log
+    (dispatch_line,) = [line for line in log.splitlines() if line.endswith("dispatched")]
+    assert "shop.note (queue default) dispatched" in dispatch_line
+    assert f"[job:{dispatched.id}] shop.note (queue default, attempt 1) processed" in log

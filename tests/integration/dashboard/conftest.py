@@ -13,95 +13,95 @@ from tests.support.apps import Burst, InProcessShop, Note
 
 
 class Page(HTMLParser):
-    """What a person can do on a page: links to follow, forms with buttons to press."""
+    """A parsed page: its text, links, forms and buttons."""
 
-    def __init__(self, address: str, answer: TestResponse) -> None:
+    def __init__(self, address: str, response: TestResponse) -> None:
         super().__init__()
-        self.address, self.status, self.html = address, answer.status_code, answer.text
+        self.address, self.status, self.html = address, response.status_code, response.text
         self.links: list[str] = []
         self.buttons: dict[str, tuple[str, list[tuple[str, str]]]] = {}
         self.forms: dict[str, tuple[str, list[tuple[str, str]]]] = {}
-        self.boxes: list[tuple[str, str]] = []
+        self.checkboxes: list[tuple[str, str]] = []
         self._action, self._fields, self._is_inert = "", list[tuple[str, str]](), False
         self._button: tuple[str, list[tuple[str, str]]] | None = None
-        self._written: tuple[str, str] | None = None
+        self._textarea: tuple[str, str] | None = None
         self._words: list[str] = []
-        if answer.mimetype == "text/html":
+        if response.mimetype == "text/html":
             self.feed(self.html)
         self.text = " ".join(" ".join(self._words).split())
 
     def handle_starttag(self, tag: str, attributes: list[tuple[str, str | None]]) -> None:
-        given = {name: value or "" for name, value in attributes}
-        if given.get("rel") == "nofollow" or given.get("type") == "button" or given.get("href", "").startswith("#"):
-            return  # leads to the same page, or needs a script
-        if given.get("method") == "dialog":
+        attrs = {name: value or "" for name, value in attributes}
+        if attrs.get("rel") == "nofollow" or attrs.get("type") == "button" or attrs.get("href", "").startswith("#"):
+            return  # links to the same page, or needs JavaScript
+        if attrs.get("method") == "dialog":
             self._is_inert = True
         elif tag in ("a", "link", "script"):
-            self.links.append(urljoin(self.address, given.get("href") or given["src"]))
+            self.links.append(urljoin(self.address, attrs.get("href") or attrs["src"]))
         elif tag == "form":
-            self._action, self._fields, self._is_inert = given["action"], [], False
+            self._action, self._fields, self._is_inert = attrs["action"], [], False
             address = urljoin(self.address, self._action)
             self.forms["/".join(address.partition("?")[0].split("/")[-2:])] = address, self._fields
-        elif tag == "input" and given.get("type") == "checkbox":
-            self.boxes.append((given["name"], given["value"]))
+        elif tag == "input" and attrs.get("type") == "checkbox":
+            self.checkboxes.append((attrs["name"], attrs["value"]))
         elif tag == "textarea":
-            self._written = given["name"], ""
+            self._textarea = attrs["name"], ""
         elif tag == "input":
-            self._fields.append((given["name"], given.get("value", "")))
+            self._fields.append((attrs["name"], attrs.get("value", "")))
         elif tag == "button" and not self._is_inert:
-            own = [(given["name"], given["value"])] if "name" in given else []
-            self._button = urljoin(self.address, given.get("formaction", self._action)), [*self._fields, *own]
+            button_fields = [(attrs["name"], attrs["value"])] if "name" in attrs else []
+            self._button = urljoin(self.address, attrs.get("formaction", self._action)), [*self._fields, *button_fields]
 
     def handle_endtag(self, tag: str) -> None:
         if tag == "button":
             self._button = None
-        elif tag == "textarea" and self._written is not None:
-            name, text = self._written
+        elif tag == "textarea" and self._textarea is not None:
+            name, text = self._textarea
             self._fields.append((name, text.removeprefix("\n").replace("\n", "\r\n")))
-            self._written = None
+            self._textarea = None
 
     def handle_data(self, data: str) -> None:
         self._words.append(data)
-        if self._written is not None:
-            self._written = self._written[0], self._written[1] + data
+        if self._textarea is not None:
+            self._textarea = self._textarea[0], self._textarea[1] + data
         if self._button is not None:
             self.buttons.setdefault(data.strip(), self._button)
 
 
 class Browser:
-    """Opens the pages of a WSGI app as a browser without scripts does."""
+    """Browses a WSGI app like a browser with JavaScript disabled."""
 
     def __init__(self, app: Any, start: str) -> None:
         self._client = Client(app)
         self.start = f"http://localhost{start}"
 
-    def open(self, address: str = "", **given: Any) -> Page:
-        """Open an address, relative to the first page, and follow redirects."""
+    def open(self, address: str = "", **options: Any) -> Page:
+        """Open a URL, relative to the start page, and follow redirects."""
         address = urljoin(self.start, address)
         parts = urlsplit(address)
-        answer = self._client.open(
+        response = self._client.open(
             f"{parts.path}?{parts.query}",
             base_url="http://localhost",
             environ_overrides={"REMOTE_ADDR": "127.0.0.1"},
             buffered=True,
-            **given,
+            **options,
         )
-        if answer.status_code == 303:
-            return self.open(urljoin(address, answer.headers["Location"]))
-        return Page(address, answer)
+        if response.status_code == 303:
+            return self.open(urljoin(address, response.headers["Location"]))
+        return Page(address, response)
 
-    def press(self, page: Page, button: str, *, ticked: list[tuple[str, str]] | None = None) -> Page:
-        """Press a button of a form, with these boxes ticked."""
+    def press(self, page: Page, button: str, *, selected: list[tuple[str, str]] | None = None) -> Page:
+        """Submit a form by its button, with the given checkboxes selected."""
         address, fields = page.buttons[button]
         data: dict[str, list[str]] = {}
-        for name, value in [*fields, *(ticked or [])]:
+        for name, value in [*fields, *(selected or [])]:
             data.setdefault(name, []).append(value)
         return self.open(address, method="POST", data=data)
 
 
 @pytest.fixture
 def ops(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
-    """A shop with a job in each state, two failed ones and a batch, within an app context."""
+    """A shop with a job in each state, two failed jobs and a batch, inside an app context."""
     shop = open_shop()
     shop.jobs.schedule("0 7 * * mon", job=Note("weekly"), name="reports/weekly")
     with shop.context():
@@ -117,6 +117,6 @@ def ops(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
 
 @pytest.fixture
 def browser(ops: InProcessShop) -> Browser:
-    """The browser of a person who may do everything."""
+    """A browser signed in with the `act` role."""
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("ada@shop", "act")), url_prefix="/ops")
     return Browser(ops.app, "/ops/")

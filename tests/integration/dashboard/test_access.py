@@ -1,4 +1,4 @@
-"""Who gets in, and who may do what."""
+"""Dashboard authorization, roles and CSRF protection."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .conftest import Browser
 
 
 def requests_of(app: Flask) -> Iterator[tuple[str, str]]:
-    """A method and a path for each route of the dashboard."""
+    """Yield a method and path for each dashboard route."""
     adapter = app.url_map.bind("localhost")
     for rule in app.url_map.iter_rules():
         if rule.endpoint.startswith("jobs_dashboard."):
@@ -27,24 +27,24 @@ def requests_of(app: Flask) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("authorize", [None, lambda: None, lambda: False], ids=["none", "says None", "says False"])
-def test_without_access_every_route_answers_403_before_the_store_is_asked(
+def test_unauthorized_requests_get_403_without_touching_the_store(
     open_shop: Callable[..., InProcessShop], authorize: Any
 ) -> None:
     shop = open_shop()
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=authorize), url_prefix="/ops")
-    asked = []
+    store_accesses = []
 
-    with shop.state.connections.diverted(lambda settings: asked.append(settings)):  # type: ignore[func-returns-value]
-        answers = {
+    with shop.state.connections.diverted(lambda settings: store_accesses.append(settings)):  # type: ignore[func-returns-value]
+        responses = {
             (method, path): shop.app.test_client().open(path, method=method) for method, path in requests_of(shop.app)
         }
 
-    assert {answer.status_code for answer in answers.values()} == {403}
-    assert {method for method, _ in answers} == {"GET", "HEAD", "OPTIONS", "POST"}
-    assert not asked
+    assert {response.status_code for response in responses.values()} == {403}
+    assert {method for method, _ in responses} == {"GET", "HEAD", "OPTIONS", "POST"}
+    assert not store_accesses
 
 
-def test_each_action_without_the_token_of_the_form_is_refused(ops: InProcessShop, browser: Browser) -> None:
+def test_actions_require_the_csrf_token(ops: InProcessShop, browser: Browser) -> None:
     failed = [job.envelope.id for job in ops.driver().failed()]
     browser.open()  # sets the cookie
     data = {"id": failed, "queue": "default", "name": "reports/weekly", "sure": "yes", "flask_jobs_token": "guessed"}
@@ -57,7 +57,7 @@ def test_each_action_without_the_token_of_the_form_is_refused(ops: InProcessShop
     assert ops.driver().paused() == {}
 
 
-def test_a_form_that_another_site_sends_is_refused(ops: InProcessShop, browser: Browser) -> None:
+def test_cross_site_form_submission_is_rejected(ops: InProcessShop, browser: Browser) -> None:
     address, fields = browser.open("queues").buttons["until resumed"]
 
     page = browser.open(address, method="POST", data=dict(fields), headers={"Sec-Fetch-Site": "cross-site"})
@@ -66,7 +66,7 @@ def test_a_form_that_another_site_sends_is_refused(ops: InProcessShop, browser: 
     assert ops.driver().paused() == {}
 
 
-def test_a_bearer_token_replaces_that_of_the_form_and_a_password_does_not(ops: InProcessShop, browser: Browser) -> None:
+def test_bearer_token_replaces_the_csrf_token_but_basic_auth_does_not(ops: InProcessShop, browser: Browser) -> None:
     def pause(authorization: str) -> int:
         headers = {"Authorization": authorization, "Accept": "application/json"}
         return browser.open("queues/pause", method="POST", data={"queue": "mail"}, headers=headers).status
@@ -91,31 +91,31 @@ def test_a_bearer_token_replaces_that_of_the_form_and_a_password_does_not(ops: I
         (True, "127.0.0.1", "localhost", {"Forwarded": "for=192.0.2.7"}, 403),
     ],
 )
-def test_without_authorize_it_opens_only_for_this_machine_in_debug_mode(
+def test_default_access_is_limited_to_localhost_in_debug_mode(
     open_shop: Callable[..., InProcessShop], debug: bool, remote: str, host: str, headers: dict[str, str], status: int
 ) -> None:
     shop = open_shop()
     shop.app.debug = debug
     shop.app.register_blueprint(shop.jobs.dashboard(), url_prefix="/ops")
 
-    answer = shop.app.test_client().get(
+    response = shop.app.test_client().get(
         "/ops/", environ_overrides={"REMOTE_ADDR": remote, "HTTP_HOST": host}, headers=headers
     )
 
-    assert answer.status_code == status
-    assert status == 200 or "jobs.dashboard(authorize=authorize)" in answer.text
+    assert response.status_code == status
+    assert status == 200 or "jobs.dashboard(authorize=authorize)" in response.text
 
 
-def test_a_response_of_authorize_is_passed_on_as_it_is(ops: InProcessShop) -> None:
+def test_response_from_authorize_is_returned_unchanged(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: redirect("/login")), url_prefix="/ops")
 
-    answer = ops.app.test_client().get("/ops/jobs")
+    response = ops.app.test_client().get("/ops/jobs")
 
-    assert (answer.status_code, answer.headers["Location"]) == (302, "/login")
-    assert "Content-Security-Policy" not in answer.headers
+    assert (response.status_code, response.headers["Location"]) == (302, "/login")
+    assert "Content-Security-Policy" not in response.headers
 
 
-def test_an_authorize_that_says_true_is_an_error_and_opens_nothing(ops: InProcessShop) -> None:
+def test_authorize_returning_true_is_an_error_and_grants_no_access(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: True), url_prefix="/ops")
 
     page = Browser(ops.app, "/ops/").open()
@@ -125,28 +125,30 @@ def test_an_authorize_that_says_true_is_an_error_and_opens_nothing(ops: InProces
     assert "default" not in page.text
 
 
-def test_a_role_that_there_is_not_is_refused() -> None:
+def test_unknown_role_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match="'view' or 'act', not 'admin'"):
         Access("ada", "admin")  # type: ignore[arg-type]
 
 
-def test_the_role_view_sees_no_fields_and_may_do_nothing(ops: InProcessShop, caplog: pytest.LogCaptureFixture) -> None:
+def test_view_role_cannot_see_arguments_or_perform_actions(
+    ops: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bo@shop", "view")), url_prefix="/ops")
     browser = Browser(ops.app, "/ops/")
     (failed, *_) = [job.envelope.id for job in ops.driver().failed()]
 
     page = browser.open(f"jobs/{failed}")
     document = browser.open(f"jobs/{failed}?json")
-    refused = browser.open("jobs/retry", method="POST", data={"id": failed})
+    rejected = browser.open("jobs/retry", method="POST", data={"id": failed})
 
     assert "word [hidden]" in page.text
     assert '"word": "[hidden]"' in document.html
     assert list(page.buttons) == ["Search"]
-    assert (refused.status, "requires the 'act' role" in refused.text) == (403, True)
+    assert (rejected.status, "requires the 'act' role" in rejected.text) == (403, True)
     assert "bo@shop was refused /ops/jobs/retry" in caplog.text
 
 
-def test_actions_work_while_an_extension_protects_the_whole_app(ops: InProcessShop, browser: Browser) -> None:
+def test_actions_work_with_app_wide_csrf_protection(ops: InProcessShop, browser: Browser) -> None:
     @ops.app.before_request
     def protect() -> None:
         if request.method == "POST" and request.form.get("csrf_token") != "of the app":
@@ -159,7 +161,7 @@ def test_actions_work_while_an_extension_protects_the_whole_app(ops: InProcessSh
     assert "Queue default is paused until it is resumed." in page.text
 
 
-def test_pages_forbid_everything_from_elsewhere_and_are_not_kept(browser: Browser, ops: InProcessShop) -> None:
+def test_pages_set_a_strict_csp_and_are_not_cached(browser: Browser, ops: InProcessShop) -> None:
     headers = ops.app.test_client().get("/ops/jobs").headers
 
     policy = headers["Content-Security-Policy"]
@@ -170,7 +172,7 @@ def test_pages_forbid_everything_from_elsewhere_and_are_not_kept(browser: Browse
     assert headers["Referrer-Policy"] == "same-origin"
 
 
-def test_a_retry_without_the_secret_key_says_what_is_missing(open_shop: Callable[..., InProcessShop]) -> None:
+def test_retry_without_a_secret_key_names_the_missing_setting(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(SECRET_KEY=None, JOBS_SIGN=False)
     with shop.context():
         shop.jobs.dispatch(Burst("one"))
@@ -179,7 +181,7 @@ def test_a_retry_without_the_secret_key_says_what_is_missing(open_shop: Callable
         browser = Browser(shop.app, "/")
         page = browser.open("failures?by=job")
 
-        answer = browser.press(page, "Retry selected", ticked=page.boxes)
+        response = browser.press(page, "Retry selected", selected=page.checkboxes)
 
-    assert answer.status == 403
-    assert "the app has a SECRET_KEY" in answer.text
+    assert response.status == 403
+    assert "the app has a SECRET_KEY" in response.text

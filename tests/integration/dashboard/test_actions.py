@@ -1,4 +1,4 @@
-"""What people do on the pages, button by button."""
+"""The actions behind each dashboard button."""
 
 from __future__ import annotations
 
@@ -33,30 +33,30 @@ def test_one_failed_job_is_retried_and_shown(
     caplog.set_level("INFO")
     failures = browser.open("failures?by=job")
 
-    job = browser.press(failures, "Retry selected", ticked=failures.boxes[:1])
+    job = browser.press(failures, "Retry selected", selected=failures.checkboxes[:1])
 
     assert "1 job retried." in job.text
     assert "It failed and was retried" in job.text
     assert "1 job retried." not in browser.open(job.address).text
     assert [record.getMessage() for record in caplog.records if record.name == "flask_jobs.dashboard"] == [
-        f"ada@shop, on database: retried {failures.boxes[0][1]}"
+        f"ada@shop, on database: retried {failures.checkboxes[0][1]}"
     ]
     assert len(ops.driver().failed()) == 1
 
 
-def test_a_retry_that_is_sent_twice_happens_once(ops: InProcessShop, browser: Browser) -> None:
+def test_retry_submitted_twice_happens_once(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
     before = len(ops.driver().jobs("default"))
 
-    first = browser.press(failures, "Retry selected", ticked=failures.boxes)
-    second = browser.press(failures, "Retry selected", ticked=failures.boxes)
+    first = browser.press(failures, "Retry selected", selected=failures.checkboxes)
+    second = browser.press(failures, "Retry selected", selected=failures.checkboxes)
 
     assert "2 jobs retried." in first.text
     assert "2 jobs not found" in second.text
     assert len(ops.driver().jobs("default")) == before + 2
 
 
-def test_a_retry_is_told_before_what_came_of_it(ops: InProcessShop, browser: Browser) -> None:
+def test_history_lists_a_retry_before_its_outcome(ops: InProcessShop, browser: Browser) -> None:
     def work(sender: object, **details: object) -> None:
         ops.work()
 
@@ -66,14 +66,14 @@ def test_a_retry_is_told_before_what_came_of_it(ops: InProcessShop, browser: Bro
     assert history.index("retry by ada@shop") < history.rindex("attempt 1 raised an error")
 
 
-def test_failed_jobs_are_deleted_after_a_question(ops: InProcessShop, browser: Browser) -> None:
+def test_failed_jobs_are_deleted_after_confirmation(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
 
-    question = browser.press(failures, "Delete selected", ticked=failures.boxes)
+    confirmation = browser.press(failures, "Delete selected", selected=failures.checkboxes)
     kept = len(ops.driver().failed())
-    after = browser.press(question, "Delete 2 jobs")
+    after = browser.press(confirmation, "Delete 2 jobs")
 
-    assert "Delete 2 failed jobs?" in question.text
+    assert "Delete 2 failed jobs?" in confirmation.text
     assert kept == 2
     assert "2 jobs deleted." in after.text
     assert ops.driver().failed() == []
@@ -83,14 +83,14 @@ def test_a_waiting_job_is_cancelled_and_a_running_one_is_not(ops: InProcessShop,
     jobs = browser.open("jobs")
     (reserved,) = ops.driver().pop(["default"], "a worker", Room()).reservations
 
-    question = browser.press(jobs, "Cancel selected", ticked=jobs.boxes[:2])
-    after = browser.press(question, "Cancel 2 jobs")
+    confirmation = browser.press(jobs, "Cancel selected", selected=jobs.checkboxes[:2])
+    after = browser.press(confirmation, "Cancel 2 jobs")
 
     assert "1 job cancelled. 1 job not cancelled: already running." in after.text
     assert ops.driver().find(reserved.envelope.id) is not None
 
 
-def test_nothing_ticked_is_said(browser: Browser) -> None:
+def test_empty_selection_is_reported(browser: Browser) -> None:
     assert "No jobs selected." in browser.press(browser.open("failures?by=job"), "Retry selected").text
 
 
@@ -119,7 +119,7 @@ def test_a_schedule_is_run_now_paused_and_resumed(ops: InProcessShop, browser: B
 
 
 @pytest.mark.parametrize("form", [{"queue": "a b"}, {}, {"queue": "mail", "seconds": "soon"}])
-def test_a_pause_that_makes_no_sense_is_explained(ops: InProcessShop, browser: Browser, form: dict[str, str]) -> None:
+def test_invalid_pause_form_returns_400(ops: InProcessShop, browser: Browser, form: dict[str, str]) -> None:
     headers = {"Authorization": "Bearer x", "Accept": "application/json"}
 
     page = browser.open("queues/pause", method="POST", data=form, headers=headers)
@@ -129,14 +129,14 @@ def test_a_pause_that_makes_no_sense_is_explained(ops: InProcessShop, browser: B
     assert ops.driver().paused() == {}
 
 
-def test_the_command_serves_it_to_those_who_have_the_address(ops: InProcessShop) -> None:
+def test_standalone_dashboard_requires_the_key_from_its_url(ops: InProcessShop) -> None:
     app = private_app(ops.state, "the key")
 
     without, wrong = Browser(app, "/").open(), Browser(app, "/?key=a%20key").open()
     browser = Browser(app, "/")
     opened = browser.open("?key=the%20key")
     failures = browser.open("failures?by=job")
-    retried = browser.press(failures, "Retry selected", ticked=failures.boxes)
+    retried = browser.press(failures, "Retry selected", selected=failures.checkboxes)
 
     assert (without.status, wrong.status, opened.status) == (403, 403, 200)
     assert "Open the full URL" in without.html
@@ -146,12 +146,10 @@ def test_the_command_serves_it_to_those_who_have_the_address(ops: InProcessShop)
     assert Browser(app, "/").open(headers={"Host": "shop.example"}).status == 403
 
 
-def test_all_that_match_are_retried_in_portions(
-    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_retry_all_runs_in_chunks(ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
     failures = browser.open("failures?by=job")
-    ops.jobs.dispatch(Burst("three"))  # fails after the page was made
+    ops.jobs.dispatch(Burst("three"))  # fails after the page was rendered
     ops.work()
 
     first = browser.press(failures, "Retry all 2")
@@ -164,18 +162,18 @@ def test_all_that_match_are_retried_in_portions(
     assert len(ops.driver().failed()) == 1
 
 
-def test_all_waiting_jobs_of_a_queue_are_cancelled_after_a_question(ops: InProcessShop, browser: Browser) -> None:
+def test_all_waiting_jobs_of_a_queue_are_cancelled_after_confirmation(ops: InProcessShop, browser: Browser) -> None:
     ops.jobs.dispatch_many([Note(str(n)) for n in range(60)], queue="mail")
 
-    question = browser.press(browser.open("jobs?q=queue:mail"), "Cancel all 60")
-    after = browser.press(question, "Cancel 60 jobs")
+    confirmation = browser.press(browser.open("jobs?q=queue:mail"), "Cancel all 60")
+    after = browser.press(confirmation, "Cancel 60 jobs")
 
-    assert "Cancel 60 waiting jobs matching “queue:mail”?" in question.text
+    assert "Cancel 60 waiting jobs matching “queue:mail”?" in confirmation.text
     assert "60 jobs cancelled." in after.text
     assert ops.driver().jobs("mail") == []
 
 
-def test_a_running_job_is_told_to_stop(ops: InProcessShop, browser: Browser) -> None:
+def test_running_job_can_be_stopped(ops: InProcessShop, browser: Browser) -> None:
     (reserved,) = ops.driver().pop(["default"], "a worker", Room()).reservations
     job = browser.open(f"jobs/{reserved.envelope.id}")
 
@@ -204,8 +202,8 @@ def test_workers_are_shut_down_after_a_confirmation(ops: InProcessShop, browser:
     after = browser.press(confirmation, "Shut down")
 
     assert "The workers of supervisor 4711 on web-1 will shut down after the current job." in after.text
-    (order,) = read_commands(ops.driver()).workers
-    assert (order.command, order.by) == (ControlCommand.LEAVE, "ada@shop")
+    (request,) = read_commands(ops.driver()).workers
+    assert (request.command, request.by) == (ControlCommand.LEAVE, "ada@shop")
 
 
 def test_only_a_dead_host_can_be_dismissed(ops: InProcessShop, browser: Browser) -> None:
@@ -222,15 +220,15 @@ def test_only_a_dead_host_can_be_dismissed(ops: InProcessShop, browser: Browser)
     assert [one["host"] for one in json.loads(browser.open("workers?json").html)["supervisors"]] == ["live"]
 
 
-def test_the_log_tells_who_did_what(ops: InProcessShop, browser: Browser) -> None:
+def test_audit_log_records_who_did_what(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
-    browser.press(failures, "Retry selected", ticked=failures.boxes[:1])
+    browser.press(failures, "Retry selected", selected=failures.checkboxes[:1])
     browser.press(browser.open("queues"), "for an hour")
 
     log = browser.open("log")
 
     assert "pause queue default for 60 min ada@shop" in log.text
-    assert f"retry job {failures.boxes[0][1]} ada@shop" in log.text
+    assert f"retry job {failures.checkboxes[0][1]} ada@shop" in log.text
 
 
 def test_a_failed_job_is_retried_with_another_value(ops: InProcessShop, browser: Browser) -> None:
@@ -280,17 +278,17 @@ def test_a_changed_value_keeps_its_type(
     assert [type(value) for value, _ in values] == [type(old), type(new)]
 
 
-def test_a_changed_value_of_another_type_is_refused(ops: InProcessShop, browser: Browser) -> None:
+def test_changed_value_of_the_wrong_type_is_rejected(ops: InProcessShop, browser: Browser) -> None:
     failed = ops.driver().failed()[0]
     address, fields = browser.open(f"jobs/{failed.envelope.id}").forms["jobs/change"]
 
-    answer = browser.open(address, method="POST", data={**dict(fields), "edited.times": "many"})
+    response = browser.open(address, method="POST", data={**dict(fields), "edited.times": "many"})
 
-    assert "The field 'times' of burst takes a whole number." in answer.text
+    assert "The field 'times' of burst takes a whole number." in response.text
     assert len(ops.driver().failed()) == 2
 
 
-def test_a_job_is_shown_as_the_command_that_dispatches_one_like_it(ops: InProcessShop, browser: Browser) -> None:
+def test_job_page_shows_the_equivalent_dispatch_command(ops: InProcessShop, browser: Browser) -> None:
     (delayed,) = ops.driver().jobs("default", state=State.DELAYED)
 
     page = browser.open(f"jobs/{delayed.envelope.id}")
@@ -298,29 +296,29 @@ def test_a_job_is_shown_as_the_command_that_dispatches_one_like_it(ops: InProces
     assert "flask jobs dispatch note --queue default --field word=later" in page.text
 
 
-def test_a_lock_is_freed_after_a_question(ops: InProcessShop, browser: Browser) -> None:
+def test_lock_is_released_after_confirmation(ops: InProcessShop, browser: Browser) -> None:
     ops.driver().store.acquire("printer", Holder(new_id(), "a run"), seconds=60)
 
-    question = browser.press(browser.open("locks"), "Release")
-    after = browser.press(question, "Release lock")
+    confirmation = browser.press(browser.open("locks"), "Release")
+    after = browser.press(confirmation, "Release lock")
 
-    assert "Release lock printer?" in question.text
+    assert "Release lock printer?" in confirmation.text
     assert "Lock printer released." in after.text
     assert "No locks are held." in after.text
 
 
-def test_a_batch_is_cancelled_after_a_question(ops: InProcessShop, browser: Browser) -> None:
+def test_batch_is_cancelled_after_confirmation(ops: InProcessShop, browser: Browser) -> None:
     batch = ops.driver().batches()[0]
 
-    question = browser.press(browser.open(f"batches/{batch.id}"), "Cancel")
-    after = browser.press(question, "Cancel the batch")
+    confirmation = browser.press(browser.open(f"batches/{batch.id}"), "Cancel")
+    after = browser.press(confirmation, "Cancel the batch")
 
-    assert "This batch has 2 jobs pending." in question.text
+    assert "This batch has 2 jobs pending." in confirmation.text
     assert "Batch cancelled." in after.text
     assert ops.driver().batch(batch.id).cancelled_at is not None
 
 
-def test_what_failed_of_a_batch_is_retried(ops: InProcessShop, browser: Browser) -> None:
+def test_failed_batch_members_are_retried(ops: InProcessShop, browser: Browser) -> None:
     batch = ops.jobs.batch([Burst("member"), Note("other")], name="mixed", allow_failures=True)
     ops.work()
 
@@ -330,37 +328,37 @@ def test_what_failed_of_a_batch_is_retried(ops: InProcessShop, browser: Browser)
     assert len(ops.driver().failed()) == 2
 
 
-def test_colours_can_be_chosen_on_the_page_of_a_question(ops: InProcessShop, browser: Browser) -> None:
+def test_colour_scheme_can_be_changed_on_a_confirmation_page(ops: InProcessShop, browser: Browser) -> None:
     failures = browser.open("failures?by=job")
-    question = browser.press(failures, "Delete selected", ticked=failures.boxes)
+    confirmation = browser.press(failures, "Delete selected", selected=failures.checkboxes)
 
-    dark = browser.open(urljoin(question.address, re.findall(r'href="([^"]*colours=dark)"', question.html)[0]))
+    dark = browser.open(urljoin(confirmation.address, re.findall(r'href="([^"]*colours=dark)"', confirmation.html)[0]))
 
     assert dark.status == 200
     assert 'data-colours="dark"' in dark.html
 
 
-def test_delayed_jobs_that_are_ticked_run_now_and_tell_by_whom(ops: InProcessShop, browser: Browser) -> None:
+def test_selected_delayed_jobs_run_now_and_record_the_user(ops: InProcessShop, browser: Browser) -> None:
     page = browser.open("jobs?state=delayed")
 
-    after = browser.press(page, "Run selected now", ticked=page.boxes)
+    after = browser.press(page, "Run selected now", selected=page.checkboxes)
 
     assert "1 job queued to run now." in after.text
     assert "run-now by ada@shop" in after.text
 
 
-def test_all_jobs_that_wait_in_a_queue_are_cancelled_on_its_page(ops: InProcessShop, browser: Browser) -> None:
+def test_queue_page_cancels_all_waiting_jobs(ops: InProcessShop, browser: Browser) -> None:
     for delay in (0, 60):
         ops.jobs.dispatch(Note("elsewhere"), queue="mail", delay=delay)
-    question = browser.press(browser.open("queues/mail"), "Cancel all 2 queued")
+    confirmation = browser.press(browser.open("queues/mail"), "Cancel all 2 queued")
 
-    after = browser.press(question, "Cancel 2 jobs")
+    after = browser.press(confirmation, "Cancel 2 jobs")
 
     assert "2 jobs cancelled." in after.text
     assert ops.driver().queues() == ["default"]
 
 
-def test_a_paused_queue_tells_by_whom_and_why(browser: Browser) -> None:
+def test_paused_queue_shows_who_paused_it_and_why(browser: Browser) -> None:
     address, fields = browser.open("queues/default").forms["queues/pause"]
     browser.open(address, method="POST", data={**dict(fields), "why": "provider is down"})
 
@@ -370,9 +368,7 @@ def test_a_paused_queue_tells_by_whom_and_why(browser: Browser) -> None:
     assert "provider is down" in page.text
 
 
-def test_the_address_of_a_failed_job_leads_to_its_retry_or_says_who_deleted_it(
-    ops: InProcessShop, browser: Browser
-) -> None:
+def test_failed_job_url_redirects_to_its_retry_or_shows_who_deleted_it(ops: InProcessShop, browser: Browser) -> None:
     retried, deleted = (job.envelope.id for job in ops.driver().failed())
     after = browser.press(browser.open(f"jobs/{retried}"), "Retry")
     browser.press(browser.press(browser.open(f"jobs/{deleted}"), "Delete"), "Delete the job")
@@ -383,24 +379,22 @@ def test_the_address_of_a_failed_job_leads_to_its_retry_or_says_who_deleted_it(
     assert "ada@shop deleted it now" in browser.open(f"jobs/{deleted}").text
 
 
-def test_the_address_of_a_failed_job_leads_to_its_retry_also_after_a_retry_of_all(
-    ops: InProcessShop, browser: Browser
-) -> None:
+def test_failed_job_url_redirects_to_its_retry_after_retry_all(ops: InProcessShop, browser: Browser) -> None:
     failed = [job.envelope.id for job in ops.driver().failed()]
     browser.press(browser.open("failures?by=job"), "Retry all 2")
     retries = {job.envelope.retried_from: job.envelope.id for job in ops.driver().jobs("default", limit=50)}
     for old in failed:
-        assert ops.driver().cancel(retries[old])  # it has ended, and is found among no jobs
+        assert ops.driver().cancel(retries[old])  # the retry is no longer stored
 
     assert [browser.open(f"jobs/{old}").address.rpartition("/")[2] for old in failed] == [
         retries[old] for old in failed
     ]
 
 
-def test_all_failed_jobs_of_a_list_are_retried_over_ten_minutes(ops: InProcessShop, browser: Browser) -> None:
+def test_retry_all_can_be_spread_over_ten_minutes(ops: InProcessShop, browser: Browser) -> None:
     cause = next(link for link in browser.open("failures").links if "cause=" in link)
 
     after = browser.press(browser.open(cause), "Retry all 2, spread over 10 min")
 
     assert "2 jobs retried. Start times are spread over 10 min." in after.text
-    assert ops.driver().size("default").delayed == 2  # one that was there, and the second of these
+    assert ops.driver().size("default").delayed == 2  # the fixture's delayed job and the second retry

@@ -1,4 +1,4 @@
-"""Confirming a page or a command deletes no more than the question named."""
+"""Confirming on a page or at a prompt never deletes more than the confirmation stated."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .conftest import Browser
 
 
 class Terminal(io.BytesIO):
-    """Calls `meanwhile` while the command waits for its answer, then answers yes."""
+    """Calls `meanwhile` while the command waits for input, then answers yes."""
 
     def __init__(self, meanwhile: Callable[[], None]) -> None:
         super().__init__(b"y\n")
@@ -41,7 +41,7 @@ def grow_after_count(shop: InProcessShop, monkeypatch: pytest.MonkeyPatch, *, co
     shop.jobs.batch([Note("new")] * added, queue="mail")
 
 
-def test_a_queue_that_was_short_at_the_last_count_is_counted_again(
+def test_queue_that_was_small_at_the_last_count_is_recounted(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=3, added=20)
@@ -54,11 +54,11 @@ def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=6, added=20)
 
-    question = browser.press(browser.open("queues/mail"), "Cancel all 6 queued")
-    browser.press(question, "Cancel 6 jobs")
+    confirmation = browser.press(browser.open("queues/mail"), "Cancel all 6 queued")
+    browser.press(confirmation, "Cancel 6 jobs")
 
     assert ops.driver().size("mail").ready == 20
-    assert "the later jobs of that chain are deleted too" in question.text
+    assert "the later jobs of that chain are deleted too" in confirmation.text
 
 
 @pytest.mark.parametrize("filters", [{}, {"name": "burst"}])
@@ -74,16 +74,16 @@ def test_an_outdated_count_limits_how_many_failed_jobs_are_deleted(
     assert driver.count_failed() == 1
 
 
-def test_a_lock_that_another_job_has_taken_since_the_question_is_not_freed(
+def test_lock_acquired_by_another_job_since_the_confirmation_is_not_released(
     ops: InProcessShop, browser: Browser
 ) -> None:
     store, first, second = ops.driver().store, Holder(new_id(), "first"), Holder(new_id(), "second")
     store.acquire("printer", first, seconds=60)
-    question = browser.press(browser.open("locks"), "Release")
+    confirmation = browser.press(browser.open("locks"), "Release")
     store.release("printer", first)
     store.acquire("printer", second, seconds=60)
 
-    after = browser.press(question, "Release lock")
+    after = browser.press(confirmation, "Release lock")
 
     assert "another job now holds printer" in after.text
     assert [hold.job_id for hold in store.holds()] == [second.job_id]

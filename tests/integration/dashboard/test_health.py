@@ -30,8 +30,8 @@ def ops(jobs_shop: InProcessShop) -> InProcessShop:
     return jobs_shop
 
 
-def run(shop: InProcessShop, *words: str) -> Any:
-    return shop.app.test_cli_runner().invoke(jobs_cli, words)
+def run(shop: InProcessShop, *arguments: str) -> Any:
+    return shop.app.test_cli_runner().invoke(jobs_cli, arguments)
 
 
 def findings(shop: InProcessShop) -> list[dict[str, str]]:
@@ -166,17 +166,17 @@ def test_missed_runs_are_reported_after_the_schedule_has_resumed(
     assert findings(ops) == []
 
 
-def test_the_schedules_page_reads_all_runs_at_once(ops: InProcessShop, browser: Browser) -> None:
+def test_schedules_page_loads_runs_in_a_bounded_number_of_queries(ops: InProcessShop, browser: Browser) -> None:
     for number in range(20):
         ops.jobs.schedule("@yearly", job=Note("x"), name=f"report-{number}")
         run(ops, "schedules", "run", f"report-{number}")
     browser.open("schedules")
 
-    with counted() as asked:
+    with counted() as queries:
         page = browser.open("schedules")
 
     assert page.text.count("waiting") == 20
-    assert asked.statements <= 15
+    assert queries.statements <= 15
 
 
 def test_an_idle_queue_keeps_its_row_and_series_start_at_zero(ops: InProcessShop, browser: Browser) -> None:

@@ -1,4 +1,4 @@
-"""The pages with 50 queues on each store: what they ask the store for, and an action on all failed jobs."""
+"""Query budgets of the pages with 50 queues on each store, and bulk actions on many jobs."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from .conftest import Browser
 
 VOLUME = [pytest.mark.volume, pytest.mark.timeout(1_800)]
 
-STATEMENTS, BODIES = 15, 5_000
-"""What a page may ask the store for, at most."""
+MAX_STATEMENTS, MAX_BODIES = 15, 5_000
+"""The maximum number of statements that a page may run, and of job bodies that it may read."""
 
 
-class Desk:
-    """An app with a dashboard and a filled store."""
+class Harness:
+    """An app with a dashboard and a populated store."""
 
     def __init__(self, app: Any, amounts: Amounts) -> None:
         self.app, self.amounts = app, amounts
@@ -44,26 +44,26 @@ class Desk:
         fill(self.driver, amounts, envelope.body, envelope.name)
 
     def fail(self, count: int) -> None:
-        """Let more jobs fail, and group and count them as a supervisor does."""
+        """Add failed jobs, then group and count them as a supervisor does."""
         fill(self.driver, Amounts(0, 0, count), self.job.body, self.job.name)
         while self.driver.group_failed():
             pass
         (latest,) = self.driver.failed(limit=1)
-        cause, now, figures = cause_of(latest.name, latest.error), clock.now(), Stats()
+        cause, now, stats = cause_of(latest.name, latest.error), clock.now(), Stats()
         ended = EndedAttempt(latest.envelope.id, latest.name, "first", FAILED, 1, now, now, 0.1, cause)
-        figures.add([ended] * count)
-        self.driver.write_notes([raw_note(new_id(), now // MINUTE * MINUTE, figures)])
+        stats.add([ended] * count)
+        self.driver.write_notes([raw_note(new_id(), now // MINUTE * MINUTE, stats)])
 
     def browser(self) -> Browser:
         return Browser(self.app, "/ops/")
 
 
 @pytest.fixture(params=["sqlite", "postgresql", "mariadb", "redis"])
-def desk(
+def harness(
     request: pytest.FixtureRequest, amounts: Amounts, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Desk]:
+) -> Iterator[Harness]:
     monkeypatch.setenv("BENCH_FOLDER", str(tmp_path))
-    # The app of the benchmarks logs warnings only, and other tests in this process want to see more.
+    # The benchmark app raises the log level to WARNING, which would affect other tests in this process.
     monkeypatch.setattr(logging.getLogger("flask_jobs"), "setLevel", lambda level: None)
     prefix = None
     match request.param:
@@ -79,96 +79,100 @@ def desk(
     app = create_app(JOBS_DEFAULT="many", JOBS_CONNECTIONS={"many": {"driver": "database", **connection}})
     app.register_blueprint(jobs.dashboard(authorize=lambda: Access("ada", "act")), url_prefix="/ops")
     with app.app_context():
-        yield Desk(app, amounts)
+        yield Harness(app, amounts)
     app.extensions["flask_jobs"].connections.close()
     if prefix is not None:
         prefix.__exit__(None, None, None)
 
 
 @pytest.mark.parametrize("amounts", [Amounts(900, 300, 600), pytest.param(Amounts(), marks=VOLUME)], ids=str)
-def test_no_page_asks_for_more_with_many_queues_and_jobs(desk: Desk) -> None:
-    while desk.driver.group_failed():
+def test_pages_stay_within_the_query_budget_with_many_queues_and_jobs(harness: Harness) -> None:
+    while harness.driver.group_failed():
         pass
-    QueueSizeRecorder(desk.driver)()
-    browser, asked = desk.browser(), {}
-    for name, address in addresses(desk.driver, desk.amounts.names[-1]).items():
-        browser.open(address)  # the first page also looks for tables
-        with counted() as found:
+    QueueSizeRecorder(harness.driver)()
+    browser, queries_by_page = harness.browser(), {}
+    for name, address in addresses(harness.driver, harness.amounts.names[-1]).items():
+        browser.open(address)  # the first request also checks that the tables exist
+        with counted() as queries:
             assert browser.open(address).status == 200
-        asked[name] = found
+        queries_by_page[name] = queries
 
-    assert {name: found for name, found in asked.items() if not 0 < found.statements <= STATEMENTS} == {}
-    assert {name: found for name, found in asked.items() if found.bodies > BODIES} == {}
-    # A search through all that it may read takes three more.
-    search = asked["search that finds nothing"]
-    assert search.statements <= STATEMENTS - (3 if search.bodies < 2_000 else 0)
+    assert {
+        name: queries for name, queries in queries_by_page.items() if not 0 < queries.statements <= MAX_STATEMENTS
+    } == {}
+    assert {name: queries for name, queries in queries_by_page.items() if queries.bodies > MAX_BODIES} == {}
+    # A search that reaches its scan limit needs three more statements.
+    search = queries_by_page["search that finds nothing"]
+    assert search.statements <= MAX_STATEMENTS - (3 if search.bodies < 2_000 else 0)
 
 
 @pytest.mark.parametrize("amounts", [Amounts(900, 300, 600)], ids=str)
 @pytest.mark.parametrize("address", ["", "metrics"], ids=["overview", "metrics"])
-def test_fresh_failures_and_a_pause_let_no_page_ask_for_more(desk: Desk, address: str) -> None:
+def test_pages_stay_within_the_query_budget_with_new_failures_and_a_pause(harness: Harness, address: str) -> None:
     pause_queue(
         BoundConnection(
-            desk.app.extensions["flask_jobs"],
-            desk.app.extensions["flask_jobs"].connections.settings("many"),
-            desk.driver,
+            harness.app.extensions["flask_jobs"],
+            harness.app.extensions["flask_jobs"].connections.settings("many"),
+            harness.driver,
         ),
         "first",
         by="ada",
     )
-    QueueSizeRecorder(desk.driver)()
-    browser = desk.browser()
-    for first in (address, "failures"):  # the first pages also look for tables
+    QueueSizeRecorder(harness.driver)()
+    browser = harness.browser()
+    for first in (address, "failures"):  # the first requests also check that the tables exist
         browser.open(first)
-    desk.fail(10)
+    harness.fail(10)
 
-    with counted() as found:
+    with counted() as queries:
         page = browser.open(address)
 
     assert "has failed 10 times" in page.text or 'findings{kind="rising-failure"} 1.0' in page.html
-    assert 0 < found.statements <= STATEMENTS
+    assert 0 < queries.statements <= MAX_STATEMENTS
 
 
 @pytest.mark.parametrize("amounts", [Amounts(0, 0, 2_100), pytest.param(Amounts(0, 0, 200_000), marks=VOLUME)], ids=str)
-def test_a_retry_of_all_that_another_browser_continues_moves_each_job_once(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_retry_all_continued_in_another_browser_retries_each_job_once(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, total = desk.browser(), desk.amounts.failed
+    first, total = harness.browser(), harness.amounts.failed
     if total < 10_000:
         monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
     page = first.press(first.open("failures?by=job"), f"Retry all {total:,}")
-    closed_at = desk.driver.count_failed()
+    remaining = harness.driver.count_failed()
 
-    second = desk.browser()
-    page = second.press(second.open("failures?by=job"), f"Retry all {closed_at:,}")
+    second = harness.browser()
+    page = second.press(second.open("failures?by=job"), f"Retry all {remaining:,}")
     while "Continue" in page.buttons:
         page = second.press(page, "Continue")
 
-    assert 0 < closed_at < total
-    assert f"{closed_at:,} jobs retried." in page.text
-    assert desk.driver.count_failed() == 0
-    retried = [origin for origin in _origins(desk.driver) if origin is not None]
+    assert 0 < remaining < total
+    assert f"{remaining:,} jobs retried." in page.text
+    assert harness.driver.count_failed() == 0
+    retried = [origin for origin in _origins(harness.driver) if origin is not None]
     assert len(retried) == len(set(retried)) == total
 
 
 @pytest.mark.parametrize("amounts", [Amounts(130, 130, 0, queues=2)], ids=str)
-def test_run_all_now_finds_every_retry_among_other_delayed_jobs(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_all_now_finds_every_retry_among_other_delayed_jobs(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
-    queues, browser = desk.amounts.names, desk.browser()
+    queues, browser = harness.amounts.names, harness.browser()
     error = Entry(Event.ERROR, clock.now() - 60, 1, "ConnectionError: refused")
-    while popped := desk.driver.pop(queues, new_id(), Room(1_000, 1e9, {desk.job.name: 1e-6})).reservations:
-        desk.driver.settle([Release(job, After(600), job.counters, error) for job in popped])
+    while popped := harness.driver.pop(queues, new_id(), Room(1_000, 1e9, {harness.job.name: 1e-6})).reservations:
+        harness.driver.settle([Release(job, After(600), job.counters, error) for job in popped])
 
     page = browser.press(browser.open("retries"), "Run all now")
     while "Continue" in page.buttons:
         page = browser.press(page, "Continue")
 
     assert "130 jobs queued to run now." in page.text
-    assert [(size.ready, size.delayed) for size in map(desk.driver.size, queues)] == [(65, 65), (65, 65)]
+    assert [(size.ready, size.delayed) for size in map(harness.driver.size, queues)] == [(65, 65), (65, 65)]
 
 
 def _origins(driver: Any) -> Iterator[str | None]:
-    """Yield for each stored job the failed job that it repeats."""
+    """Yield the `retried_from` id of each stored job."""
     after = ""
     while page := driver.jobs_in_order(after=after, limit=1_000):
         after = page[-1][0]

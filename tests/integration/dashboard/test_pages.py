@@ -1,4 +1,4 @@
-"""What the pages show, and that they can be reached wherever the dashboard stands."""
+"""What the pages show, and that links work wherever the dashboard is mounted."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ from .conftest import Browser
 
 
 def all_pages(browser: Browser) -> dict[str, Any]:
-    """Every page that links lead to, from the first one on."""
-    found, left = {}, [browser.start]
-    while left:
-        address = left.pop()
+    """Crawl every page that is reachable from the start page."""
+    found, pending = {}, [browser.start]
+    while pending:
+        address = pending.pop()
         if address not in found:
             found[address] = browser.open(address)
-            left += found[address].links
+            pending += found[address].links
     return found
 
 
@@ -47,12 +47,12 @@ def under_script_name(app: Any) -> Any:
 
 
 def behind_a_proxy(app: Any) -> Any:
-    """Removes a part of the path and does not say so."""
+    """Strip a path prefix without telling the app."""
     return lambda environ, start: app({**environ, "PATH_INFO": environ["PATH_INFO"].removeprefix("/tools")}, start)
 
 
 @pytest.mark.parametrize(
-    ("prefix", "around", "start"),
+    ("prefix", "wrap", "start"),
     [
         (None, lambda app: app, "/"),
         ("/ops", lambda app: app, "/ops/"),
@@ -62,15 +62,15 @@ def behind_a_proxy(app: Any) -> Any:
     ],
     ids=["root", "prefix", "script name", "proxy", "twice"],
 )
-def test_every_link_leads_to_a_page_wherever_the_dashboard_stands(
-    ops: InProcessShop, prefix: str | None, around: Callable[[Any], Any], start: str
+def test_all_links_work_wherever_the_dashboard_is_mounted(
+    ops: InProcessShop, prefix: str | None, wrap: Callable[[Any], Any], start: str
 ) -> None:
     def authorize() -> Access:
         return Access("ada", "act")
 
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=authorize), url_prefix=prefix)
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=authorize), url_prefix="/other", name="other")
-    browser = Browser(around(ops.app), start)
+    browser = Browser(wrap(ops.app), start)
 
     pages = all_pages(browser)
     paused = browser.press(browser.open("queues"), "until resumed")
@@ -81,7 +81,7 @@ def test_every_link_leads_to_a_page_wherever_the_dashboard_stands(
     assert "Queue default is paused" in paused.text
 
 
-def test_what_jobs_contain_is_shown_as_text(ops: InProcessShop, browser: Browser) -> None:
+def test_job_content_is_escaped(ops: InProcessShop, browser: Browser) -> None:
     markup, coloured = "<img src=x onerror=alert(1)>", "\x1b[31mred \u202etxet"
 
     @ops.jobs.register("shop.evil")
@@ -116,7 +116,7 @@ def test_what_jobs_contain_is_shown_as_text(ops: InProcessShop, browser: Browser
     assert "\\x1b[31mred \\u202etxet" in html
 
 
-def test_json_has_all_that_the_commands_print(ops: InProcessShop, browser: Browser) -> None:
+def test_json_pages_include_everything_in_the_cli_output(ops: InProcessShop, browser: Browser) -> None:
     driver = ops.driver()
     failed, waiting = driver.failed()[0].envelope.id, driver.jobs("default")[0].envelope.id
     batch = driver.batches()[0].id
@@ -135,14 +135,14 @@ def test_json_has_all_that_the_commands_print(ops: InProcessShop, browser: Brows
         printed = json.loads(ops.app.test_cli_runner().invoke(jobs_cli, [*command, "--json"]).stdout)
         shown = json.loads(browser.open(page, headers={"Accept": "application/json"}).html)
         for queue in [*printed.get("queues", ()), *shown.get("queues", ())]:
-            queue["oldest_seconds"] = 0  # goes on between the two
+            queue["oldest_seconds"] = 0  # changes between the two reads
 
         printed.pop("findings" if page == "schedules" else "", None)
 
         assert {key: shown[key] for key in printed} == printed
 
 
-def test_a_job_says_why_it_is_where_it_is(ops: InProcessShop, browser: Browser) -> None:
+def test_job_page_explains_a_failure(ops: InProcessShop, browser: Browser) -> None:
     failed = ops.driver().failed()[0].envelope.id
 
     page = browser.open(f"jobs/{failed}")
@@ -153,7 +153,7 @@ def test_a_job_says_why_it_is_where_it_is(ops: InProcessShop, browser: Browser) 
     assert "Arguments word" in page.text
 
 
-def test_a_job_that_has_just_ended_is_not_called_unknown(ops: InProcessShop, browser: Browser) -> None:
+def test_just_finished_job_is_not_reported_as_unknown(ops: InProcessShop, browser: Browser) -> None:
     job_id = ops.jobs.dispatch(Note("quick")).id
     ops.work()
 
@@ -164,14 +164,14 @@ def test_a_job_that_has_just_ended_is_not_called_unknown(ops: InProcessShop, bro
     assert browser.open(f"jobs/{job_id}?json").html.startswith("{")
 
 
-def test_a_job_that_the_app_cancelled_says_so(ops: InProcessShop, browser: Browser) -> None:
+def test_job_cancelled_by_the_app_is_shown_as_cancelled(ops: InProcessShop, browser: Browser) -> None:
     job_id = ops.jobs.dispatch(Note("unwanted")).id
     ops.jobs.cancel(job_id)
 
     assert "It was cancelled" in browser.open(f"jobs/{job_id}").text
 
 
-def test_the_first_page_says_what_needs_attention_and_what_to_do(
+def test_overview_shows_findings_with_advice(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "All queues are healthy 2 failed jobs are waiting" in browser.open().text
@@ -183,10 +183,8 @@ def test_the_first_page_says_what_needs_attention_and_what_to_do(
     assert "flask jobs work --queue default" in page.text
 
 
-def test_the_first_page_names_the_jobs_that_have_failed_although_nothing_is_unusual(
-    ops: InProcessShop, browser: Browser
-) -> None:
-    ended(ops, FAILED, 2, "billing.charge-order")
+def test_overview_lists_recent_failures_even_without_findings(ops: InProcessShop, browser: Browser) -> None:
+    record_attempts(ops, FAILED, 2, "billing.charge-order")
 
     page = browser.open()
 
@@ -198,8 +196,8 @@ def test_the_first_page_names_the_jobs_that_have_failed_although_nothing_is_unus
     assert "All queues are healthy" in browser.open().text
 
 
-def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: InProcessShop, browser: Browser) -> None:
-    ended(ops, FAILED, 2)
+def test_failures_page_explains_recent_failures_when_none_remain(ops: InProcessShop, browser: Browser) -> None:
+    record_attempts(ops, FAILED, 2)
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)
 
@@ -208,17 +206,17 @@ def test_the_failures_of_the_last_hour_are_explained_when_none_is_left(ops: InPr
     assert "Failures 2 in the last hour All failed jobs have been retried or deleted." in page.text
 
 
-def test_the_first_page_tells_of_jobs_that_are_between_two_attempts(ops: InProcessShop, browser: Browser) -> None:
+def test_overview_counts_retried_attempts(ops: InProcessShop, browser: Browser) -> None:
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)
-    ended(ops, RETRIED, 3)
+    record_attempts(ops, RETRIED, 3)
 
     page = browser.open()
 
     assert "Failed 0 Retried 3" in page.text
 
 
-def test_the_workers_show_their_time_limit_memory_and_jobs(ops: InProcessShop, browser: Browser) -> None:
+def test_workers_page_shows_jobs_timeouts_and_memory(ops: InProcessShop, browser: Browser) -> None:
     job = RunningJob("0199e7a1-4d2c-7b1e-9a53-0c6f1f1c2b7d", "shop.note", "default", 1, 12.0, limit=30.0)
     busy = WorkerReport(1, 4712, jobs=(job,), memory=130_000_000, done=38_204)
     report_workers(ops, busy, WorkerReport(2, 4713))
@@ -264,7 +262,7 @@ def test_a_search_for_an_id_opens_the_job_the_chain_or_the_batch(ops: InProcessS
     assert (missing.status, "was not found" in missing.text) == (404, True)
 
 
-def test_no_address_leads_to_an_error(browser: Browser) -> None:
+def test_malformed_query_parameters_cause_no_errors(browser: Browser) -> None:
     addresses = [
         "jobs?q=%00%1b%ff",
         "jobs?q=" + "x" * 10_000,
@@ -281,19 +279,19 @@ def test_no_address_leads_to_an_error(browser: Browser) -> None:
     )
 
 
-def test_long_lists_go_on_where_they_stopped(ops: InProcessShop, browser: Browser) -> None:
+def test_pagination_lists_each_job_once(ops: InProcessShop, browser: Browser) -> None:
     ops.jobs.dispatch_many([Note(str(n)) for n in range(110)], queue="mail")
     seen, address = [], "jobs?q=queue:mail"
 
     while address:
         page = browser.open(address)
-        seen += page.boxes
+        seen += page.checkboxes
         address = next((link for link in page.links if "after=" in link), "")
 
     assert len(seen) == len(set(seen)) == 110
 
 
-def test_a_connection_that_there_is_not_is_named(browser: Browser) -> None:
+def test_unknown_connection_returns_404_with_its_name(browser: Browser) -> None:
     page = browser.open("jobs?connection=elsewhere")
 
     assert page.status == 404
@@ -301,7 +299,7 @@ def test_a_connection_that_there_is_not_is_named(browser: Browser) -> None:
     assert browser.open("?connection=sync").status == 404
 
 
-def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: InProcessShop, browser: Browser) -> None:
+def test_job_page_names_the_blocking_job_in_its_partition(ops: InProcessShop, browser: Browser) -> None:
     class Change(Note):
         def partition_key(self) -> str:
             return "customer:7"
@@ -318,10 +316,10 @@ def test_a_page_says_for_which_job_of_its_partition_a_job_waits(ops: InProcessSh
     assert "Partition customer:7" in page
 
 
-def test_a_store_that_is_away_is_said_with_a_way_to_try_again(
+def test_unavailable_store_returns_503_with_a_retry_link(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(*given: object, **options: object) -> None:
+    def fail(*args: object, **options: object) -> None:
         raise ConnectionLost("The database does not answer.")
 
     monkeypatch.setattr(type(ops.driver()), "queues", fail)
@@ -333,43 +331,43 @@ def test_a_store_that_is_away_is_said_with_a_way_to_try_again(
     assert page.address in page.links
 
 
-def test_a_page_without_news_is_answered_from_one_row(
+def test_unchanged_page_returns_304_without_reading_the_queues(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def ask(known: str) -> TestResponse:
-        return ops.app.test_client().get("/ops/queues", headers={"If-None-Match": known})
+    def get(etag: str) -> TestResponse:
+        return ops.app.test_client().get("/ops/queues", headers={"If-None-Match": etag})
 
     for queue in ops.driver().queues():
-        ops.driver().clear(queue)  # the page tells the age of the oldest job, which changes every second
+        ops.driver().clear(queue)  # the page shows the age of the oldest job, which changes every second
     QueueSizeRecorder(ops.driver())()
-    first = ask("")
+    first = get("")
     with monkeypatch.context() as patch:
         patch.setattr(type(ops.driver()), "queues", lambda driver: pytest.fail("The queues were read."))
-        second = ask(first.headers["ETag"])
+        second = get(first.headers["ETag"])
     ops.driver().pause("default")
     QueueSizeRecorder(ops.driver())()
-    third = ask(first.headers["ETag"])
-    fourth = ask(third.headers["ETag"].replace("/", "/before "))
+    third = get(first.headers["ETag"])
+    fourth = get(third.headers["ETag"].replace("/", "/before "))
 
-    assert [answer.status_code for answer in (first, second, third, fourth)] == [200, 304, 200, 304]
+    assert [response.status_code for response in (first, second, third, fourth)] == [200, 304, 200, 304]
 
 
-def ended(ops: InProcessShop, outcome: str, count: int, name: str = "burst") -> None:
-    """Note that so many jobs have just ended."""
-    now, counted = clock.now(), Stats()
-    counted.add([EndedAttempt("id", name, "default", outcome, 1, now, now, 0.1)] * count)
-    ops.driver().write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, counted)])
+def record_attempts(ops: InProcessShop, outcome: str, count: int, name: str = "burst") -> None:
+    """Record `count` attempts that have just finished with `outcome`."""
+    now, stats = clock.now(), Stats()
+    stats.add([EndedAttempt("id", name, "default", outcome, 1, now, now, 0.1)] * count)
+    ops.driver().write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, stats)])
 
 
 def report_workers(ops: InProcessShop, *workers: WorkerReport, up: float = 3_600.0) -> None:
-    """Report the workers of a supervisor that has been at work for `up` seconds."""
+    """Write the heartbeat of a supervisor that has been running for `up` seconds."""
     report = SupervisorReport("web-1", 4711, ("default",), up, workers=workers)
     ops.driver().write_notes([notes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
 
-def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: InProcessShop, browser: Browser) -> None:
+def test_rates_omit_arrivals_while_they_are_unknown(ops: InProcessShop, browser: Browser) -> None:
     report_workers(ops)
-    ended(ops, DONE, 600)
+    record_attempts(ops, DONE, 600)
 
     rates = [
         re.search(r' data-label="jobs/min">(\d+)<', browser.open().html),
@@ -379,16 +377,16 @@ def test_rates_leave_out_what_comes_in_as_long_as_that_is_unknown(ops: InProcess
     assert all(rate is not None and 90 < int(rate[1]) < 130 for rate in rates)
 
 
-def test_failures_show_their_trend_and_the_version_that_they_came_with(ops: InProcessShop, browser: Browser) -> None:
+def test_failures_show_their_trend_and_the_version_that_introduced_them(ops: InProcessShop, browser: Browser) -> None:
     driver = ops.driver()
     for job in driver.failed():
         driver.forget(job.envelope.id)
     DeployLog(driver).record([SupervisorReport("web-1", 7, ("default",), 0, version="<4f2c1e>")])
     ops.jobs.dispatch(Burst("three"))
     ops.work()
-    (cause,), now, counted = read_causes(driver), clock.now(), Stats()
-    counted.add([EndedAttempt("id", "burst", "default", FAILED, 3, now, now, 0.1, cause.key, "")] * 3)
-    driver.write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, counted)])
+    (cause,), now, stats = read_causes(driver), clock.now(), Stats()
+    stats.add([EndedAttempt("id", "burst", "default", FAILED, 3, now, now, 0.1, cause.key, "")] * 3)
+    driver.write_notes([raw_note("web-1:1", now // MINUTE * MINUTE, stats)])
 
     failures, overview = browser.open("failures"), browser.open()
 

@@ -1,4 +1,4 @@
-"""A retry with changes keeps the types of values or is refused, on the command line and in the form."""
+"""A retry with changes preserves the types of values or is rejected, both on the command line and in the form."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Price:
 
 
 def fail_with(shop: InProcessShop, old: object, annotation: object = Any) -> tuple[str, list[str]]:
-    """Let a job with this value fail. Returns its id, and a list that collects the values of later runs."""
+    """Create a failed job with the value `old`. Return its id and a list that collects the values of later runs."""
     received: list[str] = []
 
     def refund(value: object) -> None:
@@ -75,7 +75,7 @@ def test_a_changed_field_keeps_its_type(
         ("10115", '--json-fields={"value": 10117}'),
     ],
 )
-def test_a_value_that_cannot_keep_its_type_is_refused(jobs_shop: InProcessShop, old: object, option: str) -> None:
+def test_value_that_cannot_keep_its_type_is_rejected(jobs_shop: InProcessShop, old: object, option: str) -> None:
     job_id, _ = fail_with(jobs_shop, old)
 
     result = jobs_shop.app.test_cli_runner().invoke(jobs_cli, ["retry", job_id, option])

@@ -1,4 +1,4 @@
-"""The search of the dashboard: what it finds, for whom, and what is done with all that match."""
+"""Dashboard search: filters, role restrictions, and bulk actions on the results."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def no_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
 
 
-def found(browser: Browser, search: str, page: str = "jobs", *, state: str = "") -> int:
-    """How many jobs the search finds."""
+def count_matches(browser: Browser, search: str, page: str = "jobs", *, state: str = "") -> int:
+    """Return the number of jobs that match the search."""
     document = json.loads(browser.open(f"{page}?q={quote(search)}&state={state}&json").html)
     return len(document["jobs" if page == "jobs" else "failed"])
 
 
 @settings(max_examples=15, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(text=any_search())
-def test_any_search_is_answered_with_a_page(browser: Browser, text: str) -> None:
+def test_arbitrary_search_text_returns_200(browser: Browser, text: str) -> None:
     addresses = [
         f"{page}q={quote(text, errors='replace')}"
         for page in ("jobs?", "jobs?state=finished&", "failures?", "search?", "retries?")
@@ -44,13 +44,15 @@ def test_any_search_is_answered_with_a_page(browser: Browser, text: str) -> None
 
 
 def test_a_search_finds_jobs_by_a_field_and_by_time(browser: Browser) -> None:
-    assert [found(browser, text) for text in ("word=now", "word=now since:2h", "word=now until:2h", "word=no")] == [
+    assert [
+        count_matches(browser, text) for text in ("word=now", "word=now since:2h", "word=now until:2h", "word=no")
+    ] == [
         1,
         1,
         0,
         0,
     ]
-    assert [found(browser, text, "failures") for text in ("word=one", "since:1h", "until:1h")] == [1, 2, 0]
+    assert [count_matches(browser, text, "failures") for text in ("word=one", "since:1h", "until:1h")] == [1, 2, 0]
 
 
 def test_a_sensitive_field_matches_nothing(ops: InProcessShop, browser: Browser) -> None:
@@ -60,18 +62,18 @@ def test_a_sensitive_field_matches_nothing(ops: InProcessShop, browser: Browser)
     ops.jobs.register("shop.secret")(Secret)
     ops.jobs.dispatch(Secret("4111"))
 
-    assert [found(browser, text) for text in ("secret", "word=4111", "word=[hidden]")] == [1, 0, 0]
+    assert [count_matches(browser, text) for text in ("secret", "word=4111", "word=[hidden]")] == [1, 0, 0]
 
 
-def test_a_person_who_may_not_see_fields_cannot_search_by_them(ops: InProcessShop) -> None:
+def test_view_role_cannot_search_by_argument(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/ops")
     browser = Browser(ops.app, "/ops/")
 
-    assert found(browser, "word=now") == found(browser, "word=other") == found(browser, "")
+    assert count_matches(browser, "word=now") == count_matches(browser, "word=other") == count_matches(browser, "")
     assert "The 'view' role cannot search by argument or partition key." in browser.open("jobs?q=word=now").text
 
 
-def test_all_that_match_are_those_with_the_field_and_the_time(ops: InProcessShop, browser: Browser) -> None:
+def test_bulk_actions_respect_argument_and_time_filters(ops: InProcessShop, browser: Browser) -> None:
     retried = browser.press(browser.open("failures?q=since:2h+word=one"), "Retry all matching")
     assert "1 job retried." in retried.text
     assert len(ops.driver().failed()) == 1
@@ -79,20 +81,20 @@ def test_all_that_match_are_those_with_the_field_and_the_time(ops: InProcessShop
     page = browser.open("jobs?q=word=now+since:1h")
     browser.press(browser.press(page, "Cancel all matching"), "Cancel all")
 
-    assert found(browser, "word=now") == 0
-    assert found(browser, "word=later") == 1
+    assert count_matches(browser, "word=now") == 0
+    assert count_matches(browser, "word=later") == 1
     log = browser.open("log").text
     assert "word=… since:1h" in log
     assert "word=now" not in log
 
 
 @pytest.mark.parametrize("page", ["jobs", "failures"])
-def test_a_search_that_is_half_understood_offers_no_action_on_all(browser: Browser, page: str) -> None:
-    answer = browser.open(f"{page}?q=since:soon")
+def test_invalid_search_offers_no_bulk_actions(browser: Browser, page: str) -> None:
+    response = browser.open(f"{page}?q=since:soon")
 
-    assert "such as since:2h" in answer.text
+    assert "such as since:2h" in response.text
     assert "such as since:2h" in json.loads(browser.open(f"{page}?q=since:soon&json").html)["problem"]
-    assert not [button for button in answer.buttons if "all" in button]
+    assert not [button for button in response.buttons if "all" in button]
 
 
 @pytest.mark.parametrize(
@@ -106,28 +108,28 @@ def test_a_search_that_is_half_understood_offers_no_action_on_all(browser: Brows
     ],
 )
 @pytest.mark.parametrize("page", ["jobs", "jobs?state=finished", "failures"])
-def test_a_misspelt_word_gets_a_hint(browser: Browser, page: str, text: str, hint: str) -> None:
+def test_misspelt_filter_gets_a_hint(browser: Browser, page: str, text: str, hint: str) -> None:
     address = f"{page}{'&' if '?' in page else '?'}q={text}"
 
     assert hint in browser.open(address).text.replace("\N{RIGHT SINGLE QUOTATION MARK}", "'")
     assert bool(json.loads(browser.open(f"{address}&json").html)["problem"]) is bool(hint)
 
 
-def test_a_search_since_a_time_reads_no_older_failures(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_since_filter_does_not_scan_older_failures(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing.SEARCHED_JOBS", 1)
 
     assert "Search further" in browser.open("failures?q=since:1h+nothing").text
     assert "Search further" not in browser.open("failures?q=since:9998-01-01").text
 
 
-def test_prometheus_gets_the_metrics_of_all_hosts(browser: Browser) -> None:
-    answer: Any = browser.open("metrics")
+def test_metrics_endpoint_serves_prometheus_metrics(browser: Browser) -> None:
+    response: Any = browser.open("metrics")
 
-    assert answer.status == 200
-    assert "flask_jobs_queue_jobs{" in answer.html
+    assert response.status == 200
+    assert "flask_jobs_queue_jobs{" in response.html
 
 
-def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Callable[..., InProcessShop]) -> None:
+def test_finished_jobs_are_searchable_by_argument_with_keep_fields(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(JOBS_CONNECTIONS={"database": {"keep_fields": True}})
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=lambda: Access("ada@shop", "act")), url_prefix="/ops")
     browser = Browser(shop.app, "/ops/")
@@ -143,7 +145,7 @@ def test_finished_jobs_are_found_by_their_fields_if_these_are_kept(open_shop: Ca
         assert result.exit_code == 0, result.output
 
         searches = ("number=7", "number=149", "order number=151", "card=4111")
-        counts = [found(browser, text, state="finished") for text in searches]
+        counts = [count_matches(browser, text, state="finished") for text in searches]
         page = browser.open("jobs?state=finished&q=number=7")
 
     assert counts == [1, 1, 0, 0]
@@ -177,7 +179,11 @@ def test_viewers_cannot_probe_partition_keys(ops: InProcessShop) -> None:
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("bob", "view")), url_prefix="/ops")
     ops.jobs.dispatch(ops.jobs.task("sync", partition_key=lambda: "account:7")(lambda: None)())
 
-    assert [found(Browser(ops.app, "/ops/"), text) for text in ("sync", "account", "partition:account:7")] == [1, 0, 0]
+    assert [count_matches(Browser(ops.app, "/ops/"), text) for text in ("sync", "account", "partition:account:7")] == [
+        1,
+        0,
+        0,
+    ]
 
 
 def test_commands_accept_ids_and_causes_as_copied(ops: InProcessShop) -> None:

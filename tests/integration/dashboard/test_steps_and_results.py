@@ -56,7 +56,7 @@ def test_a_failed_job_shows_its_steps_and_cursors(ops: InProcessShop, browser: B
         assert all(part in text for part in ("prepare", "[/rows]", "row-17")), text
 
 
-def test_the_first_id_shows_the_result_of_a_retry_that_resumed(ops: InProcessShop, browser: Browser) -> None:
+def test_original_id_shows_the_result_of_a_resumed_retry(ops: InProcessShop, browser: Browser) -> None:
     job_id = fail(ops)
     flask(ops, "retry", job_id)
     ops.work()
@@ -66,7 +66,7 @@ def test_the_first_id_shows_the_result_of_a_retry_that_resumed(ops: InProcessSho
         assert "<b>report.csv" in text
 
 
-def test_the_values_of_a_sensitive_job_are_hidden_even_after_its_end(ops: InProcessShop, browser: Browser) -> None:
+def test_values_of_a_sensitive_job_stay_hidden_after_it_finishes(ops: InProcessShop, browser: Browser) -> None:
     job_id = fail(ops, Export("s3cret", sensitive=("token",)))
     texts = views(ops, browser, job_id)
     flask(ops, "retry", job_id)
@@ -104,7 +104,7 @@ def test_a_retry_from_the_start_repeats_the_steps(ops: InProcessShop, options: t
 
 
 @pytest.mark.parametrize("options", [(), ("--field", "misspelled=1"), ("--all",)])
-def test_a_refused_retry_from_the_start_keeps_the_checkpoints(ops: InProcessShop, options: tuple[str, ...]) -> None:
+def test_rejected_retry_from_the_start_keeps_the_checkpoints(ops: InProcessShop, options: tuple[str, ...]) -> None:
     job_id = fail(ops)
     ops.jobs.dispatch(Export())  # holds the unique key
 
@@ -112,7 +112,7 @@ def test_a_refused_retry_from_the_start_keeps_the_checkpoints(ops: InProcessShop
     assert "row-17" in flask(ops, "show", job_id).output
 
 
-def test_from_start_leaves_a_job_alone_that_was_already_retried(ops: InProcessShop) -> None:
+def test_from_start_does_not_affect_an_already_retried_job(ops: InProcessShop) -> None:
     job_id = fail(ops)
     flask(ops, "retry", job_id)
     flask(ops, "retry", job_id, ops.jobs.find_job(job_id).id, "--from-start")
