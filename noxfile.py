@@ -166,7 +166,7 @@ def windows(session: nox.Session) -> None:
         WINEDLLOVERRIDES="mscoree=;mshtml=",  # do not offer to download Mono and Gecko
         WINEDEBUG="-all",
     )
-    # Wine's services end when idle. Started by a test instead, they would inherit its pipes and keep them open.
+    # Wine's services exit when idle. Started by a test instead, they would inherit its pipes and keep them open.
     (CACHE / "wine").mkdir(exist_ok=True)
     session.run("wineserver", "--persistent=30", success_codes=[0, 2])  # 2: already running
     session.run("wine", "wineboot", stdout=subprocess.DEVNULL)

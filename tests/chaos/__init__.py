@@ -1,4 +1,4 @@
-"""Faults at random instants under a load of short jobs, and an independent look at what became of each job.
+"""Chaos tests: inject random faults under a load of short jobs, then independently verify each job's outcome.
 
-`python -m tests.chaos --help` says how to run it, `make chaos` runs it for minutes on each store that answers.
+See `python -m tests.chaos --help`. `make chaos` runs them for several minutes on each available store.
 """

@@ -1,4 +1,4 @@
-"""`python -m tests.chaos`: runs on each store that is asked for, and exits with 1 if anything was wrong."""
+"""`python -m tests.chaos`: runs the chaos test on each requested store, and exits with 1 on any violation."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ STORES = ("sqlite", "postgresql", "mariadb", "redis")
 
 
 def main() -> int:
-    """Run as the command line says."""
     given = _parser().parse_args()
     seed = given.seed if given.seed is not None else random.SystemRandom().randrange(1 << 31)
     wrong = 0

@@ -1,4 +1,4 @@
-"""The app that goes through the faults. Its jobs write into the ledger what happens to them."""
+"""The app under test. Its jobs record their events in the ledger."""
 
 from __future__ import annotations
 
@@ -37,20 +37,20 @@ db = SQLAlchemy()
 
 PAGES = 3
 
-# Without a key, so that nothing but the library prevents a duplicate.
+# No primary key, so that only the library prevents duplicates.
 written_pages = db.Table("chaos_pages", sa.Column("label", sa.String(40)), sa.Column("page", sa.Integer))
 
 
 def ledger() -> Ledger:
-    """That of the current app."""
+    """Return the current app's ledger."""
     found: Ledger = current_app.extensions["chaos"]
     return found
 
 
 class Labelled(Job):
-    """Sleeps for so many seconds. Its label tells it apart from all others, in the ledger and after a rerun."""
+    """Sleeps for `seconds`. Its unique label identifies it in the ledger, even after a rerun."""
 
-    # More than any job loses to workers that are killed, so that only poison fails.
+    # More attempts than any job loses to killed workers, so that only poison jobs fail.
     max_attempts = 50
     backoff = 0
 
@@ -65,7 +65,7 @@ class Labelled(Job):
         ledger().note("end", **about, **facts)
 
     def work(self) -> dict[str, Any] | None:
-        """What the job is for; may tell something for its last line."""
+        """Do the job's work, and optionally return extra fields for its "end" line."""
         time.sleep(self.seconds)
         return None
 
@@ -78,12 +78,12 @@ class Labelled(Job):
 
 @jobs.register("chaos.plain")
 class Plain(Labelled):
-    """Also delayed, in chains and in batches."""
+    """An ordinary job, also used with a delay, in chains and in batches."""
 
 
 @jobs.register("chaos.unique")
 class Unique(Labelled):
-    """One of a key at a time, from its push to its end."""
+    """Only one job per key exists at a time, from its push until it finishes."""
 
     unique = True
 
@@ -116,7 +116,7 @@ class Limited(Labelled):
 
 @jobs.register("chaos.exclusive")
 class Exclusive(Labelled):
-    """One of a key runs at a time."""
+    """Only one job per key runs at a time."""
 
     def __init__(self, label: str, key: str) -> None:
         super().__init__(label, 0.01)
@@ -128,7 +128,7 @@ class Exclusive(Labelled):
 
 @jobs.register("chaos.ordered")
 class Ordered(Labelled):
-    """One of a partition runs at a time, and the others wait for it."""
+    """Only one job per partition runs at a time, and the others wait for it."""
 
     def __init__(self, label: str, key: str) -> None:
         super().__init__(label, 0.003)
@@ -183,7 +183,7 @@ class Atomic(Resumable):
 
 @jobs.register("chaos.poison")
 class Poison(Labelled):
-    """Kills the process that runs it."""
+    """Kills its worker process."""
 
     def __init__(self, label: str, attempts: int) -> None:
         super().__init__(label)
@@ -196,7 +196,7 @@ class Poison(Labelled):
 
 @jobs.register("chaos.callback")
 class Callback(Labelled):
-    """Tells how it finds its batch."""
+    """Records the counts of its batch."""
 
     def work(self) -> dict[str, Any]:
         assert current_job.batch is not None
@@ -238,7 +238,7 @@ RECEIVERS: list[tuple[NamedSignal, Callable[..., None]]] = [
 
 
 def create_app(folder: str | None = None, connection: dict[str, Any] | None = None, *, rotated: bool = False) -> Flask:
-    """The app in a folder of its own; workers are told of it by their environment."""
+    """Create the app in the given folder. Workers read the arguments from the environment."""
     place = Path(folder or os.environ["CHAOS_FOLDER"])
     app = Flask("chaos", instance_path=str(place))
     settings = dict(connection or json.loads(os.environ["CHAOS_CONNECTION"]))

@@ -24,7 +24,7 @@ from tests.support.processes import running_tests
 
 _LEASE = 3
 
-# Every twentieth kill takes the supervisor, the fork server and all workers.
+# Every twentieth kill hits the supervisor, the fork server and all workers.
 _TREE_EVERY = 20
 
 _TIMEOUT = 180
@@ -88,7 +88,7 @@ class Workers:
 
 
 def run(store: str, folder: Path, *, total: int, kills: int, seed: int, atomic: bool = True) -> dict[str, int]:
-    """Run the jobs and return what was counted."""
+    """Run the jobs and return the counts."""
     dice, task = random.Random(seed), write_atomically if atomic else write_and_commit
     with ExitStack() as stack:
         connection = {**stack.enter_context(opened(store, folder))[0], "retry_after": _LEASE}

@@ -1,6 +1,6 @@
-"""Jobs that come by RabbitMQ while connections are cut and workers killed: each of them runs once.
+"""Checks that each RabbitMQ job runs exactly once while connections are cut and workers are killed.
 
-``python -m tests.chaos.brokers --store postgresql --jobs 14000 --cuts 250 --kills 12`` prints what became of them.
+``python -m tests.chaos.brokers --store postgresql --jobs 14000 --cuts 250 --kills 12`` prints the outcome.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ STORES = ("sqlite", "postgresql", "redis")
 # Seconds without any progress after which the run counts as stuck.
 _STUCK = 60.0
 
-# How long a cut waits for a message of its own accord, in seconds. Then the queues are looked at until it falls.
+# Seconds to wait for ordinary traffic to trigger a cut. After that, the queue size is polled to trigger it.
 _UNPROVOKED = 0.5
 
-# The CPU time in seconds that a worker needs at most to note the end of a job after its last line.
+# Maximum CPU time, in seconds, that a worker needs to record a job's completion after the job's last line.
 _NOTED_WITHIN = 0.0002
 
 
 def create_app(given: Mapping[str, str] = os.environ) -> Flask:
-    """The app of producer and workers. Its jobs write number, process and CPU time of the thread into the ledger."""
+    """Create the producer's and workers' app. Each job writes its number, PID and thread CPU time to the ledger."""
     app = Flask("numbers")
     app.config.update(
         SECRET_KEY="of the numbers", JOBS_DEFAULT="rabbit", JOBS_CONNECTIONS=json.loads(given[_CONNECTIONS])
@@ -62,10 +62,10 @@ def create_app(given: Mapping[str, str] = os.environ) -> Flask:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What became of the jobs.
+    """The outcome of a run.
 
-    `repeated` leaves out jobs whose worker was killed between their end and its note of that: nothing can prevent that.
-    `cut_short` has these, with the CPU time in seconds that the worker still had.
+    `repeated` excludes jobs whose worker was killed after they finished but before it recorded that, which is
+    unavoidable. `cut_short` maps those jobs to the CPU seconds between their last line and the kill.
     """
 
     cuts: int
@@ -94,22 +94,22 @@ class Run:
         }
 
     def results(self) -> list[int]:
-        """The numbers that jobs have written."""
+        """Return the numbers that the jobs have written."""
         return [number for number, _, _ in self._lines()]
 
     def _lines(self) -> list[tuple[int, int, float]]:
-        """The number, the process and its CPU time of each run."""
+        """Return the job number, PID and CPU time of each execution."""
         lines = self._ledger.read_text().splitlines() if self._ledger.exists() else []
         return [(int(number), int(pid), float(used)) for number, pid, used in map(str.split, lines)]
 
     def _killed_at_their_end(self) -> dict[int, float]:
-        """The last jobs of those workers that were killed before they could note the end, with the time they had."""
+        """Map each job whose worker was killed before recording its completion to the CPU seconds in between."""
         last = {pid: (number, used) for number, pid, used in self._lines()}
         had = {last[pid][0]: used - last[pid][1] for pid, used in self._killed.items() if pid in last}
         return {number: seconds for number, seconds in had.items() if seconds <= _NOTED_WITHIN}
 
     def run(self, jobs: int, *, cuts: int, kills: int) -> Outcome:
-        """Dispatch so many jobs, and break things until all of them have run."""
+        """Dispatch the jobs, inject faults, and wait until all jobs have run."""
         app = create_app(self._environment)
         with app.app_context():
             app.extensions["numbers"][0].driver("store").prepare()  # as `flask jobs init-db` does
@@ -142,7 +142,7 @@ class Run:
         return Outcome(self._proxy.cuts_made, killed, missing, repeated, cut_short)
 
     def _produce(self, jobs: int, cuts: int, kills: int, supervisor: int) -> int:
-        """Dispatch the jobs in as many rounds as there are cuts, and kill a worker in some. Return how many were."""
+        """Dispatch the jobs in one round per cut, killing a worker in some rounds. Return the number of kills."""
         app, killed = create_app(self._environment), 0
         extension, number = app.extensions["numbers"]
         with app.app_context():
@@ -155,18 +155,18 @@ class Run:
                 extension.dispatch_many([number(value) for value in range(min(start + 3, middle), end)])
                 if killed < kills * (round_ + 1) // cuts:
                     killed += self._kill_one(supervisor)
-                self._wait_for(start)  # the jobs of this round may wait, run, or be on their way
+                self._wait_for(start)  # this round's jobs may still be queued, running or in transit
                 self._wait_for_cut(round_ + 1, extension.driver("rabbit"))
             extension.close()
         return killed
 
     def _cut_one(self) -> None:
-        """Cut a connection soon: before a message arrives, or after it and before the answer."""
+        """Schedule a connection cut, either before a message arrives or between the message and its reply."""
         cut = self._chance.choice((self._proxy.cut_before, self._proxy.lose_answer))
         cut(self._chance.randrange(20), matching=b"")
 
     def _wait_for_cut(self, number: int, driver: Driver) -> None:
-        """Wait until so many connections were cut."""
+        """Wait until `number` connections have been cut."""
         began = time.monotonic()
         while self._proxy.cuts_made < number:
             time.sleep(0.01)
@@ -186,7 +186,7 @@ class Run:
         return 1
 
     def _wait_for(self, amount: int) -> None:
-        """Wait until the first jobs have run, so many of them."""
+        """Wait until the first `count` jobs have run."""
         done, since = -1, time.monotonic()
         while (now := len({number for number in self.results() if number < amount})) < amount:
             if now > done:
@@ -197,12 +197,12 @@ class Run:
 
 
 def _cpu_time(pid: int) -> float:
-    """The CPU time of the process's main thread in seconds, as exact as `time.thread_time` in that thread."""
+    """Return the CPU seconds of the process's main thread, as precisely as `time.thread_time` in that thread."""
     return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
 def run(folder: Path, jobs: int, *, store: str, cuts: int, kills: int, seed: int = 0) -> Outcome:
-    """Run so many jobs with so many faults."""
+    """Run the jobs with the given numbers of cuts and kills."""
     with (
         own_queues() as queues,
         proxy_to(queues.port, is_redis=False) as proxy,
@@ -213,7 +213,6 @@ def run(folder: Path, jobs: int, *, store: str, cuts: int, kills: int, seed: int
 
 
 def main() -> None:
-    """Run from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     for option, default in {"jobs": 1_000, "cuts": 20, "kills": 1, "seed": 0}.items():
         parser.add_argument(f"--{option}", type=int, default=default)

@@ -1,4 +1,4 @@
-"""Checks from the ledger and the driver, after a run, whether each job was done as promised."""
+"""Verifies the delivery guarantees for each job after a run, using the ledger and the driver."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from tests.chaos.app import PAGES
 from tests.chaos.ledger import Line
 from tests.chaos.story import Story, Told
 
-# What takes a store away from a worker, or a worker's supervisor from it, so that leases may run out.
+# Faults that separate a worker from its store or its supervisor, so that leases may expire.
 ENDS_LEASES = frozenset({"kill supervisor", "kill tree", "freeze past lease", "restart server", "cut", "hang"})
 
 
 @dataclass
 class Findings:
-    """What is wrong, and how often what looks wrong is explained."""
+    """The violations found, and counts of the anomalies that a fault explains."""
 
     wrong: list[str] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
 
 
 class Check:
-    """Looks at each promise in turn."""
+    """Checks each guarantee in turn."""
 
     def __init__(self, story: Story, failed: Collection[FailedJob], rows: Iterable[tuple[str, int]] = ()) -> None:
         self._rows = Counter((label, page) for label, page in rows)
@@ -36,7 +36,7 @@ class Check:
         self.found = Findings()
 
     def all(self) -> Findings:
-        """Look at everything."""
+        """Run all checks."""
         self.found.counts["jobs"] = len(self._story.jobs)
         self.found.counts["leases run out"] = sum(self._story.reclaimed.values())
         self.found.counts["settlements lost"] = sum(self._story.lost.values())
@@ -110,7 +110,7 @@ class Check:
         if len(told.hooks) > 1:
             self._say(told, f"failed() was called {len(told.hooks)} times")
         if not told.hooks:
-            # At most once: it is noted before it is called, and who calls it may be killed in between.
+            # At most once: the hook is recorded before it is called, and the caller may be killed in between.
             self.found.counts[f"failed() not called, and noted as {record.hook.value}"] += 1
         if not told.hooks and record.hook is Hook.PENDING and not self._may_expire:
             self._say(told, "failed() was never called")
@@ -151,7 +151,7 @@ class Check:
             highest = max(highest, begin["attempt"])
 
     def _look_at_the_skipped(self, told: Told, skipped: range) -> None:
-        """Attempts that were charged and whose bodies have said nothing."""
+        """Explain attempts that were counted but wrote no "begin" line."""
         counts = self.found.counts
         counts["attempts charged that did not begin"] += len(skipped)
         unseen = self._unseen(told, skipped)
@@ -222,7 +222,7 @@ class Check:
                     self._say(after, f"overtook {before.label} in the partition {key}")
 
     def _look_at_the_keys(self) -> None:
-        """One of a key at a time. Who was cut off has lost its place when the next one begins."""
+        """Check that jobs with the same key never overlap. A run that was killed does not count."""
         for key, jobs in self._by("key"):
             for kind in ("unique", "exclusive", "ordered"):
                 runs = [

@@ -1,4 +1,4 @@
-"""One `flask jobs work` under faults: its processes, and what its end should be."""
+"""A `flask jobs work` command under test: its processes and its expected exit code."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _CUT_OFF = (
 
 
 class Command:
-    """A supervisor with its workers, in a session of its own."""
+    """A supervisor and its workers, in a separate process session."""
 
     def __init__(
         self, folder: Path, connection: Connection, number: int, *options: str, app: str = "tests.chaos.app"
@@ -51,7 +51,7 @@ class Command:
         return self._process.log
 
     def workers(self, known: Collection[int]) -> list[psutil.Process]:
-        """Its worker processes that have come so far as to look for jobs."""
+        """Return the command's worker processes whose PIDs are in `known`."""
         with contextlib.suppress(psutil.NoSuchProcess):
             return [child for child in self.process.children() if child.pid in known]
         return []
@@ -63,9 +63,9 @@ class Command:
             self.process.terminate()
 
     def complaint(self, *, may_be_cut_off: bool) -> str | None:
-        """What was wrong with its end, if it has ended and not been killed.
+        """Wait for the command to exit, and describe the problem if it failed without being killed on purpose.
 
-        Where connections are cut, one may fall on the start of a command, which says so and leaves.
+        A connection cut may hit a command during startup. It then reports the error and exits, which is acceptable.
         """
         code = self._process.ended(60)
         if self.is_to_die or code == 0:
@@ -75,7 +75,7 @@ class Command:
         return f"a command exited with {code}: {self.log[-2_000:]}"
 
     def end(self) -> None:
-        """Kill the process and all that it has started."""
+        """Kill the process and its children."""
         with contextlib.suppress(psutil.NoSuchProcess):
             for child in self.process.children():
                 child.kill()

@@ -1,4 +1,4 @@
-"""The faults: each is done, and written into the ledger with the instants between which it was."""
+"""Injects faults, and records each in the ledger with its start and end time."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.processes import ServerProcess
 from tests.support.proxy import Proxy
 
 WORKERS_ONLY = {"kill worker": 6, "freeze": 1}
-"""What no supervisor dies of: everything is settled at once, and no lease runs out."""
+"""Faults that the supervisor survives, so that jobs are recovered immediately and no lease expires."""
 
 ALL = {
     "kill worker": 8,
@@ -34,13 +34,13 @@ ALL = {
     "hang": 1,
 }
 
-# What makes a process id the number of its clock: see clock_getcpuclockid(3).
+# Low bits that turn a PID into the id of its CPU clock; see clock_getcpuclockid(3).
 _OF_PROCESS = 2
 
 
 @dataclass
 class Faults:
-    """Does one fault after the other. `lease` is what a lease lasts, in seconds."""
+    """Injects one fault at a time. `lease` is the lease duration in seconds."""
 
     dice: random.Random
     ledger: Ledger
@@ -51,14 +51,14 @@ class Faults:
     _later: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
 
     def strike(self, kind: str, commands: Sequence[Command], known: Collection[int]) -> bool:
-        """Do a fault of this kind, if a process is there that it can hit."""
+        """Inject a fault of this kind. Return False if it has no target."""
         try:
             return self._strike(kind, commands, known)
         except psutil.NoSuchProcess:
             return False
 
     def due(self, *, all_of_them: bool = False) -> None:
-        """End what was to last for a while."""
+        """End the temporary faults whose duration has elapsed, or all of them with `force`."""
         now = time.monotonic()
         over = [action for at, action in self._later if all_of_them or at <= now]
         self._later = [] if all_of_them else [later for later in self._later if later[0] > now]
@@ -97,7 +97,7 @@ class Faults:
         command.is_to_die = True
         workers = command.process.children()
         if kind == "kill supervisor":
-            # The kernel sends SIGHUP to a stopped group without a parent, which ends the group.
+            # The kernel sends SIGHUP to an orphaned process group with a stopped member, which terminates the group.
             stopped = [worker for worker in workers if worker.status() == psutil.STATUS_STOPPED]
             with self._noting(kind, *stopped):
                 command.process.kill()
@@ -145,7 +145,7 @@ def _resume(process: psutil.Process) -> None:
 
 
 def _computed(pid: int) -> float | None:
-    """For how many seconds the process has computed; None if it is gone, or the system does not tell."""
+    """Return the CPU seconds of the process, or None if it has exited or the platform cannot report them."""
     with suppress(OSError):
         return time.clock_gettime((~pid << 3) | _OF_PROCESS) if sys.platform == "linux" else None
     return None

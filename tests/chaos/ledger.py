@@ -1,4 +1,4 @@
-"""The ledger: one line for each event, appended whole, by all processes to one file."""
+"""The ledger: a file to which all processes atomically append one line per event."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Line = dict[str, Any]
 
 
 class Ledger:
-    """Appends events, with the monotonic clock that all processes of a host share, and how long it computed."""
+    """Appends events with the host-wide monotonic time and the CPU time of the process."""
 
     def __init__(self, path: Path) -> None:
         self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
@@ -24,22 +24,20 @@ class Ledger:
         os.write(self._descriptor, json.dumps(line).encode() + b"\n")
 
     def close(self) -> None:
-        """Write no more."""
         os.close(self._descriptor)
 
 
 class Reader:
-    """Reads what has come since it was asked last."""
+    """Reads the ledger incrementally."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("rb")
         self._rest = b""
 
     def new(self) -> list[Line]:
-        """The lines that are new, and whole."""
+        """Return the complete lines appended since the last call."""
         *lines, self._rest = (self._rest + self._file.read()).split(b"\n")
         return [json.loads(line) for line in lines]
 
     def close(self) -> None:
-        """Read no more."""
         self._file.close()

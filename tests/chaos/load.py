@@ -1,4 +1,4 @@
-"""The load: jobs of all kinds, as a seed has them, each made known to the ledger before it is pushed."""
+"""The workload: a seeded mix of all job types, each recorded in the ledger as it is created."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _KEYS = 20
 
 
 class Load:
-    """Pushes jobs burst by burst, within an app context."""
+    """Pushes jobs in bursts. Needs an app context."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Load:
         self.made = 0
 
     def push(self) -> None:
-        """Push some forty jobs."""
+        """Push a burst of about forty jobs."""
         plain = [self.plain() for _ in range(20)]
         jobs.dispatch_many(plain)
         for _ in range(3):
@@ -86,7 +86,7 @@ class Load:
         return f"key-{self._dice.randrange(_KEYS)}"
 
     def plain(self, **facts: object) -> Labelled:
-        """Make a plain job and note it in the ledger."""
+        """Create a plain job and record it in the ledger."""
         return Plain(self._made("plain", **facts), self._seconds())
 
     def _poison(self, **facts: object) -> Poison:

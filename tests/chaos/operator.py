@@ -1,4 +1,4 @@
-"""The `flask jobs` commands that an operator runs in the middle of the faults."""
+"""The `flask jobs` commands that an operator runs while faults are injected."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.chaos.ledger import Ledger
 
 
 class Operator:
-    """Runs commands against the current app, about two a second. `wrong` lists those that failed."""
+    """Runs about two commands per second against the current app. `violations` lists those that failed."""
 
     def __init__(self, ledger: Ledger, dice: random.Random) -> None:
         self._ledger = ledger

@@ -1,4 +1,4 @@
-"""Stops commands at random moments: each ends with exit code 0 and leaves no job reserved."""
+"""Stops commands at random times, and checks that each exits with 0 and leaves no job reserved."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from tests.chaos.stores import Connection, opened
 from tests.chaos.story import Story
 from tests.support.processes import wait_until
 
-# Seconds after its first worker began to look for jobs within which a command is stopped.
+# Maximum delay, in seconds, between the start of a command's first worker and SIGTERM.
 _LATEST = 1.0
 
-# More than a command comes to within its round.
+# More jobs than a command can process in one round.
 _FEW = 60
 
 _LONGEST = 0.03
@@ -31,7 +31,7 @@ _LONGEST = 0.03
 
 @dataclass
 class Rounds:
-    """Rounds on one store, in `queues` queues at the same time."""
+    """Start-and-stop rounds on one store, run concurrently on `queues` queues."""
 
     store: str
     seed: int
@@ -44,7 +44,7 @@ class Rounds:
     wrong: list[str] = field(default_factory=list)
 
     def run(self, folder: Path) -> None:
-        """Do them in this folder, which keeps ledger and logs."""
+        """Run the rounds, writing the ledger and logs to `folder`."""
         with ExitStack() as stack:
             connection, _ = stack.enter_context(opened(self.store, folder))
             app = create_app(str(folder), connection)
@@ -62,7 +62,7 @@ class Rounds:
             self._judge(folder)
 
     def lines(self) -> Iterator[str]:
-        """What came of it, to be read."""
+        """Yield the lines of the report."""
         yield f"{self.store}, seed {self.seed}: {self.done} commands stopped by SIGTERM, {self.jobs} jobs"
         yield f"  {len(self.wrong):6} WRONG"
         yield from (f"    {what}" for what in self.wrong[:40])
@@ -81,7 +81,7 @@ class Rounds:
         return ["--queue", queue, "--processes", str(self.processes)]
 
     def _fill(self, dice: random.Random, app: Flask, queue: str) -> None:
-        """Have some jobs wait, each with a label that nothing else has."""
+        """Top up the queue with uniquely labelled jobs."""
         while (size := jobs.driver().size(queue).ready) < _FEW:
             labels = [f"{queue}-{dice.getrandbits(64):x}" for _ in range(_FEW - size)]
             for label in labels:
@@ -90,7 +90,7 @@ class Rounds:
 
     def _round(self, dice: random.Random, command: Command, queue: str) -> None:
         try:
-            # Before this it has no workers, and Python itself answers to signals.
+            # Until it has workers, the command still has Python's default signal handlers.
             wait_until(lambda: not command.is_alive or command.process.children(), within=60)
             if dice.random() < 0.75:
                 wait_until(lambda: not command.is_alive or "worker started" in command.log, within=60)

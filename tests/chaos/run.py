@@ -1,4 +1,4 @@
-"""One run: jobs and faults for a while, then only jobs until all have ended, then the checks."""
+"""One chaos run: inject faults under load, let the remaining jobs finish, then run the checks."""
 
 from __future__ import annotations
 
@@ -24,21 +24,23 @@ from tests.chaos.story import Story
 from tests.support.processes import ServerProcess
 from tests.support.proxy import Proxy
 
-# Between these, so many jobs wait at a time.
+# More jobs are pushed whenever fewer than this many are unfinished.
 _FEW = 150
 
-# Seconds between two looks, and what a fault is put off by beyond that.
+# The poll interval and the maximum extra delay of a fault, in seconds.
 _LOOK, _JITTER = 0.01, 0.03
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What is to be done. It is over when `seconds` have passed, `jobs` are made and `strikes` faults are done, and in
-    any case after `limit` seconds.
+    """The parameters of a run.
 
-    `every` is the mean of the seconds between two faults, unless both `jobs` and `strikes` are given, which then go
-    side by side. `patience` is what the end may take. With `operator`, commands run throughout, and SECRET_KEY is
-    rotated after a third of `seconds`. With `atomic`, a SQL store uses the app's engine and also runs atomic jobs.
+    The run ends once `seconds` have passed, `jobs` jobs have been created and `strikes` faults injected, or after
+    `limit` seconds at the latest. `every` is the mean interval between faults in seconds; if both `jobs` and `strikes`
+    are set, the faults are spread over the jobs instead. `drain_timeout` limits the wait for the remaining jobs.
+
+    With `operator`, commands run throughout, and SECRET_KEY is rotated after a third of `seconds`. With `atomic`, a SQL
+    store uses the app's engine and also runs atomic jobs.
     """
 
     store: str
@@ -61,7 +63,7 @@ class Plan:
 
 @dataclass
 class Report:
-    """What came of it."""
+    """The result of a run."""
 
     plan: Plan
     seconds: float
@@ -69,7 +71,7 @@ class Report:
     findings: Findings
 
     def lines(self) -> Iterator[str]:
-        """All of it, to be read."""
+        """Yield the lines of the report."""
         plan = self.plan
         yield (
             f"{plan.store}, seed {plan.seed}: {self.seconds:.0f} s, {plan.commands} x {plan.processes} processes "
@@ -84,7 +86,7 @@ class Report:
 
 
 def run(plan: Plan, folder: Path) -> Report:
-    """Do it in this folder, which keeps ledger and logs."""
+    """Run the plan, writing the ledger and logs to `folder`."""
     with ExitStack() as stack:
         connection, server = stack.enter_context(opened(plan.store, folder, own="restart server" in plan.faults))
         reached, proxy = connection, None
@@ -94,7 +96,7 @@ def run(plan: Plan, folder: Path) -> Report:
 
 
 class Run:
-    """The state of a run. Workers reach their store by another way than producers and the look at the end."""
+    """The state of a run. Only workers use the proxy; the producer and the final checks connect directly."""
 
     def __init__(self, plan: Plan, folder: Path, connection: Connection, reached: Connection, stack: ExitStack) -> None:
         self._is_atomic = plan.atomic and plan.store != "redis"
@@ -124,7 +126,7 @@ class Run:
             db.create_all()
 
     def report(self, proxy: Proxy | None, server: ServerProcess | None) -> Report:
-        """Do all of it."""
+        """Inject the faults, drain the queue and run the checks."""
         began, driver = time.monotonic(), jobs.driver()
         driver.prepare()
         assert isinstance(driver, KeepsLocks)
@@ -154,7 +156,7 @@ class Run:
                 self._operator.act()
             if plan.operator and age > plan.seconds / 3 and not self._has_rotated:
                 self._rotate_key()
-                jobs.dispatch(load.plain(), front=True)  # so that an old worker meets one despite the backlog
+                jobs.dispatch(load.plain(), front=True)  # so that an old worker fetches one despite the backlog
             if self._busy and next(pace):
                 time.sleep(self._dice.uniform(0, _JITTER))
                 strikes += faults.strike(self._dice.choices(kinds, weights)[0], self._commands, self._busy)
@@ -162,7 +164,7 @@ class Run:
         faults.due(all_of_them=True)
 
     def _rotate_key(self) -> None:
-        """Sign with a new key that running workers lack: the careless rotation, in one step."""
+        """Simulate a careless one-step rotation: sign with a new key that the running workers lack."""
         self._has_rotated = True
         app = create_app(str(self._folder), self._connection, rotated=True)
         self._stack.callback(app.extensions["chaos"].close)
@@ -173,13 +175,13 @@ class Run:
         self._ledger.note("fault", kind="rotate key", pids=[], computed=[])
 
     def _deploy_key(self) -> None:
-        """Give the new key to the workers, once."""
+        """Restart the workers with the new key, once."""
         if self._has_rotated and not (flag := self._folder / "rotated").exists():
             flag.touch()
             self._operator.restart()
 
     def _pace(self) -> Iterator[bool]:
-        """Says each time whether the next fault is due."""
+        """Yield whether the next fault is due."""
         plan = self._plan
         goes_by_jobs = bool(plan.jobs and plan.strikes)
         mean, due = plan.jobs / plan.strikes if goes_by_jobs else plan.every, 0.0
@@ -190,7 +192,7 @@ class Run:
                 due = now + self._dice.expovariate(1 / mean)
 
     def _calm(self) -> None:
-        """Let everything come to its end, and end the commands."""
+        """Wait for the remaining jobs to finish, then stop the commands."""
         driver, ends = jobs.driver(), time.monotonic() + self._plan.patience
         self._deploy_key()
         driver.resume("default")  # an expired pause stays in the store
@@ -214,7 +216,7 @@ class Run:
         self._wrong += [f"worker {process.pid} has outlived its command" for process in left]
 
     def _look(self) -> Findings:
-        """After everything has ended, judge it."""
+        """Run the checks after all commands have exited."""
         self._follow()
         driver, failed = jobs.driver(), []
         while page := driver.failed(before=failed[-1].position if failed else None, limit=500):
@@ -246,7 +248,7 @@ class Run:
                 self._ended.add(line["label"])
 
     def _replace(self) -> None:
-        """Start a command for each that has ended."""
+        """Replace each command that has exited."""
         gone = [command for command in self._commands if not command.is_alive]
         self._bury(gone)
         self._commands = [command for command in self._commands if command not in gone]
@@ -281,7 +283,7 @@ def _gone() -> Iterator[None]:
 
 
 def _alive(pids: set[int]) -> Iterator[psutil.Process]:
-    """Those of our workers that are there. The system may have given a number to another process."""
+    """Yield the workers that are still running, skipping PIDs that the system has reused."""
     for pid in pids:
         with _gone():
             process = psutil.Process(pid)

@@ -1,4 +1,4 @@
-"""Where the jobs of a run are kept, and what is left there."""
+"""Opens the store for a run, and finds what the run has left in it."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ Connection = dict[str, Any]
 
 @contextmanager
 def opened(kind: str, folder: Path, *, own: bool = False) -> Iterator[tuple[Connection, ServerProcess | None]]:
-    """The settings of a connection to a store of this kind that no other test uses, on a server of its `own` if wanted.
+    """Yield the connection settings of an isolated store, and its server if `own` requests a dedicated one.
 
-    SQLite has no server, and for the common one there is none to give.
+    The server is None for SQLite and for the shared server.
     """
     with ExitStack() as stack:
         server = stack.enter_context(own_server(kind)) if own and kind != "sqlite" else None
@@ -35,7 +35,7 @@ def opened(kind: str, folder: Path, *, own: bool = False) -> Iterator[tuple[Conn
 
 @contextmanager
 def proxied(connection: Connection) -> Iterator[tuple[Connection, Proxy]]:
-    """The same connection by way of a proxy."""
+    """Yield the same connection routed through a proxy, and the proxy."""
     is_redis, parts = connection["driver"] == "redis", urlsplit(connection["url"])
     port = parts.port or 6379
     with ExitStack() as stack:
@@ -45,14 +45,14 @@ def proxied(connection: Connection) -> Iterator[tuple[Connection, Proxy]]:
 
 
 def left_behind(connection: Connection) -> list[str]:
-    """The keys that still hold jobs, or the tables with their numbers of rows."""
+    """List the Redis keys that still hold jobs, or the tables with their row counts."""
     if connection["driver"] == "redis":
         return sorted(keys_left(connection["url"], connection["prefix"]))
     return [f"{count} rows in {table}" for table, count in tables_left(connection["url"]).items()]
 
 
 def held_locks(store: Store, keys: Iterable[str]) -> list[str]:
-    """Which of these locks are still held. The others are removed if a dead holder has left them."""
+    """Return the locks that are still held. Those that a dead holder left behind are removed."""
     stranger, held = Holder("the look at the end", "none"), []
     for key in keys:
         if isinstance(store.acquire(key, stranger, places=1, seconds=5), Taken):

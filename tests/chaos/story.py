@@ -1,4 +1,4 @@
-"""What the ledger says of each job and each process."""
+"""The ledger, indexed by job and by process."""
 
 from __future__ import annotations
 
@@ -9,23 +9,24 @@ from dataclasses import dataclass, field
 from tests.chaos.ledger import Line
 
 MOMENT = 0.005
-"""Seconds between a job's own last word and what the worker notes of its end, or between its being taken and its first
-word: who is killed or stopped amid them cannot be told from one who is killed a little sooner or later."""
+"""Seconds between a job's last line and the worker recording its completion, or between its reservation and its first
+line. A kill or suspension in this window is indistinguishable from one just before or after it.
+"""
 
 COMPUTED = 0.0015
-"""On a busy machine the same moment lasts longer, but no process computes for longer in it, a lock taken included."""
+"""The same window in CPU seconds, including taking a lock. Unlike elapsed time, it does not grow on a busy machine."""
 
 
 @dataclass(frozen=True)
 class Strike:
-    """A process was killed or stopped between two instants, when it had computed for so long."""
+    """A process was killed or suspended between `began` and `ended`, after using `cpu_time` seconds of CPU."""
 
     began: float
     ended: float
     computed: float | None
 
     def is_amid(self, line: Line) -> bool:
-        """Whether it came in the very moment of this line."""
+        """Whether the fault fell in the race window after this line."""
         if self.ended < line["at"]:
             return False
         is_close = self.computed is not None and self.computed - line["cpu"] <= COMPUTED
@@ -34,7 +35,7 @@ class Strike:
 
 @dataclass
 class Told:
-    """All lines of one job, in order of time."""
+    """The ledger lines of one job, in chronological order."""
 
     made: Line
     taken: list[Line] = field(default_factory=list)
@@ -51,7 +52,7 @@ class Told:
         return str(self.made["label"])
 
     def ended(self, begin: Line) -> Line | None:
-        """The end of the run that began so."""
+        """Return the "end" line that matches this "begin" line, if any."""
         return next((end for end in self.ends if end["pid"] == begin["pid"] and end["at"] >= begin["at"]), None)
 
 
@@ -104,25 +105,25 @@ class Story:
         return self.jobs.setdefault(label, Told({"label": label}))
 
     def was_struck(self, pid: int, since: float, until: float) -> bool:
-        """Whether the process was killed or stopped between these instants."""
+        """Whether the process was killed or suspended between these timestamps."""
         return any(strike.began <= until and since <= strike.ended for strike in self._struck.get(pid, ()))
 
     def was_struck_amid(self, line: Line) -> bool:
-        """Whether the process was killed or stopped in the very moment of this line, and got no further."""
+        """Whether the process was killed or suspended in the race window after this line, and got no further."""
         pid, at = line["pid"], line["at"]
         strikes = [strike for strike in self._struck.get(pid, ()) if strike.is_amid(line)]
         return any(not (at < self._last[pid] < strike.began) for strike in strikes)
 
     def has_expired(self, told: Told) -> bool:
-        """Whether a lease of the job has run out.
+        """Whether a lease of the job has expired.
 
-        Who takes it in says so, but may be killed before; then it is enough that a process held it that died along with
-        its supervisor.
+        The worker that reclaims the job records that, but may be killed first. It is therefore enough that a process
+        that held the job died together with its supervisor.
         """
         return any(self.reclaimed[line["id"]] or line["pid"] in self.forsaken for line in told.taken)
 
     def after(self, line: Line) -> str:
-        """What struck the process after this line, in words."""
+        """Describe the first fault that hit the process after this line."""
         pid, at = line["pid"], line["at"]
         strike = min(
             (one for one in self._struck.get(pid, ()) if one.ended >= at), key=lambda one: one.began, default=None

@@ -1,4 +1,4 @@
-"""Jobs from RabbitMQ run once, also after cuts and kills. `tests.chaos.brokers` has the full size."""
+"""RabbitMQ jobs run exactly once despite connection cuts and killed workers. See `tests.chaos.brokers`."""
 
 import pytest
 
@@ -15,7 +15,7 @@ def test_each_job_runs_once_while_connections_are_cut_and_a_worker_is_killed(tmp
 
 @pytest.mark.volume
 @pytest.mark.parametrize("store", brokers.STORES)
-def test_each_of_many_jobs_runs_once(tmp_path, store):
+def test_each_job_runs_once_at_high_volume(tmp_path, store):
     outcome = brokers.run(tmp_path, 14_000, store=store, cuts=250, kills=12)
 
     assert (outcome.missing, outcome.repeated) == ([], [])

@@ -1,4 +1,4 @@
-"""A seeded sample of what `make chaos` does for minutes, and the amounts that a release has to stand."""
+"""A short, seeded version of `make chaos`, and the high-volume runs that a release must pass."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SERVERS = [pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql",
 
 
 @pytest.mark.parametrize("store", ["sqlite", "redis", *SERVERS])
-def test_workers_that_are_killed_at_random_lose_no_job_and_double_none(store: str, tmp_path: Path) -> None:
+def test_random_worker_kills_neither_lose_nor_duplicate_jobs(store: str, tmp_path: Path) -> None:
     plan = Plan(store, seed=4, jobs=120, strikes=4, processes=2, faults=WORKERS_ONLY, atomic=True)
 
     report = run(plan, tmp_path)
@@ -28,7 +28,7 @@ def test_workers_that_are_killed_at_random_lose_no_job_and_double_none(store: st
     ("store", "seconds"),
     [("redis", 8), *(pytest.param(name, 15, marks=pytest.mark.volume) for name in ("sqlite", "postgresql", "mariadb"))],
 )
-def test_faults_of_all_kinds_lose_no_job(store: str, seconds: int, tmp_path: Path) -> None:
+def test_no_job_is_lost_under_all_fault_types(store: str, seconds: int, tmp_path: Path) -> None:
     plan = Plan(store, seed=7, seconds=seconds, every=0.8, lease=4, commands=2, processes=2, faults=ALL, operator=True)
 
     report = run(plan, tmp_path)
@@ -38,7 +38,7 @@ def test_faults_of_all_kinds_lose_no_job(store: str, seconds: int, tmp_path: Pat
 
 @pytest.mark.volume
 @pytest.mark.parametrize("store", ["postgresql", "redis"])
-def test_500_workers_killed_amid_20_000_jobs(store: str, tmp_path: Path) -> None:
+def test_20_000_jobs_survive_500_worker_kills(store: str, tmp_path: Path) -> None:
     plan = Plan(store, seed=1, jobs=20_000, strikes=500, processes=6, patience=120, faults={"kill worker": 1})
 
     report = run(plan, tmp_path)
@@ -49,7 +49,7 @@ def test_500_workers_killed_amid_20_000_jobs(store: str, tmp_path: Path) -> None
 
 @pytest.mark.volume
 @pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb", "redis"])
-def test_300_polite_stops_at_random_moments_leave_nothing_reserved(store: str, tmp_path: Path) -> None:
+def test_300_graceful_shutdowns_at_random_times_leave_no_job_reserved(store: str, tmp_path: Path) -> None:
     rounds = Rounds(store, seed=1, rounds=300)
 
     rounds.run(tmp_path)

@@ -1,13 +1,13 @@
-"""The pages of the documentation and how their examples are run.
+"""Finds the documentation pages and runs their examples.
 
-- A Python block after a comment ``<!-- file: app.py -->`` is written into that file. After ``<!-- change: app.py -->``
+- A Python block after a comment ``<!-- file: app.py -->`` is written to that file. After ``<!-- change: app.py -->``
   its lines replace those of the file that assign the same names.
-- Any other Python block is executed, all of a page in one namespace (see `stage.open_shop`).
-- In a console block ``flask --app NAME …`` runs in a process of its own, on the files that the page has written.
+- Any other Python block is executed, in one namespace per page (see `stage.open_shop`).
+- In a console block ``flask --app NAME …`` runs in a subprocess, on the files that the page has written.
 - In a console block each line that begins with ``$`` is run, and the lines below it must be in its output, in order;
-  ``…`` stands for anything, and one job id for another. Its exit code must be 0, unless ``echo $?`` follows.
+  ``…`` matches anything, and any job id matches any other. Its exit code must be 0, unless ``echo $?`` follows.
 
-What a page need not show, but an example needs, stands in a comment ``<!-- code: python``.
+Setup code that a page should not display goes in a comment ``<!-- code: python``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _python = PythonEvaluator()
 
 
 def parsed(page: Path, stage: Stage) -> Document:
-    """The page, with its examples bound to the stage."""
+    """Parse the page, and bind its examples to the sandbox."""
 
     def run_python(example: Example) -> None:
         name = _FILE.search(example.document.text[: example.region.start])

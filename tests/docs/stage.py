@@ -1,4 +1,4 @@
-"""What the examples of a page find around them: a small shop, a folder, and a console."""
+"""The sandbox in which a page's examples run: a small shop app, a folder and a console."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from flask_jobs.cli import jobs_cli
 
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 
-# A worker that a page has started runs in the background; this is how long it may take to have nothing to do.
+# Seconds that a page's simulated background worker may take to become idle.
 CATCH_UP = 10.0
 
 
 def open_shop(folder: Path) -> dict[str, Any]:
-    """The names that every example may use: an app with a database, its jobs, one model, and one order."""
+    """Return the globals available to every example: an app, its database and jobs, a model and a few stubs."""
     db = SQLAlchemy(model_class=type("Base", (DeclarativeBase,), {}))
     jobs = Jobs()
 
@@ -72,7 +72,7 @@ class Stage:
 
     @property
     def app(self) -> Flask:
-        """The app that the page tells to write into app.py, or the shop."""
+        """The app from the page's app.py if it has one, otherwise the shop."""
         path = self.folder / "app.py"
         if not path.exists():
             return self.names["app"]  # type: ignore[no-any-return]
@@ -82,11 +82,11 @@ class Stage:
         return vars(module)["made"]  # type: ignore[no-any-return]
 
     def note(self, sender: Flask, *, job_id: str, **facts: object) -> None:
-        """Remember the job that was dispatched last: `ID` means it."""
+        """Remember the id of the last dispatched job, which replaces `ID` in commands."""
         self.last_id = job_id
 
     def change(self, name: str, lines: str) -> None:
-        """Replace the lines of a file that assign the same names, and let the next command load the file again."""
+        """Replace the lines of a file that assign the same names, and make the next command reload the file."""
         path = self.folder / name
         text = path.read_text("utf-8")
         for line in lines.splitlines():
@@ -120,7 +120,7 @@ class Stage:
         raise AssertionError(f"the console of the examples does not know {command!r}")
 
     def _flask(self, arguments: list[str]) -> str:
-        with self.app.app_context():  # the page's own may be that of the shop
+        with self.app.app_context():  # the active context may belong to the shop
             result = self.app.test_cli_runner().invoke(jobs_cli, arguments)
         assert result.exception is None or isinstance(result.exception, SystemExit), result.output
         self.exit_code = result.exit_code
@@ -129,7 +129,7 @@ class Stage:
         return result.output
 
     def _catch_up(self) -> str:
-        """Let the worker that the page has started do what is due, and what waits for its next attempt."""
+        """Run due jobs and pending retries, if the page has started a worker."""
         if self._worker is None:
             return ""
         said = self._flask(["work", "--stop-when-empty", *self._worker])
@@ -174,12 +174,12 @@ class Stage:
 
 @contextmanager
 def set_stage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
-    """A stage in this folder; what its examples have opened is closed behind it."""
+    """Yield a sandbox in this folder, and afterwards close whatever its examples have opened."""
     monkeypatch.chdir(folder)
     monkeypatch.setenv("COLUMNS", "110")
-    # pytest listens at the root logger; without it the worker writes its lines as in a plain app.
+    # pytest adds handlers to the root logger. Without propagation, the worker logs as it does in a plain app.
     monkeypatch.setattr(logging.getLogger("flask_jobs"), "propagate", False)
-    # A page that sets up OpenTelemetry would have the jobs of all later tests in this process traced.
+    # Otherwise a page that sets up OpenTelemetry would enable tracing for all later tests in this process.
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
     stage = Stage(folder)
     monkeypatch.setitem(sys.modules, "page", stage.module)
@@ -195,7 +195,7 @@ def set_stage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
     for value in (*stage.names.values(), *(vars(module).values() if module else ())):
         if isinstance(value, Flask):
             _close(value)
-    # Classes may be remembered elsewhere, and through their methods they would keep all that the page has made.
+    # Classes may be referenced elsewhere, and their methods would keep all of the page's globals alive.
     stage.names.clear()
 
 

@@ -1,4 +1,4 @@
-"""The reference leaves nothing out."""
+"""The documentation covers every setting, option, signal, command, error and public name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DOCS = ROOT / "docs"
 
 
 def told(page: str) -> set[str]:
-    """The names that a page tells of: those in code, without their brackets."""
+    """Return the names that appear in the page's inline code."""
     code = re.findall(r"`([^`\n]+)`", (DOCS / page).read_text("utf-8"))
     return {name for part in code for name in re.findall(r"\w+", part)}
 
@@ -31,24 +31,24 @@ def public(cls: type) -> set[str]:
     return {name for name in vars(cls) if not name.startswith("_")}
 
 
-def test_every_setting_is_described() -> None:
+def test_every_setting_is_documented() -> None:
     own = {key for made in BUILT_IN.values() for key in made.keys}
 
     assert {*config.KEYS, *config.COMMON, *own} <= told("reference/configuration.md")
 
 
-def test_every_option_of_a_job_is_described() -> None:
+def test_every_job_option_is_documented() -> None:
     assert set(OPTIONS) <= told("guides/jobs.md")
 
 
-def test_every_signal_is_described() -> None:
+def test_every_signal_is_documented() -> None:
     signals = {name for name, value in vars(events).items() if isinstance(value, NamedSignal)}
 
     assert signals <= told("reference/signals.md")
     assert signals
 
 
-def test_every_command_and_option_is_described() -> None:
+def test_every_command_and_option_is_documented() -> None:
     text = (DOCS / "reference/cli.md").read_text("utf-8")
     described = {*re.findall(r"`([a-z-]+)(?= |`)", text), *re.findall(r"--[a-z-]+", text)}
     options = {option for command in jobs_cli.commands.values() for given in command.params for option in given.opts}
@@ -56,18 +56,18 @@ def test_every_command_and_option_is_described() -> None:
     assert {*jobs_cli.commands, *(option for option in options if option.startswith("--"))} <= described
 
 
-def test_every_error_is_described() -> None:
+def test_every_error_is_documented() -> None:
     own = {name for name, cls in inspect.getmembers(errors, inspect.isclass) if issubclass(cls, errors.JobsError)}
 
     assert own - {"JobsError"} <= told("reference/errors.md")
 
 
 @pytest.mark.parametrize("cls", [FakeQueue, Result])
-def test_every_assertion_is_described(cls: type) -> None:
+def test_every_assertion_is_documented(cls: type) -> None:
     assert public(cls) - {"installed", "name"} <= told("guides/testing.md")
 
 
-def test_every_method_and_capability_of_a_driver_is_described() -> None:
+def test_every_driver_method_and_capability_is_documented() -> None:
     classes = {**vars(driver), **vars(operator_capabilities)}
     claimed = {name for name, cls in classes.items() if inspect.isclass(cls) and issubclass(cls, driver.Driver)}
 
@@ -77,7 +77,7 @@ def test_every_method_and_capability_of_a_driver_is_described() -> None:
     assert methods | claimed | {name for name in contract.__all__ if name != "Contract"} <= described
 
 
-def test_every_public_name_is_in_the_documentation() -> None:
+def test_every_public_name_is_documented() -> None:
     everything = set().union(*(told(str(page.relative_to(DOCS))) for page in DOCS.rglob("*.md")))
     in_blocks = set(re.findall(r"\w+", (DOCS / "reference/api.md").read_text("utf-8")))
 

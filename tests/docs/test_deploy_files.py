@@ -1,4 +1,4 @@
-"""The files for service managers in the guide on deploying: they are valid, and their commands and probes work."""
+"""The service files in the deployment guide are valid, and their commands and probes work."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .pages import ROOT
 
 GUIDE = (ROOT / "docs/guides/deploying.md").read_text("utf-8")
 
-# What a stop takes beyond `--grace`: three seconds to interrupt jobs, and ten to put them back.
+# Shutdown time beyond `--grace`: three seconds to interrupt jobs, and ten to release them.
 STOP_SECONDS = 13
 
 
@@ -41,7 +41,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 @pytest.fixture
 def start(site: Site) -> Callable[[Sequence[str]], tuple[Worker, int]]:
-    """Starts a documented command for the app of the tests, with a health port that is free."""
+    """Starts a documented command with the test app and a free health check port."""
 
     def start(command: Sequence[str]) -> tuple[Worker, int]:
         assert list(command[:5]) == ["flask", "--app", "shop", "jobs", "work"]
@@ -64,7 +64,7 @@ def is_good(port: int, path: str) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-def test_the_unit_for_systemd_is_valid(tmp_path: Path) -> None:
+def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     unit = tmp_path / "shop-worker@.service"
     text = block("ini", "[Unit]")
     unit.write_text(text.replace("/srv/shop/.venv/bin/flask", sys.executable))
@@ -75,7 +75,7 @@ def test_the_unit_for_systemd_is_valid(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_command_for_systemd_starts_and_stops_in_time(start: Any) -> None:
+def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     settings = dict(line.split("=", 1) for line in block("ini", "[Unit]").splitlines() if "=" in line)
     command = settings["ExecStart"].replace("%i", "1").removeprefix("/srv/shop/.venv/bin/").split()
     worker, _ = start(command)
@@ -86,7 +86,7 @@ def test_the_command_for_systemd_starts_and_stops_in_time(start: Any) -> None:
 
 
 @pytest.mark.slow
-def test_the_service_for_compose_gets_healthy_and_stops_in_time(start: Any) -> None:
+def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> None:
     service = yaml.safe_load(block("yaml", "services:"))["services"]["worker"]
     worker, port = start(service["command"])
     kind, program, *arguments = service["healthcheck"]["test"]
@@ -101,7 +101,7 @@ def test_the_service_for_compose_gets_healthy_and_stops_in_time(start: Any) -> N
     assert stop_of(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
 
 
-def test_the_deployment_for_kubernetes_passes_its_probes_and_stops_in_time(start: Any) -> None:
+def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: Any) -> None:
     deployment = yaml.safe_load(block("yaml", "apiVersion: apps/v1"))["spec"]
     pod = deployment["template"]
     assert deployment["selector"]["matchLabels"] == pod["metadata"]["labels"]

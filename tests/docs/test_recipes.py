@@ -87,7 +87,7 @@ def container(tmp_path: Path) -> Iterator[tuple[psutil.Popen, int]]:
 
 
 @pytest.mark.parametrize("worker_exits", [False, True])
-def test_a_job_reaches_the_browser_and_the_container_stops_as_a_whole(
+def test_a_job_emits_to_the_browser_and_the_container_stops_all_its_processes(
     container: tuple[psutil.Popen, int], worker_exits: bool
 ) -> None:
     script, port = container

@@ -1,7 +1,7 @@
 from .pages import ROOT
 
 
-def test_the_routes_in_the_results_guide_are_those_that_mypy_checks() -> None:
+def test_the_results_guide_shows_the_type_checked_routes() -> None:
     source = (ROOT / "tests/typing/routes.py").read_text("utf-8")
     routes = source[source.index("@jobs.task") :]
 

@@ -1,4 +1,4 @@
-"""An app made by a factory, whose blueprint is imported before any app exists."""
+"""An app built by an application factory. Its blueprint is imported before any app exists."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .extensions import db, jobs
 
 
 def create_app(folder: str, **config: Any) -> Flask:
-    """The app, with all of its data in one folder."""
+    """Create the app, with all its data in `folder`."""
     app = Flask(__name__, instance_path=folder)
     app.config.update(
         {
@@ -34,12 +34,12 @@ def create_app(folder: str, **config: Any) -> Flask:
 
 
 def create_app_from_env() -> Flask:
-    """The app of the folder that the environment names, for `flask --app`."""
+    """Create the app in the folder named by `SHOP_FOLDER`, for `flask --app`."""
     return create_app(os.environ["SHOP_FOLDER"], SERVER_NAME=os.environ.get("SHOP_SERVER_NAME"))
 
 
 def ledger(app: Flask) -> list[Any]:
-    """All that jobs and teardowns of this app wrote, in order."""
+    """Return the entries written by this app's jobs and teardown handlers, in order."""
     path = Path(app.config["LEDGER"])
     return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 

@@ -1,4 +1,4 @@
-"""Runs the release in `OLD_PYTHON` beside this one. Only the matrix's `upgrade` rows collect this file."""
+"""Runs the release in `OLD_PYTHON` alongside this one. Only the matrix's `upgrade` rows collect this file."""
 
 import json
 import os

@@ -33,7 +33,7 @@ def overrun() -> None:
 
 
 def _press_ctrl_c_repeatedly(presses: int) -> None:
-    # From within, because a Windows process without a console cannot be sent Ctrl-C.
+    # Raised in-process, because Ctrl-C cannot be sent to a Windows process without a console.
     for _ in range(presses):
         signal.raise_signal(signal.SIGINT)
         time.sleep(1)

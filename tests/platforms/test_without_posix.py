@@ -16,7 +16,7 @@ from tests.support.servers import own_prefix, required_redis
 WINDOWS_PYTHON = shlex.split(os.environ.get("WINDOWS_PYTHON", ""))
 
 REMOVE_POSIX = """
-import asyncio, os, select, signal, socket, subprocess, sys, time  # asyncio and subprocess go by the platform's name
+import asyncio, os, select, signal, socket, subprocess, sys, time  # asyncio and subprocess check sys.platform
 
 for module, names in {
     os: "fork register_at_fork killpg getpgrp setpgid getuid waitid pread set_blocking memfd_create sysconf "
@@ -125,7 +125,7 @@ def test_options_that_need_a_supervisor_are_rejected():
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_commands_run():
+def test_cli_commands_run_without_a_traceback():
     run("app.py")
     run(*JOBS, "work", "--stop-when-empty")
 

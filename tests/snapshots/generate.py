@@ -1,7 +1,7 @@
-"""Lists the SQL statements that the database driver sends, each whole, with its operations and its arguments.
+"""Lists the full text of each SQL statement that the database driver sends, with its operations and arguments.
 
-`python -m tests.snapshots.generate` updates the SQL files in this folder. No server is needed: the driver compiles
-its statements without connecting.
+`python -m tests.snapshots.generate` updates the SQL files in this folder. No server is needed: the driver compiles its
+statements without connecting.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _PLACEHOLDER = re.compile(r"%\((\w+)\)s")
 
 
 def listing(server: str) -> str:
-    """The statements for one kind of server, in the order of `STATEMENTS`; equal statements are listed once."""
+    """Return the statements for one dialect in the order of `STATEMENTS`, listing identical ones once."""
     order = list(STATEMENTS)
     sent = [(name, text) for name, text in _named(server) if name not in NOT_SENT[server]]
     unknown = {name for name, _ in sent} - set(order)
@@ -49,7 +49,7 @@ def used_names() -> set[str]:
 
 @cache
 def _named(server: str) -> list[tuple[str, str]]:
-    """Each statement of the driver as text with `:arguments`, after its name in `STATEMENTS`."""
+    """Return each statement's name in `STATEMENTS` and its text, with `:name` placeholders."""
     driver = DatabaseDriver(sa.create_engine(URLS[server]))
     later = [getattr(driver, name) for name in dir(driver) if name.endswith("_statements")]
     parts = [driver, driver.store, driver.bookings, *later]
@@ -65,7 +65,7 @@ def _named(server: str) -> list[tuple[str, str]]:
 
 
 def _statements(part: Any, seen: set[int]) -> Iterator[tuple[str, str]]:
-    """The statements that a part of the driver and its own parts hold."""
+    """Yield the statements of a driver component and, recursively, of its subcomponents."""
     if id(part) in seen or not type(part).__module__.startswith(_PARTS):
         return
     seen.add(id(part))
@@ -84,13 +84,13 @@ def _values(value: Any) -> list[Any]:
         case list():
             return value
         case _lru_cache_wrapper():
-            return [value(2)]  # compiled for an amount of values
+            return [value(2)]  # compiled per number of values
         case _:
             return [value]
 
 
 def _label(part: type, name: str) -> str:
-    """The name of the statement under the class that is listed: the part's own or one that it inherits from."""
+    """Return the statement's key in `STATEMENTS`, which may use the component's class or a base class."""
     labels = [f"{cls.__name__}.{name}" for cls in part.__mro__]
     return next((label for label in labels if label in STATEMENTS), labels[0])
 
@@ -104,7 +104,7 @@ def _with_names(statement: Statement) -> str:
 
 
 def _comment(name: str, text: str) -> str:
-    """Which operations send the statement, what it does, and what each argument is."""
+    """Build the comment that says which operations send the statement, what it does and what its arguments are."""
     arguments = dict.fromkeys(re.findall(r"(?<!:):([a-z]\w*)", text))
     width = max(map(len, arguments), default=0)
     lines = [f"-- {STATEMENTS[name]}", f"-- [{name}]"]
@@ -128,7 +128,7 @@ _INLINE, _WIDTH = 60, 118
 
 
 def formatted(text: str) -> str:
-    """The statement with a line for each clause, and longer subqueries indented."""
+    """Format the statement with one line per clause and long subqueries indented."""
     lines: list[str] = []
     line = ""
     brackets: list[int | None] = []  # the indent of the line on which a subquery begins, None for other brackets
@@ -167,7 +167,7 @@ def formatted(text: str) -> str:
 
 
 def _length(text: str, start: int) -> int:
-    """How many characters there are until the bracket that was opened before `start` is closed."""
+    """Count the characters from `start` to the closing bracket of the enclosing pair."""
     depth = 1
     for place in range(start, len(text)):
         depth += {"(": 1, ")": -1}.get(text[place], 0)
@@ -177,7 +177,7 @@ def _length(text: str, start: int) -> int:
 
 
 def _wrapped(line: str) -> Iterator[str]:
-    """The line in parts that fit a page, cut after commas or before words, in as few brackets as possible."""
+    """Wrap the line after commas or before keywords, at the shallowest possible nesting depth."""
     indent = " " * (len(line) - len(line.lstrip()) + 4)
     while len(line) > _WIDTH and (cuts := _cuts(line, len(indent))):
         cut = -min(cuts)[-1]
@@ -187,7 +187,7 @@ def _wrapped(line: str) -> Iterator[str]:
 
 
 def _cuts(line: str, start: int) -> list[tuple[bool, int, int]]:
-    """Where the line can be cut, the best place first when sorted: whether not after a comma, depth, and position."""
+    """Return possible line breaks as (not after a comma, depth, -position), so that the best one sorts first."""
     cuts, depth, is_quoted = [], 0, False
     for place, character in enumerate(line[:_WIDTH]):
         is_quoted ^= character == "'"

@@ -222,7 +222,7 @@ STATEMENTS: Mapping[str, str] = {
     "Locks._is_live": "acquire, now and then: asks whether a place is held.",
     "Locks._look_later": "acquire, now and then: notes when to look at a held place again.",
     "Locks._remove": "acquire, now and then: removes an abandoned place.",
-    # counts of errors
+    # error counts
     "Counts._read": "tally: reads the server's time and a count.",
     "Counts._read_many": "counts: reads those of several counts that are not over.",
     "Counts._select_now": "tally, clear: reads the server's time.",
@@ -247,7 +247,7 @@ NOT_SENT: Mapping[str, set[str]] = {
     | _NEVER_ALONE
     | {"Partitions._lock", "Partitions._set_first", "Partitions._run", "Partitions._remove"},
 }
-"""The statements of shared classes that a server has a better one for."""
+"""Statements of shared classes that a dialect never sends, because it has a better alternative."""
 
 ARGUMENTS: Mapping[str, str] = {
     "acks": "JSON: for each pop by its token, the numbers of the rows that are done",
@@ -405,4 +405,4 @@ ARGUMENTS: Mapping[str, str] = {
     "upto": "position of the newest job to retry",
     "within": "whether this happens in a transaction of the app",
 }
-"""What each argument is; `statement:argument` where a statement means something else."""
+"""The description of each argument. A `statement:argument` key overrides it for one statement."""

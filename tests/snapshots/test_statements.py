@@ -1,4 +1,4 @@
-"""The listing of SQL statements is up to date."""
+"""The SQL snapshots are up to date."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.snapshots.statement_names import STATEMENTS
 
 
 @pytest.mark.parametrize("server", URLS)
-def test_the_listing_has_the_statements_that_are_sent(server: str) -> None:
+def test_the_snapshot_matches_the_drivers_statements(server: str) -> None:
     listed = (FOLDER / f"{server}.sql").read_text("utf-8")
 
     assert listed == listing(server), "Run `python -m tests.snapshots.generate`."

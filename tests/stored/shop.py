@@ -1,6 +1,6 @@
-"""An application whose jobs are stored in each of the formats that have been released.
+"""An application whose jobs are stored in every released format.
 
-It uses nothing but the public API, so that every release can run it.
+It uses only the public API, so that every release can run it.
 """
 
 from __future__ import annotations
@@ -63,19 +63,19 @@ def note(word: str) -> None:
 
 @jobs.task("stored.later", queue="later")
 def note_later(word: str) -> None:
-    """Writes its word, from a queue of its own."""
+    """Writes its word, on a separate queue."""
     write(word)
 
 
 @jobs.task("stored.values")
 def compare(values: dict[str, Any], order: Order) -> None:
-    """Writes whether all values are what they were."""
+    """Writes whether all values survived the round trip."""
     write(f"values {values == VALUES} {order.name}")
 
 
 @jobs.register("stored.fails")
 class Fails(Job):
-    """Fails until the ledger says that its fault is mended."""
+    """Fails until the ledger contains "mended"."""
 
     max_attempts = 2
     backoff = 0
@@ -91,7 +91,7 @@ class Fails(Job):
 
 @jobs.register("stored.unique")
 class Unique(Job):
-    """Stored once at a time."""
+    """Only one instance can be queued at a time."""
 
     unique = True
 
@@ -103,7 +103,7 @@ class Unique(Job):
 
 
 def create_app(url: str, ledger: Path, **config: Any) -> Flask:
-    """The application with its data at this address."""
+    """Create the application with the given database URL."""
     app = Flask("stored")
     app.config.update(SECRET_KEY="a secret of long ago", SQLALCHEMY_DATABASE_URI=url, LEDGER=str(ledger), **config)
     db.init_app(app)

@@ -1,4 +1,4 @@
-"""Tables that an earlier release has made get what this one adds, while the workers of that release go on."""
+"""The schema of an earlier release is upgraded in place while that release's workers keep running."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def run(file: Path, statements: str) -> None:
 
 
 def schema_of(file: Path) -> set[tuple[str, str]]:
-    """The tables with their columns, and the indexes."""
+    """Return the columns and indexes as (table, name) pairs."""
     with closing(sqlite3.connect(file)) as connection:
         return {
             (table, name)
@@ -53,7 +53,7 @@ def schema_of(file: Path) -> set[tuple[str, str]]:
         }
 
 
-def test_init_db_adds_what_is_new_and_an_old_worker_goes_on(shop: Flask, file: Path) -> None:
+def test_init_db_upgrades_the_schema_without_breaking_old_workers(shop: Flask, file: Path) -> None:
     assert not {table for table, _ in schema_of(file)} >= MADE_NOW
 
     flask(shop, "init-db")
@@ -65,7 +65,7 @@ def test_init_db_adds_what_is_new_and_an_old_worker_goes_on(shop: Flask, file: P
     assert jobs.driver().size("default") == Sizes(ready=4, delayed=1)
 
 
-def test_a_missing_column_or_index_is_added_and_the_rows_stay(shop: Flask, file: Path) -> None:
+def test_init_db_adds_a_missing_column_and_index_and_keeps_the_rows(shop: Flask, file: Path) -> None:
     flask(shop, "init-db")
     complete = schema_of(file)
     run(file, "ALTER TABLE flask_jobs DROP COLUMN progress; DROP INDEX ix_flask_jobs_failed_at")
@@ -77,7 +77,7 @@ def test_a_missing_column_or_index_is_added_and_the_rows_stay(shop: Flask, file:
     assert jobs.driver().size("default") == Sizes(ready=4, delayed=1)
 
 
-def test_without_init_db_jobs_run_and_the_first_note_brings_all_additions(file: Path) -> None:
+def test_without_init_db_jobs_are_readable_and_the_first_note_creates_its_table(file: Path) -> None:
     driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))
     assert driver.size("default") == Sizes(ready=4, delayed=1)
     before = schema_of(file)

@@ -34,7 +34,7 @@ def test_an_attempt_with_a_trailing_field_is_recorded() -> None:
     assert statistics.total().ended == count_done(message) == 2
 
 
-def test_a_history_loses_only_the_entry_with_an_unknown_event() -> None:
+def test_only_the_history_entry_with_an_unknown_event_is_dropped() -> None:
     rows = [["error", 1.0, 1, "first", None, {"new": 1}], ["new-event", {}], ["error", 3.0, 2, "second", 9.0]]
 
     assert history.load(json.dumps(rows)) == (

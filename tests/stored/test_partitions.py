@@ -1,4 +1,4 @@
-"""Workers of an earlier release, which know no partitions, go on beside new ones during a deploy."""
+"""During a deploy, workers of a release without partitions keep running alongside new ones."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.servers import own_prefix, required_redis
 
 SERVERS = {"sqlite": None, "postgresql": "JOBS_TEST_POSTGRESQL", "mariadb": "JOBS_TEST_MARIADB"}
 
-# What a worker of release 0.1 sends to acknowledge a job with ties, without the expressions for the time.
+# The SQL with which release 0.1 acknowledges a job with ties, without the time expressions.
 ACKNOWLEDGE = """
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
 SELECT flask_jobs.id, :settlement, flask_jobs.pushed_at, flask_jobs.pushed_at + 3600.0 FROM flask_jobs
@@ -61,7 +61,7 @@ def acknowledge_as_before(engine: sa.Engine, reservation: Reservation) -> None:
             connection.execute(sa.text(statement), given)
 
 
-def test_a_partition_goes_on_after_an_older_worker_has_ended_its_first_job(
+def test_a_partition_advances_after_an_old_worker_acks_its_first_job(
     driver: DatabaseDriver, engines: tuple[sa.Engine, sa.Engine]
 ) -> None:
     jobs = [partitioned() for _ in range(4)]
@@ -76,7 +76,7 @@ def test_a_partition_goes_on_after_an_older_worker_has_ended_its_first_job(
     assert [*ran, *run_all(driver)] == ids_of(jobs)
 
 
-def test_a_partition_that_an_older_worker_has_emptied_is_forgotten(
+def test_a_partition_emptied_by_an_old_worker_is_deleted(
     driver: DatabaseDriver, engines: tuple[sa.Engine, sa.Engine]
 ) -> None:
     driver.push([partitioned(7)])
@@ -87,7 +87,7 @@ def test_a_partition_that_an_older_worker_has_emptied_is_forgotten(
         assert connection.execute(sa.text("SELECT * FROM flask_jobs_partitions")).all() == []
 
 
-def test_a_job_runs_although_its_process_died_after_the_apps_commit(
+def test_partitioned_jobs_run_if_the_producer_dies_right_after_its_commit(
     driver: DatabaseDriver, engines: tuple[sa.Engine, sa.Engine]
 ) -> None:
     jobs = [partitioned(customer) for customer in (7, 7, 8)]
@@ -99,7 +99,7 @@ def test_a_job_runs_although_its_process_died_after_the_apps_commit(
 
 @pytest.fixture
 def redis_drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RedisDriver, RedisDriver]]:
-    """A driver, and one that runs the scripts of release 0.1 on the same store."""
+    """A current driver, and one that runs the scripts of release 0.1 on the same store."""
     monkeypatch.setattr(redis_module, "LOOK_AT_PARTITIONS_EVERY", 0.0)
     url = required_redis()
     with own_prefix(url) as prefix:
@@ -123,7 +123,7 @@ class OldScripts(Scripts):
         return self._server.run("EVAL", text, 1, self._key_prefix, "", "3600.0", "90.0", *arguments)
 
 
-def test_on_redis_an_older_worker_runs_no_waiting_job_and_its_partition_goes_on(
+def test_an_old_redis_worker_skips_waiting_jobs_and_the_partition_still_advances(
     redis_drivers: tuple[RedisDriver, RedisDriver],
 ) -> None:
     new, old = redis_drivers
@@ -136,7 +136,7 @@ def test_on_redis_an_older_worker_runs_no_waiting_job_and_its_partition_goes_on(
         assert pop(old).reservations == ()
         ran.append(reservation.envelope.id)
         old.settle([Ack(reservation)])
-        assert pop(old).reservations == ()  # until a new worker looks
+        assert pop(old).reservations == ()  # until a new worker polls
         new.exchange((), ["other"], new_id(), Room(1))
 
     assert [*ran, *run_all(new)] == ids_of(jobs)

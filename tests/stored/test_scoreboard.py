@@ -1,4 +1,4 @@
-"""A supervisor and a worker of different releases understand each other's scoreboard, as after a deploy in place."""
+"""Supervisors and workers of different releases share a scoreboard format, as an in-place deploy requires."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_the_numbers_on_a_scoreboard_keep_their_meaning() -> None:
         ("RESTART", 8),
         ("TIME_IS_UP", 16),
     ]
-    # A worker writes the place of its reason in this order.
+    # A worker stores its stop reason as an index into this list.
     assert [reason.name for reason in StopReason] == [
         "SIGNAL",
         "INTERRUPTED",

@@ -1,4 +1,4 @@
-"""What an earlier release has stored is read, run and counted by this one, and nothing of it is lost."""
+"""This release reads, runs and counts all jobs that an earlier release has stored."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def on_redis(example: Path, folder: Path) -> Iterator[Flask]:
             case "zset":
                 client.zadd(key, dict(content))
     settings = {"redis": {"prefix": prefix, "url": required_redis()}}
-    # The rows of the application's models lie in its database as before.
+    # The application's model rows are still in its SQLite database.
     with on_sqlite(example, folder) as app:
         yield create_app(
             app.config["SQLALCHEMY_DATABASE_URI"], folder / "ledger", JOBS_DEFAULT="redis", JOBS_CONNECTIONS=settings
@@ -81,7 +81,7 @@ def work(app: Flask, *queues: str) -> list[str]:
     return [word for word in words if word != "mended"]
 
 
-def test_every_stored_job_is_found_where_it_was(stored: Flask) -> None:
+def test_stored_jobs_keep_their_queue_and_state(stored: Flask) -> None:
     status = json.loads(flask(stored, "status", "--json"))
     waiting = {queue["queue"]: queue["ready"] + queue["delayed"] + queue["running"] for queue in status["queues"]}
     failed = json.loads(flask(stored, "failed", "--json"))["failed"]
@@ -91,7 +91,7 @@ def test_every_stored_job_is_found_where_it_was(stored: Flask) -> None:
     assert [job["error"]["message"] for job in failed] == ["the member 2 is broken", "the printer is broken"]
 
 
-def test_all_of_them_run_once_with_what_they_were_given(stored: Flask) -> None:
+def test_stored_jobs_run_once_with_their_original_arguments(stored: Flask) -> None:
     assert jobs.dispatch(Unique("only once")).status is Status.DUPLICATE
     Path(stored.config["LEDGER"]).write_text("mended\n")
 

@@ -1,6 +1,7 @@
-"""Writes the examples of the present formats: `python -m tests.stored.write FOLDER`, with Redis at its standard port.
+"""Writes examples of the current storage formats: `python -m tests.stored.write FOLDER`.
 
-Run it with the release whose format is to be kept, whenever a format gets a new version, and commit the folder.
+Whenever a format gets a new version, run it with the release that introduces the version, and commit the folder. It
+needs Redis on the default port.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from tests.stored.shop import VALUES, Fails, Order, Unique, compare, create_app,
 
 
 def fill(app: Flask) -> None:
-    """Store jobs in every state that a store knows."""
+    """Store jobs in every possible state."""
     run = app.test_cli_runner()
 
     def work(*options: str) -> None:
@@ -52,7 +53,7 @@ def fill(app: Flask) -> None:
         work()
 
         jobs.dispatch(Fails("scanner"))
-        work("--max-jobs", "1")  # put back for its second attempt
+        work("--max-jobs", "1")  # released for its second attempt
         jobs.dispatch(compare(VALUES, order))
         jobs.dispatch(note("due long ago"), delay=1)
         jobs.dispatch(note("due in a hundred years"), delay=100 * 365 * 86_400)
@@ -66,7 +67,7 @@ def fill(app: Flask) -> None:
 
 
 def limit_of_one() -> Any:
-    """Room for a single job."""
+    """Return a fetch limit of one job."""
     from flask_jobs.driver.envelope import Room
 
     return Room(1)
@@ -74,7 +75,7 @@ def limit_of_one() -> Any:
 
 @contextmanager
 def filled(folder: Path, **config: Any) -> Iterator[Path]:
-    """The database of an application with these settings."""
+    """Yield the SQLite file of an application with these settings, after storing the example jobs."""
     file = folder / f"{uuid.uuid4().hex}.db"
     app = create_app(f"sqlite:///{file}", folder / f"{file.stem}.txt", **config)
     fill(app)
@@ -85,7 +86,7 @@ def filled(folder: Path, **config: Any) -> Iterator[Path]:
 
 
 def dumped(client: redis.Redis, prefix: str) -> dict[str, Any]:
-    """The keys of a prefix as JSON has them: `{name: [type, content]}`."""
+    """Return the keys with this prefix as JSON-compatible data: `{name: [type, content]}`."""
     read = {
         "hash": client.hgetall,
         "string": client.get,
@@ -98,7 +99,7 @@ def dumped(client: redis.Redis, prefix: str) -> dict[str, Any]:
 
 
 def a_workers_statements(file: Path) -> str:
-    """What a worker sends to the database that acknowledges, puts back and fails a job of the queue `worker`."""
+    """Return the SQL that a worker sends to acknowledge, release and fail one job each in the queue `worker`."""
     statements: list[str] = []
     engine = open_engine(f"sqlite:///{file}")
     sa.event.listen(engine, "connect", lambda connection, _: connection.set_trace_callback(statements.append))

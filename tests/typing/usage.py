@@ -1,6 +1,6 @@
-"""What users write, for the type checker: it is never run.
+"""Typical application code, which is type-checked but never run.
 
-A line with `type: ignore` is wrong use, and has to be reported: an ignore that is not needed is an error itself.
+A line with `type: ignore` is a misuse that the checker must report, because an unused ignore is itself an error.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Limit:
 class Send(Job):
     max_attempts = 5
     max_exceptions = 2
-    backoff = [30, 120, 600]  # noqa: RUF012  # as the README has it
+    backoff = [30, 120, 600]  # noqa: RUF012  # as in the README
     timeout = 60
     queue = "mail"
     connection = "database"
@@ -148,7 +148,7 @@ Send(order)  # type: ignore[call-arg]
 Send(token="t", order=7)  # type: ignore[arg-type]
 
 
-# Functions as jobs keep their signatures.
+# Tasks keep their function signatures.
 
 
 @jobs.task("nightly", max_attempts=1, queue="reports")
@@ -222,7 +222,7 @@ def dispatching(app: Flask, session: Session) -> None:
     jobs.dispatch(order)  # type: ignore[arg-type]
 
 
-# Names
+# Registration
 
 
 class Money:

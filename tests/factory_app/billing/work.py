@@ -25,7 +25,7 @@ class Customer(db.Model):  # type: ignore[name-defined,misc]
 
 @jobs.register("bill")
 class Bill(Job):
-    """Uses what jobs use: config, session, template, URL."""
+    """Uses the config, the session, a template and `url_for`, like a typical job."""
 
     def __init__(self, customer: Customer) -> None:
         self.customer = customer
@@ -40,7 +40,7 @@ class Bill(Job):
 
 @jobs.register("flaky")
 class Flaky(Job):
-    """Fails in its first attempt."""
+    """Fails on its first attempt."""
 
     backoff = 0
 
@@ -53,7 +53,7 @@ class Flaky(Job):
 
 @jobs.register("mark")
 class Mark(Job):
-    """Says in which app it ran."""
+    """Writes a word to the ledger of the app that runs it."""
 
     def __init__(self, word: str) -> None:
         self.word = word

@@ -1,4 +1,4 @@
-"""The app in which the habits run, and the effects that they leave in it."""
+"""The app in which the habits (session usage patterns) run, and the effects that they leave in it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What applications do in a job or a view. To add a habit, write a function and describe it with `@habit`."""
+"""Habits: ways in which jobs and views use the session. To add one, write a function and decorate it with `@habit`."""
 
 from __future__ import annotations
 
@@ -189,7 +189,7 @@ def insert_inside_textual_cte(app):
     app.execute(f"WITH new AS ({INSERT} RETURNING id) SELECT id FROM new").all()
 
 
-@habit(pending="a", unless="sqlite")  # there, a dispatch waits for the lock of a write that the library cannot see
+@habit(pending="a", unless="sqlite")  # on SQLite, a dispatch waits for the lock of a write that the library cannot see
 def insert_with_dbapi_cursor(app):
     with closing(app.session.connection().connection.cursor()) as cursor:
         cursor.execute(INSERT)

@@ -29,7 +29,7 @@ class Script:
         self.function = function
 
     def disrupt(self, moment):
-        """End the attempt if the disruption is due. The next attempt starts at once, and no attempt is used."""
+        """End the attempt if the disruption is due. The job restarts immediately, without using an attempt."""
         if self.disruption == moment:
             self.disruption = None
             raise JobInterrupted(moment)

@@ -1,4 +1,6 @@
-"""Every habit in every kind of job and view: its effects are present as often as promised, or it fails visibly."""
+"""Runs every habit in every kind of job and view. Its effects must occur as often as promised, or it must fail
+visibly.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +63,7 @@ class Observation:
 
     @property
     def summary(self):
-        """What all runners must agree on. How often a crash repeats an effect depends on its moment."""
+        """What all runners must agree on. Counts are left out, because they depend on the timing of a crash."""
         return "failed" if self.error else (sorted(self.effects), self.is_reported)
 
 
@@ -199,7 +201,7 @@ STREAMING = [
 @pytest.mark.parametrize(
     ("setup", "kind"), [case(setup, kind) for setup in SETUPS for kind in STREAMING if kind.runs_on(setup)]
 )
-def test_a_checkpoint_is_refused_while_a_streamed_result_is_open(find_app, caplog, setup, kind, checkpoint):
+def test_a_checkpoint_is_rejected_while_a_streamed_result_is_open(find_app, caplog, setup, kind, checkpoint):
     errors = [
         run_job(kind, Script(find_app(setup), CHECKPOINTS[checkpoint]), runner=runner, caplog=caplog).error
         for runner in choose_runners(kind, None)

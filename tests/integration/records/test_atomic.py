@@ -1,4 +1,4 @@
-"""Atomic jobs: what is committed, what is refused, and how a worker that lost its lease is fenced."""
+"""Atomic jobs: what is committed, what is rejected, and how a worker that lost its lease is fenced."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.databases import POSTGRESQL
 
 
 def take_snapshot(shop):
-    """Begin a transaction that cannot update a row which another one changes later, where the server offers that."""
+    """Begin a snapshot transaction, where supported, which cannot update rows that others change afterwards."""
     dialect = shop.engine.dialect
     if dialect.name == "postgresql":
         shop.session.execute(sa.text("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"))
@@ -51,7 +51,7 @@ def test_writes_and_dispatches_are_committed_when_the_job_returns(open_store, ki
 
 @on(*SQL)
 @pytest.mark.parametrize("ending", ["error", "release", "fail", "delete"])
-def test_any_other_ending_rolls_back_to_the_last_checkpoint(shop, jobs, ending):
+def test_any_other_outcome_rolls_back_to_the_last_checkpoint(shop, jobs, ending):
     class CommitsAfterwards:
         def handle(self, job, call_next):
             try:
@@ -98,7 +98,7 @@ MISTAKES = {
 
 @on(*SQL, "fake")
 @pytest.mark.parametrize("message", MISTAKES)
-def test_a_mistake_rolls_back_and_fails_the_job_permanently(open_store, tmp_path, message):
+def test_misuse_rolls_back_and_fails_the_job_permanently(open_store, tmp_path, message):
     url = f"sqlite:///{tmp_path}/other.db"
     connections = {"elsewhere": {"driver": "database", "url": url}}
     shop = open_store(SQLALCHEMY_BINDS={"other": url}, JOBS_CONNECTIONS=connections)
@@ -119,7 +119,7 @@ def test_a_mistake_rolls_back_and_fails_the_job_permanently(open_store, tmp_path
 
 
 @on("redis")
-def test_a_store_outside_the_apps_database_is_refused_everywhere(shop, jobs):
+def test_a_store_outside_the_apps_database_is_rejected_by_every_entry_point(shop, jobs):
     def credit():
         note("ran")
 
@@ -138,7 +138,7 @@ def test_a_store_outside_the_apps_database_is_refused_everywhere(shop, jobs):
 
 @on(*SQL)
 @pytest.mark.parametrize("nested", [False, True])
-def test_an_autocommit_engine_is_refused_at_dispatch(open_store, nested):
+def test_an_autocommit_engine_is_rejected_at_dispatch(open_store, nested):
     options = {"isolation_level": "AUTOCOMMIT"}
     jobs = open_store(SQLALCHEMY_ENGINE_OPTIONS={"execution_options": options} if nested else options).jobs
 
@@ -147,7 +147,7 @@ def test_an_autocommit_engine_is_refused_at_dispatch(open_store, nested):
 
 
 @on(*SQL)
-def test_autocommit_in_connect_args_is_refused_before_the_job_runs(open_store, store):
+def test_autocommit_in_connect_args_is_rejected_before_the_job_runs(open_store, store):
     arguments = {"isolation_level": None} if store == "sqlite" else {"autocommit": True}
     shop = open_store(SQLALCHEMY_ENGINE_OPTIONS={"connect_args": arguments})
     shop.jobs.dispatch(shop.jobs.task("credit", atomic=True)(lambda: note("ran"))())
@@ -174,7 +174,7 @@ def test_an_app_without_a_shared_session_has_steps_but_no_atomic_jobs(session):
 @on(*SQL)
 @pytest.mark.parametrize("fault", ["timeout", "disconnect"])
 @pytest.mark.parametrize("is_committed", [True, False])
-def test_the_record_decides_a_commit_with_an_unknown_outcome(shop, jobs, monkeypatch, fault, is_committed):
+def test_an_ambiguous_commit_is_resolved_by_reading_the_record(shop, jobs, monkeypatch, fault, is_committed):
     def faulty_commit(connection):
         monkeypatch.undo()
         if is_committed:
@@ -205,7 +205,7 @@ def test_the_record_decides_a_commit_with_an_unknown_outcome(shop, jobs, monkeyp
 
 
 @on(*SQL)
-def test_a_step_whose_commit_reply_is_lost_continues_with_rows_that_can_be_changed(shop, jobs, monkeypatch):
+def test_a_steps_rows_stay_writable_after_its_commit_reply_is_lost(shop, jobs, monkeypatch):
     def lose_the_reply(connection):
         monkeypatch.undo()
         connection.commit()
@@ -294,7 +294,7 @@ def test_check_warns_of_an_atomic_job_that_takes_a_row_of_a_second_database(open
 
 @on(*SQL)
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_a_worker_that_wakes_after_another_claim_is_rolled_back(shop, jobs, travel, has_snapshot):
+def test_a_stale_worker_is_rolled_back_after_another_claims_the_record(shop, jobs, travel, has_snapshot):
     @jobs.task("credit", atomic=True)
     def credit():
         if current_job.attempt == 1:
@@ -313,7 +313,7 @@ def test_a_worker_that_wakes_after_another_claim_is_rolled_back(shop, jobs, trav
 
 
 @on(*SQL)
-def test_a_worker_that_wakes_before_another_claim_commits_its_step_for_both(shop, jobs, travel):
+def test_a_stale_workers_step_is_kept_if_it_commits_before_another_claim(shop, jobs, travel):
     driver, token = jobs.driver(), new_id()
 
     def lose_the_lease():
@@ -353,7 +353,7 @@ def test_leases_are_renewed_while_a_worker_is_between_update_and_commit(shop, jo
 
 
 def run_long_step(shop, travel):
-    """Run an atomic step whose record falls due while its snapshot is open and its lease is renewed."""
+    """Run an atomic step whose record becomes due for deletion while its snapshot is open and its lease renewed."""
     jobs, driver = shop.jobs, shop.jobs.driver()
 
     def long_step():

@@ -1,4 +1,4 @@
-"""Records with older stores, and with drivers that lack them."""
+"""Job records on older schemas, and on drivers that do not support them."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_plain_jobs_need_no_upgrade_and_init_db_enables_records(old_shop, store)
 
     credit = jobs.task("credit", atomic=True, keep_result=60, max_attempts=1)(lambda: add(shop, "entry").state)
     sent = jobs.dispatch(credit())
-    if store != "sqlite":  # which gets the table on first use
+    if store != "sqlite":  # SQLite creates the table on first use
         assert isinstance(jobs.work_one().error, SchemaMissing)
         command(shop, "init-db")
         jobs.run_now(sent)
@@ -92,7 +92,7 @@ def test_a_job_resumes_from_a_stored_record_of_format_1(jobs):
     assert jobs.work_one().value == (7, (4, "d"))
 
 
-def test_a_driver_without_records_refuses_results_and_steps(tmp_path):
+def test_a_driver_without_records_rejects_results_and_steps(tmp_path):
     app, jobs = Flask("json", instance_path=str(tmp_path)), Jobs()
     app.config.update(SECRET_KEY="key", JOBS_DEFAULT="json", JOBS_CONNECTIONS={"json": {"driver": "json"}})
     jobs.extend("json", runpy.run_path(str(ROOT / "docs/examples/json_driver.py"))["JsonFileFactory"]())

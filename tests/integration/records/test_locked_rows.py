@@ -111,7 +111,7 @@ WAYS_TO_SET_THE_TENANT = {
 
 @on("postgresql")
 @pytest.mark.parametrize("way", WAYS_TO_SET_THE_TENANT)
-def test_transaction_settings_of_outer_middleware_outlast_the_lock(shop, way):
+def test_transaction_settings_of_outer_middleware_survive_taking_the_lock(shop, way):
     seen = []
 
     def handle(job):
@@ -122,7 +122,7 @@ def test_transaction_settings_of_outer_middleware_outlast_the_lock(shop, way):
     assert seen == ["7"]
 
 
-def test_connection_options_of_outer_middleware_outlast_the_lock(shop):
+def test_connection_options_of_outer_middleware_survive_taking_the_lock(shop):
     options, seen = {"schema_translate_map": {None: "main"}}, []
 
     def choose_tenant(job):
@@ -157,7 +157,7 @@ def test_a_filter_of_outer_middleware_does_not_hide_the_jobs_row(shop):
 
 
 @on("postgresql")
-def test_a_snapshot_that_must_stay_open_and_hides_a_change_fails_the_attempt(shop):
+def test_a_stale_snapshot_that_cannot_be_closed_fails_the_attempt(shop):
     def take_snapshot(job):
         shop.session.execute(sa.text("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"))
         shop.session.scalars(sa.select(Order)).all()

@@ -38,7 +38,7 @@ def echo(jobs):
 
 
 @on(*EVERYWHERE)
-def test_none_is_a_result_and_an_unknown_id_is_not_a_job(jobs, echo):
+def test_none_is_a_valid_result_and_unknown_ids_are_not_found(jobs, echo):
     sent = jobs.dispatch(echo(None))
     drain(jobs)
 
@@ -51,7 +51,7 @@ def test_none_is_a_result_and_an_unknown_id_is_not_a_job(jobs, echo):
 
 @on(*QUEUED)
 @pytest.mark.parametrize("is_class_given", [True, False])
-def test_a_wait_for_a_cancelled_job_ends_at_once(jobs, echo, is_class_given):
+def test_waiting_for_a_cancelled_job_returns_immediately(jobs, echo, is_class_given):
     sent = jobs.dispatch(echo(1))
     jobs.cancel(sent)
 
@@ -96,7 +96,7 @@ def test_the_status_follows_the_attempts(jobs):
 
 
 @on(*QUEUED)
-def test_the_first_id_leads_through_retries_whenever_they_interleave_with_a_read(jobs, travel, monkeypatch):
+def test_find_job_follows_the_first_id_during_concurrent_retries(jobs, travel, monkeypatch):
     driver, failures, pending, countdown = jobs.driver(), [], [], []
 
     @jobs.task("export", keep_result=100 * DAY, max_attempts=1, unique=True)
@@ -137,7 +137,7 @@ def test_the_first_id_leads_through_retries_whenever_they_interleave_with_a_read
         assert jobs.find_job(sent).id != sent.id
 
 
-def test_a_duplicate_leads_to_the_holder(jobs):
+def test_a_duplicate_dispatch_resolves_to_the_job_that_holds_the_key(jobs):
     once = jobs.task("once", unique=True)(lambda: None)
     holder, duplicate = jobs.dispatch(once()), jobs.dispatch(once())
 
@@ -154,7 +154,7 @@ def test_wait_returns_the_latest_state(shop, jobs, echo):
     worker.join()
 
 
-def test_a_wait_that_could_deadlock_is_refused(shop, jobs, echo):
+def test_a_wait_that_could_deadlock_is_rejected(shop, jobs, echo):
     stored = jobs.dispatch(echo(1))
     waiter = jobs.task("waiter", max_attempts=1)(lambda: jobs.find_job(stored, wait=1))
     jobs.run(waiter()).assert_failed_with(InvalidArgument, "cannot wait")
@@ -219,7 +219,7 @@ def test_an_uncommitted_write_neither_blocks_the_result_nor_is_committed(shop, j
 
 
 @pytest.mark.parametrize("options", [{"keep_result": 0}, {"keep_result": True}, {"atomic": "yes"}])
-def test_invalid_options_are_refused(jobs, options):
+def test_invalid_options_are_rejected(jobs, options):
     with pytest.warns(UserWarning, match=next(iter(options))):
         task = jobs.task("invalid", **options)(lambda: None)
 
@@ -259,7 +259,7 @@ def test_a_link_reads_the_result_of_an_earlier_link_a_day_later(jobs, echo, trav
 
 @on(*STORES)
 @pytest.mark.parametrize("size", [5, pytest.param(20_000, marks=[pytest.mark.volume, pytest.mark.timeout(1800)])])
-def test_a_retried_callback_reads_all_results_in_order_and_nothing_remains(shop, jobs, travel, store, size):
+def test_a_retried_callback_reads_all_results_in_order_before_they_are_deleted(shop, jobs, travel, store, size):
     seen, broken = [], {0, 3, "callback"}
 
     @jobs.task("member", keep_result=1, max_attempts=1)
@@ -290,7 +290,7 @@ def test_a_retried_callback_reads_all_results_in_order_and_nothing_remains(shop,
     assert not [name for name in left if "records" in name]
 
 
-def test_workers_delete_expired_results_as_they_go(shop, jobs, echo, travel):
+def test_workers_delete_expired_results_while_processing_jobs(shop, jobs, echo, travel):
     old = jobs.dispatch(echo(0))
     shop.work()
     travel(DAY)
@@ -301,7 +301,7 @@ def test_workers_delete_expired_results_as_they_go(shop, jobs, echo, travel):
 
 
 @on("sync")
-def test_sync_keeps_1000_results_but_all_of_a_running_batch(jobs, echo):
+def test_sync_keeps_1000_results_plus_those_of_a_running_batch(jobs, echo):
     seen = []
     collect = jobs.task("collect")(lambda: seen.extend(jobs.results(echo)))
 
@@ -351,7 +351,7 @@ def test_a_result_shows_what_the_job_committed_and_not_the_views_snapshot(shop, 
 
     if view == "begins":
         shop.session.begin()
-    if store == "postgresql" and view != "reads":  # a snapshot that the library must not end hides new rows there
+    if store == "postgresql" and view != "reads":  # a snapshot that must stay open would hide new rows
         shop.session.connection(execution_options={"isolation_level": "READ COMMITTED"})
     assert old.state == "old"
     sent = jobs.dispatch(build())

@@ -58,7 +58,7 @@ class Blocks:
 @on(*QUEUED)
 @pytest.mark.parametrize("drop", [False, True])
 @pytest.mark.parametrize("releases", [0, 25])
-def test_a_yield_books_no_second_turn(shop, jobs, start, drop, releases):
+def test_a_job_that_yielded_is_not_rate_limited_again(shop, jobs, start, drop, releases):
     jobs.limiter("exports", lambda job: Limit.per_day(1).rolling())
     start(Blocks(releases), RateLimited("exports", drop=drop))
 
@@ -68,7 +68,7 @@ def test_a_yield_books_no_second_turn(shop, jobs, start, drop, releases):
 
 
 @on(*QUEUED)
-def test_a_retry_waits_for_its_turn_instead_of_being_dropped(shop, jobs, start, travel):
+def test_a_rate_limited_retry_is_delayed_instead_of_dropped(shop, jobs, start, travel):
     jobs.limiter("exports", lambda job: Limit.per_day(1).rolling())
     start(RateLimited("exports", drop=True), raises=True)
 
@@ -134,7 +134,7 @@ def test_custom_middleware_that_skips_a_resumed_job_fails_it(shop, jobs, start, 
 
 @on(*QUEUED)
 @pytest.mark.parametrize("keep_result", [None, 60])
-def test_a_retry_that_has_passed_no_checkpoint_is_still_skipped(shop, jobs, keep_result):
+def test_a_retry_that_has_not_passed_a_checkpoint_can_be_skipped(shop, jobs, keep_result):
     @jobs.task("send", middleware=[Skip.when(lambda job: shop.noted)], backoff=0, keep_result=keep_result)
     def send():
         current_job.step("send", lambda: note("tried") or 1 / 0)
@@ -163,7 +163,7 @@ def test_a_first_page_that_commits_and_then_raises_is_not_dropped(shop, jobs):
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_only_a_commit_before_the_first_step_keeps_its_retry_from_being_skipped(shop, jobs, commits):
+def test_a_retry_is_skipped_unless_the_job_committed_before_its_first_step(shop, jobs, commits):
     @jobs.task("fulfil", middleware=[Skip.when(lambda job: shop.noted)], backoff=0)
     def fulfil(order):
         order.state = "processing"
@@ -210,7 +210,7 @@ def test_a_job_resumes_after_deleting_its_own_row(shop, jobs, erase, options, si
 
 
 @on(*QUEUED)
-def test_a_column_of_a_deleted_row_fails_the_job_with_advice(shop, jobs, erase, use_half_the_timeout):
+def test_reading_a_column_of_a_deleted_row_fails_the_job_with_a_hint(shop, jobs, erase, use_half_the_timeout):
     job = erase(lambda order: (current_job.attempt == 1 and current_job.release()) or order.state, max_attempts=2)
     key = job.order.id
     jobs.dispatch(job)
@@ -243,7 +243,7 @@ def test_a_change_to_a_deleted_row_fails_the_job(shop, jobs, erase, merges):
 
 @on(*QUEUED)
 @pytest.mark.parametrize("crash", [JobInterrupted, JobTimeout, ConnectionError])
-def test_a_job_cut_off_in_its_first_step_is_neither_skipped_nor_repeated_until_it_is_retried(shop, jobs, crash):
+def test_a_job_interrupted_in_its_first_step_fails_instead_of_being_skipped(shop, jobs, crash):
     def charge():
         note("charged")
         add(shop, "paid")

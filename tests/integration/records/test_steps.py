@@ -98,7 +98,7 @@ def test_progress_reported_after_the_last_checkpoint_survives_a_yield(jobs, use_
 
 
 @on(*QUEUED)
-def test_a_cursor_that_does_not_move_reaches_the_time_limit(jobs):
+def test_a_job_whose_cursor_does_not_advance_times_out(jobs):
     @jobs.task("stuck", timeout=0.15, max_attempts=1)
     def stuck():
         cursor = current_job.cursor("pages", start=0)
@@ -176,7 +176,7 @@ def test_the_writes_of_a_failed_step_are_not_committed_by_the_next(shop, jobs):
 
 
 @on(*EVERYWHERE)
-def test_a_reused_id_starts_from_the_top(jobs, travel):
+def test_a_job_with_a_reused_id_does_not_see_earlier_steps(jobs, travel):
     echo = jobs.task("echo", keep_result=10**6)(lambda text: current_job.step("text", str, text))
     job_id = new_id()
     for text in ("first", "second"):
@@ -252,7 +252,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("message", MISTAKES)
-def test_a_mistake_fails_the_job_permanently_even_if_it_is_caught(shop, jobs, message):
+def test_misuse_fails_the_job_permanently_even_if_the_error_is_caught(shop, jobs, message):
     @jobs.task("mistaken")
     def mistaken():
         with suppress(BaseException):
@@ -287,7 +287,7 @@ def test_async_steps_resume_and_cannot_overlap(jobs):
 @on(*SQL, "fake")
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("pages", [[["a", None], ["b"]], [["b"], ["a", None]], [[None], ["b"]]], ids=str)
-def test_a_caught_error_of_a_cursor_fails_the_attempt_if_other_rows_were_lost(shop, jobs, atomic, pages):
+def test_a_caught_cursor_error_fails_the_attempt_if_other_rows_were_lost(shop, jobs, atomic, pages):
     key = shop.add_order("seed").id
 
     @jobs.task("import", atomic=atomic, max_attempts=1)
@@ -367,7 +367,7 @@ def test_a_step_stores_one_batch_and_returns_it_in_every_attempt(shop, jobs, sto
 
 @on(*SQL, "fake")
 @pytest.mark.parametrize("atomic", [False, True])
-def test_a_job_that_only_a_setting_has_deferred_does_not_block_a_step(shop, jobs, store, atomic):
+def test_a_dispatch_deferred_only_by_a_set_statement_does_not_block_a_step(shop, jobs, store, atomic):
     @jobs.task("tenant", atomic=atomic)
     def tenant():
         shop.session.execute(sa.text(SETTINGS[shop.engine.dialect.name]))
@@ -446,7 +446,7 @@ def test_a_job_that_yielded_keeps_its_key_and_partition_and_outlives_its_cancell
 
 
 @on(*STORES)
-def test_a_write_whose_reply_is_lost_is_repeated(jobs, monkeypatch):
+def test_a_record_write_is_retried_if_its_reply_is_lost(jobs, monkeypatch):
     write, errors = jobs.driver().write_record, [ConnectionLost("cut")]
 
     def lossy(*arguments):

@@ -1,4 +1,4 @@
-"""A stopped job fails however its attempt ends, also without a supervisor, and calls follow a retried job's id."""
+"""A stopped job fails however its attempt ends, even without a supervisor. Calls follow a retried job's first id."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ HOURS = 6 * 3_600
 
 
 def release(jobs, reservation, delay=HOURS):
-    """Release a job as a worker does that has not seen the stop request."""
+    """Release a job like a worker that has not seen the stop request."""
     entry = Entry(Event.ERROR, reservation.now, reservation.attempt)
     jobs.driver().settle([Release(reservation, After(delay), reservation.counters, entry)])
 
@@ -134,7 +134,7 @@ def test_a_stopped_job_fails_its_chain_and_its_batch(shop, jobs, stopped_job):
 
 
 @on(*QUEUED)
-def test_a_job_that_was_released_unaware_of_the_request_does_not_start_again(shop, jobs, travel):
+def test_a_job_released_before_its_worker_saw_the_request_does_not_restart(shop, jobs, travel):
     sent = jobs.dispatch(Burst("x"))
     reservation = pop_one(jobs.driver())
     assert jobs.stop(sent)
@@ -159,7 +159,7 @@ def test_a_stopped_job_whose_lease_expired_does_not_start_again(shop, jobs, trav
 
 
 @on(*QUEUED)
-def test_the_cancel_button_stops_a_job_that_is_released_between_its_two_calls(shop, jobs):
+def test_a_job_released_between_cancel_and_stop_is_still_stopped(shop, jobs):
     sent = jobs.dispatch(Burst("x"))
     reservation = pop_one(jobs.driver())
 
@@ -208,7 +208,7 @@ def test_a_request_does_not_apply_to_a_later_job_with_the_same_id(shop, jobs, tr
     drain(jobs)[-1].assert_done()
 
 
-def test_a_request_from_an_earlier_release_outlasts_its_attempt(jobs):
+def test_a_request_from_an_earlier_release_also_applies_to_later_attempts(jobs):
     sent = jobs.dispatch(Burst("x"))
     release(jobs, pop_one(jobs.driver()), delay=0)
     jobs.driver().write_notes([NewNote("orders", f"stop/{sent.id}", '{"attempt": 1, "by": "cy"}', HOURS)])

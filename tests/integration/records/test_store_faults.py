@@ -1,4 +1,4 @@
-"""A result or a step never makes a job run more often than a plain one when its store fails."""
+"""When the store fails, a job with a result or steps runs no more often than a plain job."""
 
 import time
 from types import SimpleNamespace
@@ -16,7 +16,7 @@ RECORD_WRITES = ("claim_record", "write_record")
 
 @pytest.fixture
 def outage(jobs, monkeypatch):
-    """Makes methods of the driver raise for some seconds. Each failed call takes one second on the worker's clock."""
+    """Makes driver methods raise for a number of seconds. Each failed call takes one second on the worker's clock."""
     driver, skipped = jobs.driver(), []
     monkeypatch.setattr(claim, "clock", SimpleNamespace(monotonic=lambda: len(skipped)))
     monkeypatch.setattr(time, "sleep", lambda seconds: None)
@@ -67,7 +67,7 @@ def dispatch(jobs, shape, fault, **options):
 @on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step, after_step])
 @pytest.mark.parametrize("error", [ConnectionLost, StoreRefused])
-def test_an_outage_shorter_than_a_lease_repeats_nothing(shop, jobs, outage, shape, error):
+def test_an_outage_shorter_than_the_lease_does_not_rerun_the_job(shop, jobs, outage, shape, error):
     dispatch(jobs, shape, lambda: outage(30, error=error))
 
     assert ([str(result) for result in drain(jobs)], shop.noted) == (["done"], ["sent"])
@@ -75,7 +75,7 @@ def test_an_outage_shorter_than_a_lease_repeats_nothing(shop, jobs, outage, shap
 
 @on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step])
-def test_a_longer_outage_uses_the_attempt(shop, jobs, outage, shape):
+def test_an_outage_longer_than_the_lease_uses_an_attempt(shop, jobs, outage, shape):
     sent = dispatch(jobs, shape, lambda: outage(150), max_attempts=1)
     drain(jobs)
 
@@ -94,7 +94,7 @@ def test_a_record_that_an_available_store_rejects_fails_the_job_once(shop, jobs,
 
 
 @on(*STORES)
-def test_a_step_is_stored_even_if_the_time_limit_ends_the_wait(shop, jobs, outage):
+def test_a_step_is_stored_even_if_a_timeout_interrupts_the_write(shop, jobs, outage):
     dispatch(jobs, in_step, lambda: outage(1, ["write_record"], JobTimeout), max_attempts=1)
 
     drain(jobs)[-1].assert_done()
@@ -103,7 +103,7 @@ def test_a_step_is_stored_even_if_the_time_limit_ends_the_wait(shop, jobs, outag
 
 @on(*SERVERS)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step, after_step])
-def test_losing_the_connection_of_a_read_repeats_nothing(shop, jobs, shape):
+def test_losing_a_connection_that_only_read_does_not_rerun_the_job(shop, jobs, shape):
     def read_and_disconnect():
         shop.session.scalars(sa.select(Order)).all()
         shop.session.connection().connection.dbapi_connection.close()

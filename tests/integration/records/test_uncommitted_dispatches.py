@@ -1,4 +1,4 @@
-"""What becomes of a deferred job when its transaction ends without a commit."""
+"""What happens to a deferred job when its transaction ends without a commit."""
 
 import logging
 from contextlib import suppress
@@ -19,7 +19,7 @@ def dispatch_after_setting(shop, **options):
 
 
 def request(shop, view, *, status=200):
-    """Send a request in an app context of its own, run the stored jobs, and return the status code."""
+    """Send a request in a new app context, run the stored jobs, and return the status code."""
     shop.app.testing = False
     shop.app.post("/")(lambda: (view(), ("", status))[1])
     with shop.context():
@@ -157,7 +157,7 @@ def test_a_job_stores_its_follow_up_unless_it_raises(shop, jobs, ending):
 
 @on("postgresql", "sqlite")
 @pytest.mark.parametrize("connection", ["database", "sync"])
-def test_a_commit_raises_if_the_database_has_rolled_back_the_data_of_a_job(shop, jobs, store, connection):
+def test_a_commit_raises_if_the_database_already_rolled_back_the_transaction(shop, jobs, store, connection):
     key = shop.add_order().id
     add(shop, "lost")
     shop.session.flush()
