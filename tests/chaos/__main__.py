@@ -19,48 +19,50 @@ STORES = ("sqlite", "postgresql", "mariadb", "redis")
 
 
 def main() -> int:
-    given = _parser().parse_args()
-    seed = given.seed if given.seed is not None else random.SystemRandom().randrange(1 << 31)
-    wrong = 0
+    args = _parser().parse_args()
+    seed = args.seed if args.seed is not None else random.SystemRandom().randrange(1 << 31)
+    violations = 0
     with ExitStack() as stack:
         stack.enter_context(running_tests())
-        for store in given.store or STORES:
-            folder = Path(given.keep or stack.enter_context(tempfile.TemporaryDirectory(prefix="flask_jobs-")))
+        for store in args.store or STORES:
+            folder = Path(args.keep or stack.enter_context(tempfile.TemporaryDirectory(prefix="flask_jobs-")))
             (folder / store).mkdir(parents=True, exist_ok=True)
-            if given.rounds:
-                rounds = Rounds(store, seed, given.rounds, given.commands, given.processes, given.limit)
+            if args.rounds:
+                rounds = Rounds(store, seed, args.rounds, args.commands, args.processes, args.limit)
                 rounds.run(folder / store)
-                wrong += len(rounds.wrong)
+                violations += len(rounds.violations)
                 print("\n".join(rounds.lines()), flush=True)
                 continue
             plan = Plan(
                 store,
                 seed,
-                seconds=given.seconds,
-                limit=given.limit,
-                jobs=given.jobs,
-                strikes=given.strikes,
-                every=given.every,
-                commands=given.commands,
-                processes=given.processes,
-                threads=given.threads,
-                lease=given.lease,
-                preload=given.preload,
-                atomic=not given.own_engine,
-                operator=not (given.kills_only or given.workers_only),
-                faults={"kill worker": 1} if given.kills_only else WORKERS_ONLY if given.workers_only else ALL,
+                seconds=args.seconds,
+                limit=args.limit,
+                jobs=args.jobs,
+                strikes=args.strikes,
+                every=args.every,
+                commands=args.commands,
+                processes=args.processes,
+                threads=args.threads,
+                lease=args.lease,
+                preload=args.preload,
+                atomic=not args.own_engine,
+                operator=not (args.kills_only or args.workers_only),
+                faults={"kill worker": 1} if args.kills_only else WORKERS_ONLY if args.workers_only else ALL,
             )
             report = run(plan, folder / store)
-            wrong += len(report.findings.wrong)
+            violations += len(report.findings.violations)
             print("\n".join(report.lines()), flush=True)
-    return 1 if wrong else 0
+    return 1 if violations else 0
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("tests.chaos", description="Faults at random instants under a load of jobs.")
     parser.add_argument("store", nargs="*", help=f"Where: {', '.join(STORES)}; all of them if none is named.")
-    parser.add_argument("--seed", type=int, default=_number("CHAOS_SEED", None))
-    parser.add_argument("--seconds", type=float, default=_number("CHAOS_SECONDS", 0), help="No end before so long.")
+    parser.add_argument("--seed", type=int, default=_int_from_env("CHAOS_SEED", None))
+    parser.add_argument(
+        "--seconds", type=float, default=_int_from_env("CHAOS_SECONDS", 0), help="No end before so long."
+    )
     parser.add_argument("--limit", type=float, default=float("inf"), help="An end in any case after so many seconds.")
     parser.add_argument("--jobs", type=int, default=0, help="No end before so many jobs.")
     parser.add_argument("--strikes", type=int, default=0, help="No end before so many faults.")
@@ -78,8 +80,8 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _number(variable: str, otherwise: int | None) -> int | None:
-    return int(os.environ[variable]) if variable in os.environ else otherwise
+def _int_from_env(variable: str, default: int | None) -> int | None:
+    return int(os.environ[variable]) if variable in os.environ else default
 
 
 if __name__ == "__main__":

@@ -59,10 +59,10 @@ class Labelled(Job):
         self.seconds = seconds
 
     def handle(self) -> None:
-        about = {"label": self.label, "id": current_job.id, "attempt": current_job.attempt}
-        ledger().note("begin", **about)
-        facts = self.work() or {}
-        ledger().note("end", **about, **facts)
+        identity = {"label": self.label, "id": current_job.id, "attempt": current_job.attempt}
+        ledger().record_event("begin", **identity)
+        fields = self.work() or {}
+        ledger().record_event("end", **identity, **fields)
 
     def work(self) -> dict[str, Any] | None:
         """Do the job's work, and optionally return extra fields for its "end" line."""
@@ -73,7 +73,7 @@ class Labelled(Job):
         return self.label
 
     def failed(self, error: BaseException) -> None:
-        ledger().note("hook", label=self.label, error=type(error).__name__)
+        ledger().record_event("hook", label=self.label, error=type(error).__name__)
 
 
 @jobs.register("chaos.plain")
@@ -95,11 +95,11 @@ class Unique(Labelled):
         return self.key
 
 
-class NoteAdmission:
+class RecordAdmission:
     """The innermost middleware. Records that the others, which can be slow, have let the job through."""
 
     def handle(self, job: Labelled, call_next: Callable[[], None]) -> None:
-        ledger().note("admitted", label=job.label, attempt=current_job.attempt)
+        ledger().record_event("admitted", label=job.label, attempt=current_job.attempt)
         call_next()
 
 
@@ -111,7 +111,7 @@ def limit(_job: Job) -> Limit:
 @jobs.register("chaos.limited")
 class Limited(Labelled):
     def middleware(self) -> list[Any]:
-        return [RateLimited("chaos"), NoteAdmission()]
+        return [RateLimited("chaos"), RecordAdmission()]
 
 
 @jobs.register("chaos.exclusive")
@@ -123,7 +123,7 @@ class Exclusive(Labelled):
         self.key = key
 
     def middleware(self) -> list[Any]:
-        return [WithoutOverlapping(self.key, release_after=0.1), NoteAdmission()]
+        return [WithoutOverlapping(self.key, release_after=0.1), RecordAdmission()]
 
 
 @jobs.register("chaos.ordered")
@@ -161,10 +161,10 @@ class Resumable(Labelled):
             time.sleep(self.seconds)
             self.write(page, opened_at)
             cursor.commit(page + 1)
-            ledger().note("checkpoint", label=self.label, page=page)
+            ledger().record_event("checkpoint", label=self.label, page=page)
 
     def write(self, page: int, opened_at: float) -> None:
-        ledger().note("page", label=self.label, page=page, opened_at=opened_at)
+        ledger().record_event("page", label=self.label, page=page, opened_at=opened_at)
 
 
 @jobs.register("chaos.atomic")
@@ -190,7 +190,7 @@ class Poison(Labelled):
         self.max_attempts = attempts
 
     def work(self) -> None:
-        ledger().note("fault", kind="poison", pids=[os.getpid()])
+        ledger().record_event("fault", kind="poison", pids=[os.getpid()])
         os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -205,42 +205,42 @@ class Callback(Labelled):
         return {"counts": {name: getattr(state, name) for name in names}}
 
 
-def note_worker(app: Flask, **_: Any) -> None:
-    app.extensions["chaos"].note("worker")
+def on_worker_started(app: Flask, **_: Any) -> None:
+    app.extensions["chaos"].record_event("worker")
 
 
-def note_taken(app: Flask, *, job: Any, job_id: str, attempt: int, **_: Any) -> None:
-    app.extensions["chaos"].note("taken", label=job.label, id=job_id, attempt=attempt)
+def on_job_processing(app: Flask, *, job: Any, job_id: str, attempt: int, **_: Any) -> None:
+    app.extensions["chaos"].record_event("taken", label=job.label, id=job_id, attempt=attempt)
 
 
-def note_reclaimed(app: Flask, *, job_id: str, charged: bool, **_: Any) -> None:
-    app.extensions["chaos"].note("reclaimed", id=job_id, charged=charged)
+def on_lease_expired(app: Flask, *, job_id: str, charged: bool, **_: Any) -> None:
+    app.extensions["chaos"].record_event("reclaimed", id=job_id, charged=charged)
 
 
-def note_broken(app: Flask, *, job_id: str, attempt: int, error: BaseException | None, **_: Any) -> None:
+def on_job_released(app: Flask, *, job_id: str, attempt: int, error: BaseException | None, **_: Any) -> None:
     if isinstance(error, ConnectionLost):
-        app.extensions["chaos"].note("broken", id=job_id, attempt=attempt)
+        app.extensions["chaos"].record_event("broken", id=job_id, attempt=attempt)
     elif isinstance(error, MalformedEnvelope):
-        app.extensions["chaos"].note("unverified", id=job_id)
+        app.extensions["chaos"].record_event("unverified", id=job_id)
 
 
-def note_lost(app: Flask, *, job_id: str, reason: str, **_: Any) -> None:
-    app.extensions["chaos"].note("settlement-lost", id=job_id, reason=reason)
+def on_settlement_lost(app: Flask, *, job_id: str, reason: str, **_: Any) -> None:
+    app.extensions["chaos"].record_event("settlement-lost", id=job_id, reason=reason)
 
 
 RECEIVERS: list[tuple[NamedSignal, Callable[..., None]]] = [
-    (worker_started, note_worker),
-    (job_processing, note_taken),
-    (lease_expired, note_reclaimed),
-    (job_released, note_broken),
-    (settlement_lost, note_lost),
+    (worker_started, on_worker_started),
+    (job_processing, on_job_processing),
+    (lease_expired, on_lease_expired),
+    (job_released, on_job_released),
+    (settlement_lost, on_settlement_lost),
 ]
 
 
 def create_app(folder: str | None = None, connection: dict[str, Any] | None = None, *, rotated: bool = False) -> Flask:
     """Create the app in the given folder. Workers read the arguments from the environment."""
-    place = Path(folder or os.environ["CHAOS_FOLDER"])
-    app = Flask("chaos", instance_path=str(place))
+    path = Path(folder or os.environ["CHAOS_FOLDER"])
+    app = Flask("chaos", instance_path=str(path))
     settings = dict(connection or json.loads(os.environ["CHAOS_CONNECTION"]))
     if settings.pop("uses_app_engine", False):
         app.config["SQLALCHEMY_DATABASE_URI"] = settings.pop("url")
@@ -251,10 +251,10 @@ def create_app(folder: str | None = None, connection: dict[str, Any] | None = No
         JOBS_DEFAULT="chaos",
         JOBS_CONNECTIONS={"chaos": settings},
     )
-    if rotated or (place / "rotated").exists():
+    if rotated or (path / "rotated").exists():
         app.config.update(SECRET_KEY="a new one", SECRET_KEY_FALLBACKS=[app.secret_key])
-    app.extensions["chaos"] = Ledger(place / "ledger")
+    app.extensions["chaos"] = Ledger(path / "ledger")
     jobs.init_app(app)
-    for told, receiver in RECEIVERS:
-        told.connect(receiver, app)
+    for event_signal, receiver in RECEIVERS:
+        event_signal.connect(receiver, app)
     return app

@@ -19,7 +19,7 @@ import sqlalchemy as sa
 from tests.chaos.atomic_app import Entry, create_app, db, jobs, write_and_commit, write_atomically
 from tests.chaos.command import Command
 from tests.chaos.ledger import Reader
-from tests.chaos.stores import Connection, opened
+from tests.chaos.stores import Connection, open_store
 from tests.support.processes import running_tests
 
 _LEASE = 3
@@ -54,9 +54,9 @@ class Workers:
             assert time.monotonic() < deadline, self._command.log[-3_000:]
             time.sleep(interval)
 
-    def kill(self, dice: random.Random, *, after: int) -> None:
+    def kill(self, rng: random.Random, *, after: int) -> None:
         """Once `after` jobs have started, kill a worker that has just started one, or its whole process tree."""
-        self.wait_until(lambda: len(self.runs) >= after and self._try_kill(dice))
+        self.wait_until(lambda: len(self.runs) >= after and self._try_kill(rng))
 
     def close(self) -> None:
         processes = [self._command.process]
@@ -67,16 +67,16 @@ class Workers:
                 process.kill()
         self._command.end()
 
-    def _try_kill(self, dice: random.Random) -> bool:
+    def _try_kill(self, rng: random.Random) -> bool:
         if not self._active or not (workers := self._command.workers(self._active)):
             return False
-        time.sleep(dice.uniform(0, 0.01))
+        time.sleep(rng.uniform(0, 0.01))
         if self.kills.total() % _TREE_EVERY == 1:
             self.close()
             self.kills["process trees killed"] += 1
             self._command = self._start()
         else:
-            worker = dice.choice(workers)
+            worker = rng.choice(workers)
             worker.kill()
             worker.wait(_TIMEOUT)
             self.kills["workers killed"] += 1
@@ -89,9 +89,9 @@ class Workers:
 
 def run(store: str, folder: Path, *, total: int, kills: int, seed: int, atomic: bool = True) -> dict[str, int]:
     """Run the jobs and return the counts."""
-    dice, task = random.Random(seed), write_atomically if atomic else write_and_commit
+    rng, task = random.Random(seed), write_atomically if atomic else write_and_commit
     with ExitStack() as stack:
-        connection = {**stack.enter_context(opened(store, folder))[0], "retry_after": _LEASE}
+        connection = {**stack.enter_context(open_store(store, folder))[0], "retry_after": _LEASE}
         app = create_app(str(folder), connection)
         stack.callback(app.extensions["chaos"].close)
         with app.app_context():
@@ -106,7 +106,7 @@ def run(store: str, folder: Path, *, total: int, kills: int, seed: int, atomic: 
         for kill in range(kills):
             numbers = range(total * kill // kills, total * (kill + 1) // kills)
             jobs.dispatch_many(map(task, numbers))
-            workers.kill(dice, after=max(1, dice.choice(numbers) - 2 * len(numbers)))
+            workers.kill(rng, after=max(1, rng.choice(numbers) - 2 * len(numbers)))
         workers.wait_until(_is_queue_empty, interval=0.5)
         return {"jobs": total, **workers.kills, "runs": workers.runs.total(), **_count(total)}
 
@@ -143,12 +143,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--no-atomic", action="store_true", help="For comparison: the jobs commit by themselves.")
     parser.add_argument("--keep", type=Path, help="A new folder in which to keep the logs.")
-    given = parser.parse_args()
+    args = parser.parse_args()
     with running_tests(), tempfile.TemporaryDirectory(prefix="flask_jobs-") as temporary:
-        folder = (given.keep or Path(temporary, "run")).resolve()
+        folder = (args.keep or Path(temporary, "run")).resolve()
         folder.mkdir(parents=True)
-        atomic = not given.no_atomic
-        counts = run(given.store, folder, total=given.jobs, kills=given.kills, seed=given.seed, atomic=atomic)
+        atomic = not args.no_atomic
+        counts = run(args.store, folder, total=args.jobs, kills=args.kills, seed=args.seed, atomic=atomic)
     for name, count in counts.items():
         print(f"{count:7} {name}")
     return int(any(counts[name] for name in ("missing", "duplicated", "failed")))

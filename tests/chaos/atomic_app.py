@@ -29,7 +29,7 @@ def follow_up(number: int) -> None:
 
 
 def write(number: int) -> None:
-    current_app.extensions["chaos"].note("begin", number=number)
+    current_app.extensions["chaos"].record_event("begin", number=number)
     db.session.add(Entry(number=number))
     jobs.dispatch(follow_up(number))
 
@@ -47,13 +47,13 @@ def write_and_commit(number: int) -> None:
 
 def create_app(folder: str | None = None, connection: dict[str, Any] | None = None) -> Flask:
     """Create the app with its jobs in its own database. Workers read the arguments from the environment."""
-    place = Path(folder or os.environ["CHAOS_FOLDER"])
+    path = Path(folder or os.environ["CHAOS_FOLDER"])
     settings = dict(connection or json.loads(os.environ["CHAOS_CONNECTION"]))
-    app = Flask("chaos", instance_path=str(place))
+    app = Flask("chaos", instance_path=str(path))
     app.config.update(
         SECRET_KEY="not a secret", SQLALCHEMY_DATABASE_URI=settings.pop("url"), JOBS_CONNECTIONS={"database": settings}
     )
-    app.extensions["chaos"] = Ledger(place / "ledger")
+    app.extensions["chaos"] = Ledger(path / "ledger")
     db.init_app(app)
     jobs.init_app(app)
     return app

@@ -24,7 +24,7 @@ from flask import Flask
 
 from flask_jobs import Jobs
 from flask_jobs.driver import Driver
-from tests.chaos.stores import Connection, opened
+from tests.chaos.stores import Connection, open_store
 from tests.support.brokers import OwnQueues, own_queues
 from tests.support.proxy import Proxy, proxy_to
 
@@ -33,26 +33,26 @@ _LEDGER, _CONNECTIONS = "LEDGER", "CONNECTIONS"
 STORES = ("sqlite", "postgresql", "redis")
 
 # Seconds without any progress after which the run counts as stuck.
-_STUCK = 60.0
+_STALL_TIMEOUT = 60.0
 
 # Seconds to wait for ordinary traffic to trigger a cut. After that, the queue size is polled to trigger it.
-_UNPROVOKED = 0.5
+_IDLE_BEFORE_POLLING = 0.5
 
 # Maximum CPU time, in seconds, that a worker needs to record a job's completion after the job's last line.
-_NOTED_WITHIN = 0.0002
+_RACE_WINDOW_CPU = 0.0002
 
 
-def create_app(given: Mapping[str, str] = os.environ) -> Flask:
+def create_app(environ: Mapping[str, str] = os.environ) -> Flask:
     """Create the producer's and workers' app. Each job writes its number, PID and thread CPU time to the ledger."""
     app = Flask("numbers")
     app.config.update(
-        SECRET_KEY="of the numbers", JOBS_DEFAULT="rabbit", JOBS_CONNECTIONS=json.loads(given[_CONNECTIONS])
+        SECRET_KEY="of the numbers", JOBS_DEFAULT="rabbit", JOBS_CONNECTIONS=json.loads(environ[_CONNECTIONS])
     )
     jobs = Jobs(app)
 
     @jobs.task("number")
     def number(value: int) -> None:
-        ledger = os.open(given[_LEDGER], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        ledger = os.open(environ[_LEDGER], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         os.write(ledger, f"{value} {os.getpid()} {time.thread_time()}\n".encode())
         os.close(ledger)
 
@@ -78,13 +78,11 @@ class Outcome:
 class Run:
     """One run, with all its files in one folder."""
 
-    def __init__(
-        self, folder: Path, proxy: Proxy, queues: OwnQueues, store: Connection, *, chance: random.Random
-    ) -> None:
+    def __init__(self, folder: Path, proxy: Proxy, queues: OwnQueues, store: Connection, *, rng: random.Random) -> None:
         self._ledger = folder / "ledger"
         self._log = folder / "log"
         self._proxy = proxy
-        self._chance = chance
+        self._rng = rng
         # The CPU time of each killed worker.
         self._killed: dict[int, float] = {}
         rabbit = {"driver": "rabbitmq", "store": "store", "prefix": queues.prefix, "url": queues.url_by(proxy.port)}
@@ -102,11 +100,11 @@ class Run:
         lines = self._ledger.read_text().splitlines() if self._ledger.exists() else []
         return [(int(number), int(pid), float(used)) for number, pid, used in map(str.split, lines)]
 
-    def _killed_at_their_end(self) -> dict[int, float]:
+    def _killed_before_recording(self) -> dict[int, float]:
         """Map each job whose worker was killed before recording its completion to the CPU seconds in between."""
         last = {pid: (number, used) for number, pid, used in self._lines()}
-        had = {last[pid][0]: used - last[pid][1] for pid, used in self._killed.items() if pid in last}
-        return {number: seconds for number, seconds in had.items() if seconds <= _NOTED_WITHIN}
+        gaps = {last[pid][0]: used - last[pid][1] for pid, used in self._killed.items() if pid in last}
+        return {number: seconds for number, seconds in gaps.items() if seconds <= _RACE_WINDOW_CPU}
 
     def run(self, jobs: int, *, cuts: int, kills: int) -> Outcome:
         """Dispatch the jobs, inject faults, and wait until all jobs have run."""
@@ -136,7 +134,7 @@ class Run:
                 workers.send_signal(signal.SIGTERM)
         runs = Counter(self.results())
         missing = [number for number in range(jobs) if number not in runs]
-        explained = self._killed_at_their_end()
+        explained = self._killed_before_recording()
         repeated = [number for number, times in runs.items() if times > 1 + (number in explained)]
         cut_short = {number: seconds for number, seconds in explained.items() if runs[number] > 1}
         return Outcome(self._proxy.cuts_made, killed, missing, repeated, cut_short)
@@ -149,7 +147,7 @@ class Run:
             for round_ in range(cuts):
                 self._cut_one()
                 start, end = jobs * round_ // cuts, jobs * (round_ + 1) // cuts
-                middle = self._chance.randint(start, end)
+                middle = self._rng.randint(start, end)
                 for value in range(start, min(start + 3, middle)):
                     extension.dispatch(number(value))
                 extension.dispatch_many([number(value) for value in range(min(start + 3, middle), end)])
@@ -162,22 +160,22 @@ class Run:
 
     def _cut_one(self) -> None:
         """Schedule a connection cut, either before a message arrives or between the message and its reply."""
-        cut = self._chance.choice((self._proxy.cut_before, self._proxy.lose_answer))
-        cut(self._chance.randrange(20), matching=b"")
+        cut = self._rng.choice((self._proxy.cut_before, self._proxy.lose_answer))
+        cut(self._rng.randrange(20), matching=b"")
 
     def _wait_for_cut(self, number: int, driver: Driver) -> None:
         """Wait until `number` connections have been cut."""
         began = time.monotonic()
         while self._proxy.cuts_made < number:
             time.sleep(0.01)
-            if time.monotonic() > began + _UNPROVOKED:
+            if time.monotonic() > began + _IDLE_BEFORE_POLLING:
                 driver.size("default")
 
     def _kill_one(self, supervisor: int) -> int:
         workers = psutil.Process(supervisor).children()
         if not workers:
             return 0
-        worker = self._chance.choice(workers)
+        worker = self._rng.choice(workers)
         worker.suspend()
         while worker.status() not in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE):
             time.sleep(0.001)
@@ -185,14 +183,16 @@ class Run:
         worker.kill()
         return 1
 
-    def _wait_for(self, amount: int) -> None:
+    def _wait_for(self, count: int) -> None:
         """Wait until the first `count` jobs have run."""
         done, since = -1, time.monotonic()
-        while (now := len({number for number in self.results() if number < amount})) < amount:
+        while (now := len({number for number in self.results() if number < count})) < count:
             if now > done:
                 done, since = now, time.monotonic()
             last_lines = self._log.read_text()[-3_000:]
-            assert time.monotonic() < since + _STUCK, f"no job has ended for {_STUCK:g} s:\n{last_lines}"
+            assert time.monotonic() < since + _STALL_TIMEOUT, (
+                f"no job has ended for {_STALL_TIMEOUT:g} s:\n{last_lines}"
+            )
             time.sleep(0.05)
 
 
@@ -206,10 +206,10 @@ def run(folder: Path, jobs: int, *, store: str, cuts: int, kills: int, seed: int
     with (
         own_queues() as queues,
         proxy_to(queues.port, is_redis=False) as proxy,
-        opened(store, folder) as (connection, _),
+        open_store(store, folder) as (connection, _),
     ):
         queues.transport().depth("default")
-        return Run(folder, proxy, queues, connection, chance=random.Random(seed)).run(jobs, cuts=cuts, kills=kills)
+        return Run(folder, proxy, queues, connection, rng=random.Random(seed)).run(jobs, cuts=cuts, kills=kills)
 
 
 def main() -> None:
@@ -217,10 +217,10 @@ def main() -> None:
     for option, default in {"jobs": 1_000, "cuts": 20, "kills": 1, "seed": 0}.items():
         parser.add_argument(f"--{option}", type=int, default=default)
     parser.add_argument("--store", choices=STORES, default=STORES[0])
-    given = parser.parse_args()
+    args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        outcome = run(Path(folder), given.jobs, store=given.store, cuts=given.cuts, kills=given.kills, seed=given.seed)
-    print(f"{given.store}: {given.jobs} jobs, {outcome.cuts} connections cut, {outcome.kills} workers killed")
+        outcome = run(Path(folder), args.jobs, store=args.store, cuts=args.cuts, kills=args.kills, seed=args.seed)
+    print(f"{args.store}: {args.jobs} jobs, {outcome.cuts} connections cut, {outcome.kills} workers killed")
     print(f"missing: {len(outcome.missing)}; ran more than once: {len(outcome.repeated)}")
     for number, seconds in outcome.cut_short.items():
         print(f"job {number} ran again, because its worker was killed {1e6 * seconds:.0f} µs of CPU time after its end")

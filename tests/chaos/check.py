@@ -11,227 +11,230 @@ from flask_jobs.driver.envelope import Hook
 from flask_jobs.driver.stored import FailedJob
 from tests.chaos.app import PAGES
 from tests.chaos.ledger import Line
-from tests.chaos.story import Story, Told
+from tests.chaos.timeline import JobTrace, Timeline
 
 # Faults that separate a worker from its store or its supervisor, so that leases may expire.
-ENDS_LEASES = frozenset({"kill supervisor", "kill tree", "freeze past lease", "restart server", "cut", "hang"})
+LEASE_EXPIRING_FAULTS = frozenset(
+    {"kill supervisor", "kill tree", "freeze past lease", "restart server", "cut", "hang"}
+)
 
 
 @dataclass
 class Findings:
     """The violations found, and counts of the anomalies that a fault explains."""
 
-    wrong: list[str] = field(default_factory=list)
+    violations: list[str] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
 
 
 class Check:
     """Checks each guarantee in turn."""
 
-    def __init__(self, story: Story, failed: Collection[FailedJob], rows: Iterable[tuple[str, int]] = ()) -> None:
+    def __init__(self, timeline: Timeline, failed: Collection[FailedJob], rows: Iterable[tuple[str, int]] = ()) -> None:
         self._rows = Counter((label, page) for label, page in rows)
-        self._story = story
-        self._failed = {story.labels.get(job.envelope.id, job.envelope.id): job for job in failed}
-        self._may_expire = bool(ENDS_LEASES & story.faults.keys())
-        self.found = Findings()
+        self._timeline = timeline
+        self._failed = {timeline.labels.get(job.envelope.id, job.envelope.id): job for job in failed}
+        self._may_expire = bool(LEASE_EXPIRING_FAULTS & timeline.faults.keys())
+        self.findings = Findings()
 
     def all(self) -> Findings:
         """Run all checks."""
-        self.found.counts["jobs"] = len(self._story.jobs)
-        self.found.counts["leases run out"] = sum(self._story.reclaimed.values())
-        self.found.counts["settlements lost"] = sum(self._story.lost.values())
-        self.found.counts["releases by workers without the new key"] = self._story.unverified
-        for told in self._story.jobs.values():
-            if "kind" not in told.made:
-                self._say(told, "ran and was never made")
+        self.findings.counts["jobs"] = len(self._timeline.jobs)
+        self.findings.counts["leases run out"] = sum(self._timeline.reclaimed.values())
+        self.findings.counts["settlements lost"] = sum(self._timeline.lost.values())
+        self.findings.counts["releases by workers without the new key"] = self._timeline.unverified
+        for trace in self._timeline.jobs.values():
+            if "kind" not in trace.made:
+                self._report(trace, "ran and was never made")
                 continue
-            self._look_at_the_end(told)
+            self._check_outcome(trace)
             # Jobs with checkpoints may yield, and finish only after their last ledger line.
-            if told.made["kind"] == "resumable":
-                self._check_resumption(told)
-            elif told.made["kind"] == "atomic":
-                self._check_rows(told)
+            if trace.made["kind"] == "resumable":
+                self._check_resumption(trace)
+            elif trace.made["kind"] == "atomic":
+                self._check_rows(trace)
             else:
-                self._look_at_the_reruns(told)
-                self._look_at_the_attempts(told)
-        if not self._may_expire and self._story.reclaimed:
-            self._say(None, f"{len(self._story.reclaimed)} leases ran out, though no supervisor died")
-        self._look_at_the_chains()
-        self._look_at_the_batches()
-        self._look_at_the_keys()
-        self._look_at_the_partitions()
-        return self.found
+                self._check_reruns(trace)
+                self._check_attempts(trace)
+        if not self._may_expire and self._timeline.reclaimed:
+            self._report(None, f"{len(self._timeline.reclaimed)} leases ran out, though no supervisor died")
+        self._check_chains()
+        self._check_batches()
+        self._check_keys()
+        self._check_partitions()
+        return self.findings
 
-    def _say(self, told: Told | None, what: str) -> None:
-        self.found.wrong.append(what if told is None else f"{told.label}: {what}")
+    def _report(self, trace: JobTrace | None, message: str) -> None:
+        self.findings.violations.append(message if trace is None else f"{trace.label}: {message}")
 
-    def _look_at_the_end(self, told: Told) -> None:
-        record = self._failed.get(told.label)
-        if told.cancels:
-            self.found.counts["cancelled"] += 1
-            if told.begins and told.begins[-1]["at"] > told.cancels[0]["at"] and not self._was_frozen(told):
-                self._say(told, "began after it was cancelled")
-        elif told.made["kind"] == "poison":
-            self._look_at_the_poison(told, record)
+    def _check_outcome(self, trace: JobTrace) -> None:
+        record = self._failed.get(trace.label)
+        if trace.cancels:
+            self.findings.counts["cancelled"] += 1
+            if trace.begins and trace.begins[-1]["at"] > trace.cancels[0]["at"] and not self._was_frozen(trace):
+                self._report(trace, "began after it was cancelled")
+        elif trace.made["kind"] == "poison":
+            self._check_poison(trace, record)
         elif record is not None:
-            self._say(told, f"failed: {record.error.type}: {record.error.message}")
-        elif not told.ends:
-            self._say(told, f"lost; it was taken {len(told.taken)} times and begun {len(told.begins)} times")
+            self._report(trace, f"failed: {record.error.type}: {record.error.message}")
+        elif not trace.ends:
+            self._report(trace, f"lost; it was taken {len(trace.taken)} times and begun {len(trace.begins)} times")
 
-    def _check_resumption(self, told: Told) -> None:
-        self.found.counts["resumable jobs"] += 1
-        self.found.counts["resumable jobs that ran again"] += len(told.begins) > 1
-        if not told.cancels and {line["page"] for line in told.pages} != set(range(PAGES)):
-            self._say(told, "skipped a page")
-        for line in told.pages:
-            if any(stored["page"] >= line["page"] and stored["at"] < line["opened_at"] for stored in told.checkpoints):
-                self._say(told, f"repeated page {line['page']} after its checkpoint")
+    def _check_resumption(self, trace: JobTrace) -> None:
+        self.findings.counts["resumable jobs"] += 1
+        self.findings.counts["resumable jobs that ran again"] += len(trace.begins) > 1
+        if not trace.cancels and {line["page"] for line in trace.pages} != set(range(PAGES)):
+            self._report(trace, "skipped a page")
+        for line in trace.pages:
+            if any(stored["page"] >= line["page"] and stored["at"] < line["opened_at"] for stored in trace.checkpoints):
+                self._report(trace, f"repeated page {line['page']} after its checkpoint")
 
-    def _check_rows(self, told: Told) -> None:
-        self.found.counts["atomic jobs"] += 1
-        self.found.counts["atomic jobs that ran again"] += len(told.begins) > 1
-        counts = [self._rows[told.label, page] for page in range(PAGES + 1)]
-        if max(counts) > 1 or (min(counts) == 0 and not told.cancels):
-            self._say(told, f"committed its pages {counts} times")
+    def _check_rows(self, trace: JobTrace) -> None:
+        self.findings.counts["atomic jobs"] += 1
+        self.findings.counts["atomic jobs that ran again"] += len(trace.begins) > 1
+        counts = [self._rows[trace.label, page] for page in range(PAGES + 1)]
+        if max(counts) > 1 or (min(counts) == 0 and not trace.cancels):
+            self._report(trace, f"committed its pages {counts} times")
 
-    def _was_frozen(self, told: Told) -> bool:
+    def _was_frozen(self, trace: JobTrace) -> bool:
         """Whether a worker was frozen just before the job began, so that it could outlive its lease unnoticed."""
-        return self._may_expire and any(map(self._story.was_struck_amid, told.taken))
+        return self._may_expire and any(map(self._timeline.was_hit_right_after, trace.taken))
 
-    def _look_at_the_poison(self, told: Told, record: FailedJob | None) -> None:
-        self.found.counts["poison"] += 1
+    def _check_poison(self, trace: JobTrace, record: FailedJob | None) -> None:
+        self.findings.counts["poison"] += 1
         if record is None:
-            self._say(told, "lost, and it was poison")
+            self._report(trace, "lost, and it was poison")
             return
-        said = f"{record.error.type}: {record.error.message}"
+        error = f"{record.error.type}: {record.error.message}"
         is_named = "WorkerDied" in record.error.type and "SIGKILL" in record.error.message
-        if not is_named and not (self._may_expire and self._story.has_expired(told)):
-            self._say(told, f"failed without the signal named: {said}")
-        if len(told.hooks) > 1:
-            self._say(told, f"failed() was called {len(told.hooks)} times")
-        if not told.hooks:
+        if not is_named and not (self._may_expire and self._timeline.has_expired(trace)):
+            self._report(trace, f"failed without the signal named: {error}")
+        if len(trace.hooks) > 1:
+            self._report(trace, f"failed() was called {len(trace.hooks)} times")
+        if not trace.hooks:
             # At most once: the hook is recorded before it is called, and the caller may be killed in between.
-            self.found.counts[f"failed() not called, and noted as {record.hook.value}"] += 1
-        if not told.hooks and record.hook is Hook.PENDING and not self._may_expire:
-            self._say(told, "failed() was never called")
-        missing = told.made["attempts"] - len(told.begins)
-        if missing != self._unseen(told, range(1, told.made["attempts"] + 1)):
-            self._say(told, f"began {len(told.begins)} times, not {told.made['attempts']}")
+            self.findings.counts[f"failed() not called, and noted as {record.hook.value}"] += 1
+        if not trace.hooks and record.hook is Hook.PENDING and not self._may_expire:
+            self._report(trace, "failed() was never called")
+        missing = trace.made["attempts"] - len(trace.begins)
+        if missing != self._count_killed_on_entry(trace, range(1, trace.made["attempts"] + 1)):
+            self._report(trace, f"began {len(trace.begins)} times, not {trace.made['attempts']}")
 
-    def _look_at_the_reruns(self, told: Told) -> None:
-        for before, after in pairwise(told.begins):
-            end = told.ended(before)
+    def _check_reruns(self, trace: JobTrace) -> None:
+        for before, after in pairwise(trace.begins):
+            end = trace.ended(before)
             if end is not None and end["at"] < after["at"]:
-                self.found.counts["finished and run again"] += 1
-                self._explain(told, end, f"ended in attempt {end['attempt']} and ran again")
-            elif self._story.was_struck(before["pid"], before["at"], after["at"]):
-                self.found.counts["cut off and run again"] += 1
-            elif (before["id"], before["attempt"]) in self._story.broken:
-                self.found.counts["failed for want of its store and run again"] += 1
-            elif not self._expired(told):
-                self._say(told, f"ran again while attempt {before['attempt']} was alive")
+                self.findings.counts["finished and run again"] += 1
+                self._explain(trace, end, f"ended in attempt {end['attempt']} and ran again")
+            elif self._timeline.was_hit(before["pid"], before["at"], after["at"]):
+                self.findings.counts["cut off and run again"] += 1
+            elif (before["id"], before["attempt"]) in self._timeline.broken:
+                self.findings.counts["failed for want of its store and run again"] += 1
+            elif not self._expired(trace):
+                self._report(trace, f"ran again while attempt {before['attempt']} was alive")
 
-    def _explain(self, told: Told, line: Line, what: str) -> None:
-        if self._story.was_struck_amid(line):
-            self.found.counts["  of these, killed in that very moment"] += 1
-        elif self._expired(told):
-            self.found.counts["  of these, a lease ran out"] += 1
+    def _explain(self, trace: JobTrace, line: Line, message: str) -> None:
+        if self._timeline.was_hit_right_after(line):
+            self.findings.counts["  of these, killed in that very moment"] += 1
+        elif self._expired(trace):
+            self.findings.counts["  of these, a lease ran out"] += 1
         else:
-            self._say(told, f"{what}; {self._story.after(line)}")
+            self._report(trace, f"{message}; {self._timeline.describe_next_fault(line)}")
 
-    def _expired(self, told: Told) -> bool:
-        return self._may_expire and self._story.has_expired(told)
+    def _expired(self, trace: JobTrace) -> bool:
+        return self._may_expire and self._timeline.has_expired(trace)
 
-    def _look_at_the_attempts(self, told: Told) -> None:
+    def _check_attempts(self, trace: JobTrace) -> None:
         highest = 0
-        for begin in told.begins:
+        for begin in trace.begins:
             skipped = range(highest + 1, begin["attempt"])
             if skipped:
-                self._look_at_the_skipped(told, skipped)
+                self._check_skipped_attempts(trace, skipped)
             highest = max(highest, begin["attempt"])
 
-    def _look_at_the_skipped(self, told: Told, skipped: range) -> None:
+    def _check_skipped_attempts(self, trace: JobTrace, skipped: range) -> None:
         """Explain attempts that were counted but wrote no "begin" line."""
-        counts = self.found.counts
+        counts = self.findings.counts
         counts["attempts charged that did not begin"] += len(skipped)
-        unseen = self._unseen(told, skipped)
-        broken = sum((line["id"], attempt) in self._story.broken for line in told.taken[:1] for attempt in skipped)
+        unseen = self._count_killed_on_entry(trace, skipped)
+        broken = sum((line["id"], attempt) in self._timeline.broken for line in trace.taken[:1] for attempt in skipped)
         counts["  of these, killed between taking and beginning"] += unseen
         counts["  of these, a middleware had lost its store"] += broken
         if unseen + broken >= len(skipped):
             return
-        if self._expired(told):
+        if self._expired(trace):
             counts["  of these, a lease ran out"] += len(skipped) - unseen - broken
         else:
-            self._say(
-                told, f"attempts {list(skipped)} were charged and had not begun; {self._last_words(told, skipped)}"
+            self._report(
+                trace,
+                f"attempts {list(skipped)} were charged and had not begun; {self._describe_faults(trace, skipped)}",
             )
 
-    def _last_words(self, told: Told, attempts: Collection[int]) -> str:
-        taken = [line for line in told.taken if line["attempt"] in attempts]
-        return "; ".join(self._story.after(line) for line in taken) or "no worker had taken it"
+    def _describe_faults(self, trace: JobTrace, attempts: Collection[int]) -> str:
+        taken = [line for line in trace.taken if line["attempt"] in attempts]
+        return "; ".join(self._timeline.describe_next_fault(line) for line in taken) or "no worker had taken it"
 
-    def _unseen(self, told: Told, attempts: Collection[int]) -> int:
+    def _count_killed_on_entry(self, trace: JobTrace, attempts: Collection[int]) -> int:
         """How many of these attempts were killed on entering `handle()`, before its first ledger line."""
-        begun = {(line["attempt"], line["pid"]) for line in told.begins}
+        begun = {(line["attempt"], line["pid"]) for line in trace.begins}
         unseen = {
             line["attempt"]
-            for line in (*told.taken, *told.admitted)
-            if (line["attempt"], line["pid"]) not in begun and self._story.was_struck_amid(line)
+            for line in (*trace.taken, *trace.admitted)
+            if (line["attempt"], line["pid"]) not in begun and self._timeline.was_hit_right_after(line)
         }
-        return len(unseen & set(attempts) - {line["attempt"] for line in told.begins})
+        return len(unseen & set(attempts) - {line["attempt"] for line in trace.begins})
 
-    def _by(self, name: str) -> Iterator[tuple[str, list[Told]]]:
-        groups: dict[str, list[Told]] = defaultdict(list)
-        for told in self._story.jobs.values():
-            if name in told.made:
-                groups[told.made[name]].append(told)
+    def _group_by(self, name: str) -> Iterator[tuple[str, list[JobTrace]]]:
+        groups: dict[str, list[JobTrace]] = defaultdict(list)
+        for trace in self._timeline.jobs.values():
+            if name in trace.made:
+                groups[trace.made[name]].append(trace)
         yield from groups.items()
 
-    def _look_at_the_chains(self) -> None:
-        for name, links in self._by("chain"):
-            self.found.counts["chains"] += 1
-            links.sort(key=lambda told: int(told.made["link"]))
+    def _check_chains(self) -> None:
+        for name, links in self._group_by("chain"):
+            self.findings.counts["chains"] += 1
+            links.sort(key=lambda trace: int(trace.made["link"]))
             for before, after in pairwise(links):
                 if before.ends and after.begins and after.begins[0]["at"] < before.ends[0]["at"]:
-                    self._say(after, f"began before the link before it had ended, in {name}")
+                    self._report(after, f"began before the link before it had ended, in {name}")
 
-    def _look_at_the_batches(self) -> None:
-        sizes = dict(self._by("batch"))
-        for name, callbacks in self._by("of"):
-            self.found.counts["batches"] += 1
+    def _check_batches(self) -> None:
+        sizes = dict(self._group_by("batch"))
+        for name, callbacks in self._group_by("of"):
+            self.findings.counts["batches"] += 1
             failed = sum(member.made["kind"] == "poison" for member in sizes[name])
-            for told in callbacks:
-                for end in told.ends:
-                    wanted = self._counts(len(sizes[name]), failed, told.made["role"], end["counts"])
-                    if end["counts"] != wanted:
-                        self._say(told, f"found {end['counts']} in {name}, not {wanted}")
+            for trace in callbacks:
+                for end in trace.ends:
+                    expected = self._expected_counts(len(sizes[name]), failed, trace.made["role"], end["counts"])
+                    if end["counts"] != expected:
+                        self._report(trace, f"found {end['counts']} in {name}, not {expected}")
 
     @staticmethod
-    def _counts(total: int, failed: int, role: str, found: dict[str, int]) -> dict[str, int]:
+    def _expected_counts(total: int, failed: int, role: str, found: dict[str, int]) -> dict[str, int]:
         if role == "catch":  # it runs at the first failure, while other members still wait
             done = found["done"]
             return {"total": total, "pending": total - failed - done, "done": done, "failed": failed, "skipped": 0}
         return {"total": total, "pending": 0, "done": total - failed, "failed": failed, "skipped": 0}
 
-    def _look_at_the_partitions(self) -> None:
-        for key, jobs in self._by("key"):
-            ordered = [told for told in jobs if told.made["kind"] == "ordered" and told.ends and not told.cancels]
+    def _check_partitions(self) -> None:
+        for key, jobs in self._group_by("key"):
+            ordered = [trace for trace in jobs if trace.made["kind"] == "ordered" and trace.ends and not trace.cancels]
             for before, after in pairwise(ordered):
                 if after.begins[0]["at"] < before.ends[0]["at"]:
-                    self._say(after, f"overtook {before.label} in the partition {key}")
+                    self._report(after, f"overtook {before.label} in the partition {key}")
 
-    def _look_at_the_keys(self) -> None:
+    def _check_keys(self) -> None:
         """Check that jobs with the same key never overlap. A run that was killed does not count."""
-        for key, jobs in self._by("key"):
+        for key, jobs in self._group_by("key"):
             for kind in ("unique", "exclusive", "ordered"):
                 runs = [
-                    (begin["at"], told.ended(begin), told)
-                    for told in jobs
-                    if told.made["kind"] == kind
-                    for begin in told.begins
+                    (begin["at"], trace.ended(begin), trace)
+                    for trace in jobs
+                    if trace.made["kind"] == kind
+                    for begin in trace.begins
                 ]
                 runs.sort(key=lambda run: run[0])
                 for (_, end, first), (at, _, second) in pairwise(runs):
                     if end is not None and at < end["at"] and first is not second:
-                        self._say(second, f"ran beside {first.label}, which has the same key {key}")
+                        self._report(second, f"ran beside {first.label}, which has the same key {key}")

@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 
 ROOT = Path(__file__).parents[2]
 
-_CUT_OFF = (
+_DISCONNECT_MESSAGES = (
     "Check that the server is running and the URL",
     "was lost before the reply arrived",
     "A worker could not start",
@@ -30,16 +30,16 @@ class Command:
     def __init__(
         self, folder: Path, connection: Connection, number: int, *options: str, app: str = "tests.chaos.app"
     ) -> None:
-        kept = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
-        ours = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": str(ROOT)}
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        variables = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": str(ROOT)}
         flask = [sys.executable, "-m", "flask", "--app", f"{app}:create_app"]
         self._process = Worker(
             [*flask, "jobs", "work", "--sleep", "0.5", *options],
-            environment={**kept, **ours},
+            environment={**inherited, **variables},
             folder=folder,
             log=folder / f"log-{number}",
         )
-        self.is_to_die = False
+        self.expects_kill = False
         self.process = psutil.Process(self._process.pid)
 
     @property
@@ -62,15 +62,20 @@ class Command:
         with contextlib.suppress(psutil.NoSuchProcess):
             self.process.terminate()
 
-    def complaint(self, *, may_be_cut_off: bool) -> str | None:
+    def exit_error(self, *, may_be_disconnected: bool) -> str | None:
         """Wait for the command to exit, and describe the problem if it failed without being killed on purpose.
 
         A connection cut may hit a command during startup. It then reports the error and exits, which is acceptable.
         """
         code = self._process.ended(60)
-        if self.is_to_die or code == 0:
+        if self.expects_kill or code == 0:
             return None
-        if may_be_cut_off and code == 1 and "worker started" not in self.log and any(map(self.log.count, _CUT_OFF)):
+        if (
+            may_be_disconnected
+            and code == 1
+            and "worker started" not in self.log
+            and any(map(self.log.count, _DISCONNECT_MESSAGES))
+        ):
             return None
         return f"a command exited with {code}: {self.log[-2_000:]}"
 

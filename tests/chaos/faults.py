@@ -35,83 +35,83 @@ ALL = {
 }
 
 # Low bits that turn a PID into the id of its CPU clock; see clock_getcpuclockid(3).
-_OF_PROCESS = 2
+_PROCESS_CPU_CLOCK = 2
 
 
 @dataclass
 class Faults:
     """Injects one fault at a time. `lease` is the lease duration in seconds."""
 
-    dice: random.Random
+    rng: random.Random
     ledger: Ledger
     store: Store
     proxy: Proxy | None
     server: ServerProcess | None
     lease: float
-    _later: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
+    _scheduled: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
 
-    def strike(self, kind: str, commands: Sequence[Command], known: Collection[int]) -> bool:
+    def inject(self, kind: str, commands: Sequence[Command], known: Collection[int]) -> bool:
         """Inject a fault of this kind. Return False if it has no target."""
         try:
-            return self._strike(kind, commands, known)
+            return self._inject(kind, commands, known)
         except psutil.NoSuchProcess:
             return False
 
-    def due(self, *, all_of_them: bool = False) -> None:
+    def end_expired(self, *, force: bool = False) -> None:
         """End the temporary faults whose duration has elapsed, or all of them with `force`."""
         now = time.monotonic()
-        over = [action for at, action in self._later if all_of_them or at <= now]
-        self._later = [] if all_of_them else [later for later in self._later if later[0] > now]
-        for action in over:
+        expired = [action for at, action in self._scheduled if force or at <= now]
+        self._scheduled = [] if force else [entry for entry in self._scheduled if entry[0] > now]
+        for action in expired:
             action()
 
-    def _strike(self, kind: str, commands: Sequence[Command], known: Collection[int]) -> bool:
+    def _inject(self, kind: str, commands: Sequence[Command], known: Collection[int]) -> bool:
         if kind == "restart":
-            with self._noting(kind):
+            with self._recording(kind):
                 stopping.request_restart(self.store)
             return True
         if kind == "restart server":
-            return self._restart_the_server(kind)
+            return self._restart_server(kind)
         if kind in ("cut", "hang"):
             return self._break_connections(kind)
         if kind in ("kill worker", "freeze", "freeze past lease"):
             workers = [worker for command in commands for worker in command.workers(known)]
-            return bool(workers) and self._strike_worker(kind, self.dice.choice(workers))
+            return bool(workers) and self._inject_into_worker(kind, self.rng.choice(workers))
         ready = [command for command in commands if command.is_alive and command.workers(known)]
-        return bool(ready) and self._strike_command(kind, self.dice.choice(ready))
+        return bool(ready) and self._inject_into_command(kind, self.rng.choice(ready))
 
-    def _strike_worker(self, kind: str, worker: psutil.Process) -> bool:
-        with self._noting(kind, worker):
+    def _inject_into_worker(self, kind: str, worker: psutil.Process) -> bool:
+        with self._recording(kind, worker):
             worker.kill() if kind == "kill worker" else worker.suspend()
         if kind != "kill worker":
             is_long = kind == "freeze past lease"
-            seconds = self.lease + 1 if is_long else self.dice.uniform(0.02, min(1.0, self.lease / 3))
+            seconds = self.lease + 1 if is_long else self.rng.uniform(0.02, min(1.0, self.lease / 3))
             self._after(seconds, lambda: _resume(worker))
         return True
 
-    def _strike_command(self, kind: str, command: Command) -> bool:
+    def _inject_into_command(self, kind: str, command: Command) -> bool:
         if kind == "terminate":
-            with self._noting(kind):
+            with self._recording(kind):
                 command.process.terminate()
             return True
-        command.is_to_die = True
+        command.expects_kill = True
         workers = command.process.children()
         if kind == "kill supervisor":
             # The kernel sends SIGHUP to an orphaned process group with a stopped member, which terminates the group.
             stopped = [worker for worker in workers if worker.status() == psutil.STATUS_STOPPED]
-            with self._noting(kind, *stopped):
+            with self._recording(kind, *stopped):
                 command.process.kill()
             return True
-        with self._noting(kind, *workers):
+        with self._recording(kind, *workers):
             for process in (command.process, *workers):
                 with suppress(psutil.NoSuchProcess):
                     process.kill()
         return True
 
-    def _restart_the_server(self, kind: str) -> bool:
+    def _restart_server(self, kind: str) -> bool:
         if self.server is None:
             return False
-        with self._noting(kind):
+        with self._recording(kind):
             self.server.stop()
             self.server.start()
         return True
@@ -119,24 +119,24 @@ class Faults:
     def _break_connections(self, kind: str) -> bool:
         if self.proxy is None:
             return False
-        with self._noting(kind):
+        with self._recording(kind):
             if kind == "hang":
                 self.proxy.freeze()
-                self._after(self.dice.uniform(0.05, min(1.0, self.lease / 3)), self.proxy.thaw)
+                self._after(self.rng.uniform(0.05, min(1.0, self.lease / 3)), self.proxy.thaw)
             else:
-                cut = self.dice.choice([self.proxy.cut_before, self.proxy.lose_answer])
-                cut(self.dice.randrange(5), matching=b"")
+                cut = self.rng.choice([self.proxy.cut_before, self.proxy.lose_answer])
+                cut(self.rng.randrange(5), matching=b"")
         return True
 
     @contextmanager
-    def _noting(self, kind: str, *processes: psutil.Process) -> Iterator[None]:
+    def _recording(self, kind: str, *processes: psutil.Process) -> Iterator[None]:
         pids = [process.pid for process in processes]
-        began, computed = time.monotonic(), [_computed(pid) for pid in pids]
+        began, cpu_times = time.monotonic(), [_cpu_time(pid) for pid in pids]
         yield
-        self.ledger.note("fault", at=began, until=time.monotonic(), kind=kind, pids=pids, computed=computed)
+        self.ledger.record_event("fault", at=began, until=time.monotonic(), kind=kind, pids=pids, computed=cpu_times)
 
     def _after(self, seconds: float, action: Callable[[], None]) -> None:
-        self._later.append((time.monotonic() + seconds, action))
+        self._scheduled.append((time.monotonic() + seconds, action))
 
 
 def _resume(process: psutil.Process) -> None:
@@ -144,8 +144,8 @@ def _resume(process: psutil.Process) -> None:
         process.resume()
 
 
-def _computed(pid: int) -> float | None:
+def _cpu_time(pid: int) -> float | None:
     """Return the CPU seconds of the process, or None if it has exited or the platform cannot report them."""
     with suppress(OSError):
-        return time.clock_gettime((~pid << 3) | _OF_PROCESS) if sys.platform == "linux" else None
+        return time.clock_gettime((~pid << 3) | _PROCESS_CPU_CLOCK) if sys.platform == "linux" else None
     return None

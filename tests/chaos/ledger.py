@@ -17,10 +17,10 @@ class Ledger:
     def __init__(self, path: Path) -> None:
         self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
-    def note(self, event: str, *, at: float | None = None, **facts: Any) -> None:
+    def record_event(self, event: str, *, at: float | None = None, **fields: Any) -> None:
         """Append one line, in one system call."""
-        present = time.monotonic() if at is None else at
-        line = {"event": event, "at": present, "pid": os.getpid(), "cpu": time.process_time(), **facts}
+        timestamp = time.monotonic() if at is None else at
+        line = {"event": event, "at": timestamp, "pid": os.getpid(), "cpu": time.process_time(), **fields}
         os.write(self._descriptor, json.dumps(line).encode() + b"\n")
 
     def close(self) -> None:

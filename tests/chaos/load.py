@@ -21,7 +21,7 @@ from tests.chaos.app import (
 )
 from tests.chaos.ledger import Ledger
 
-_LONG, _SHARE_OF_LONG = 0.2, 0.02
+_LONG, _LONG_FRACTION = 0.2, 0.02
 _SHORTEST, _LONGEST = 0.001, 0.03
 _KEYS = 20
 
@@ -32,7 +32,7 @@ class Load:
     def __init__(
         self,
         ledger: Ledger,
-        dice: random.Random,
+        rng: random.Random,
         *,
         with_poison: bool = True,
         with_rejected: bool = False,
@@ -40,30 +40,30 @@ class Load:
         atomic: bool = False,
     ) -> None:
         self._ledger = ledger
-        self._dice = dice
+        self._rng = rng
         self._with_poison = with_poison
         self._with_rejected = with_rejected
         self._resumable = resumable
         self._atomic = atomic
         self._bursts = 0
-        self.made = 0
+        self.created = 0
 
     def push(self) -> None:
         """Push a burst of about forty jobs."""
         plain = [self.plain() for _ in range(20)]
         jobs.dispatch_many(plain)
         for _ in range(3):
-            jobs.dispatch(self.plain(), delay=self._dice.uniform(0.1, 1.5))
-            jobs.dispatch(Limited(self._made("limited"), self._seconds()))
-            jobs.dispatch(Exclusive(self._made("exclusive", key=(key := self._key())), key))
-            jobs.dispatch(Ordered(self._made("ordered", key=(key := self._key())), key))
+            jobs.dispatch(self.plain(), delay=self._rng.uniform(0.1, 1.5))
+            jobs.dispatch(Limited(self._register("limited"), self._seconds()))
+            jobs.dispatch(Exclusive(self._register("exclusive", key=(key := self._key())), key))
+            jobs.dispatch(Ordered(self._register("ordered", key=(key := self._key())), key))
             self._unique()
             if self._resumable:
-                jobs.dispatch(Resumable(self._made("resumable"), self._seconds()))
+                jobs.dispatch(Resumable(self._register("resumable"), self._seconds()))
             if self._atomic:
-                jobs.dispatch(Atomic(self._made("atomic"), self._seconds()))
+                jobs.dispatch(Atomic(self._register("atomic"), self._seconds()))
         if self._with_rejected:
-            jobs.dispatch(Rejected(self._made("ordered", key=(key := self._key())), key))
+            jobs.dispatch(Rejected(self._register("ordered", key=(key := self._key())), key))
         self._chain()
         self._batch(poisoned=False)
         if self._with_poison and self._bursts % 10 == 0:
@@ -72,41 +72,41 @@ class Load:
             self._batch(poisoned=True)
         self._bursts += 1
 
-    def _made(self, kind: str, **facts: object) -> str:
-        label = f"{kind}-{self.made}"
-        self.made += 1
-        self._ledger.note("made", label=label, kind=kind, **facts)
+    def _register(self, kind: str, **fields: object) -> str:
+        label = f"{kind}-{self.created}"
+        self.created += 1
+        self._ledger.record_event("made", label=label, kind=kind, **fields)
         return label
 
     def _seconds(self) -> float:
-        is_long = self._dice.random() < _SHARE_OF_LONG
-        return _LONG if is_long else self._dice.uniform(_SHORTEST, _LONGEST)
+        is_long = self._rng.random() < _LONG_FRACTION
+        return _LONG if is_long else self._rng.uniform(_SHORTEST, _LONGEST)
 
     def _key(self) -> str:
-        return f"key-{self._dice.randrange(_KEYS)}"
+        return f"key-{self._rng.randrange(_KEYS)}"
 
-    def plain(self, **facts: object) -> Labelled:
+    def plain(self, **fields: object) -> Labelled:
         """Create a plain job and record it in the ledger."""
-        return Plain(self._made("plain", **facts), self._seconds())
+        return Plain(self._register("plain", **fields), self._seconds())
 
-    def _poison(self, **facts: object) -> Poison:
-        attempts = self._dice.choice([2, 3])
-        return Poison(self._made("poison", attempts=attempts, **facts), attempts)
+    def _poison(self, **fields: object) -> Poison:
+        attempts = self._rng.choice([2, 3])
+        return Poison(self._register("poison", attempts=attempts, **fields), attempts)
 
     def _unique(self) -> None:
-        key, label = self._key(), f"unique-{self.made}"
+        key, label = self._key(), f"unique-{self.created}"
         if jobs.dispatch(Unique(label, key)):
-            self._made("unique", key=key)
+            self._register("unique", key=key)
 
     def _chain(self) -> None:
-        name = f"chain-{self.made}"
+        name = f"chain-{self.created}"
         jobs.chain([self.plain(chain=name, link=number) for number in range(3)])
 
     def _batch(self, *, poisoned: bool) -> None:
-        name = f"batch-{self.made}"
+        name = f"batch-{self.created}"
         members: Sequence[Labelled] = [self.plain(batch=name) for _ in range(4)]
         if poisoned:
             members = [*members, self._poison(batch=name)]
         roles = ("catch", "finally_") if poisoned else ("then", "finally_")
-        callbacks = {role: Callback(self._made("callback", of=name, role=role)) for role in roles}
+        callbacks = {role: Callback(self._register("callback", of=name, role=role)) for role in roles}
         jobs.batch(members, allow_failures=True, **callbacks)

@@ -16,21 +16,21 @@ from tests.chaos.ledger import Ledger
 class Operator:
     """Runs about two commands per second against the current app. `violations` lists those that failed."""
 
-    def __init__(self, ledger: Ledger, dice: random.Random) -> None:
+    def __init__(self, ledger: Ledger, rng: random.Random) -> None:
         self._ledger = ledger
-        self._dice = dice
+        self._rng = rng
         self._due = 0.0
-        self.wrong: list[str] = []
+        self.violations: list[str] = []
 
     def act(self) -> None:
         """Run a random command if one is due."""
         if time.monotonic() >= self._due:
-            self._dice.choice([self.retry, self._cancel, self._run_now, self._pause, self._prune, self._inspect])()
-            self._due = time.monotonic() + self._dice.expovariate(2)
+            self._rng.choice([self.retry, self._cancel, self._run_now, self._pause, self._prune, self._inspect])()
+            self._due = time.monotonic() + self._rng.expovariate(2)
 
     def retry(self) -> None:
         """Retry the failed jobs that have stopped their partitions."""
-        self._run("retry", "--name", "chaos.rejected", *self._dice.choice([(), ("--spread", "1")]))
+        self._run("retry", "--name", "chaos.rejected", *self._rng.choice([(), ("--spread", "1")]))
 
     def restart(self) -> None:
         """Replace the workers, which then read the current keys."""
@@ -40,30 +40,32 @@ class Operator:
         # Cancelling part of a chain or batch would change what the checks expect of its other jobs.
         listed = self._run("list", "--limit", "200").get("jobs", ())
         labels = {job["id"]: job["display_name"] for job in listed if not job.keys() & {"chain", "batch"}}
-        if chosen := self._dice.sample(sorted(labels), min(len(labels), 3)):
+        if chosen := self._rng.sample(sorted(labels), min(len(labels), 3)):
             for job_id in self._run("cancel", "--force", *chosen).get("cancelled", ()):
-                self._ledger.note("cancelled", label=labels[job_id])
+                self._ledger.record_event("cancelled", label=labels[job_id])
 
     def _run_now(self) -> None:
         if delayed := self._run("list", "--state", "delayed").get("jobs"):
-            self._run("run-now", self._dice.choice(delayed)["id"])
+            self._run("run-now", self._rng.choice(delayed)["id"])
 
     def _pause(self) -> None:
         self._run("pause", "default", "--for", "0.5")
-        if self._dice.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._run("resume", "default")
 
     def _prune(self) -> None:
         self._run("prune", "--batches", "--hours", "0", "--force")
 
     def _inspect(self) -> None:
-        self._run(*self._dice.choice(["status", "locks", "failed --by-cause"]).split())
+        self._run(*self._rng.choice(["status", "locks", "failed --by-cause"]).split())
 
     def _run(self, *arguments: str) -> dict[str, Any]:
         result = current_app.test_cli_runner().invoke(jobs_cli, [*arguments, "--json"], catch_exceptions=False)
-        self._ledger.note("fault", kind=f"flask jobs {arguments[0]}", pids=[], computed=[])
+        self._ledger.record_event("fault", kind=f"flask jobs {arguments[0]}", pids=[], computed=[])
         document: dict[str, Any] = json.loads(result.stdout or "{}")
         # A worker may take a job between the listing and the command.
         if result.exit_code and not any(map(document.get, ("unknown", "running"))):
-            self.wrong.append(f"`flask jobs {' '.join(arguments)}` exited with {result.exit_code}: {result.output}")
+            self.violations.append(
+                f"`flask jobs {' '.join(arguments)}` exited with {result.exit_code}: {result.output}"
+            )
         return document

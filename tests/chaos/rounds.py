@@ -16,15 +16,15 @@ from flask import Flask
 from tests.chaos.app import Plain, create_app, jobs
 from tests.chaos.command import Command
 from tests.chaos.ledger import Reader
-from tests.chaos.stores import Connection, opened
-from tests.chaos.story import Story
+from tests.chaos.stores import Connection, open_store
+from tests.chaos.timeline import Timeline
 from tests.support.processes import wait_until
 
 # Maximum delay, in seconds, between the start of a command's first worker and SIGTERM.
-_LATEST = 1.0
+_MAX_STOP_DELAY = 1.0
 
 # More jobs than a command can process in one round.
-_FEW = 60
+_BACKLOG = 60
 
 _LONGEST = 0.03
 
@@ -41,12 +41,12 @@ class Rounds:
     limit: float = float("inf")
     done: int = 0
     jobs: int = 0
-    wrong: list[str] = field(default_factory=list)
+    violations: list[str] = field(default_factory=list)
 
     def run(self, folder: Path) -> None:
         """Run the rounds, writing the ledger and logs to `folder`."""
         with ExitStack() as stack:
-            connection, _ = stack.enter_context(opened(self.store, folder))
+            connection, _ = stack.enter_context(open_store(self.store, folder))
             app = create_app(str(folder), connection)
             stack.callback(app.extensions["flask_jobs"].connections.close)
             with app.app_context():
@@ -54,47 +54,47 @@ class Rounds:
             began = time.monotonic()
             with ThreadPoolExecutor(self.queues) as pool:
                 running = [
-                    pool.submit(self._run_in_queue, place, began + self.limit, app, folder, connection)
-                    for place in range(self.queues)
+                    pool.submit(self._run_in_queue, index, began + self.limit, app, folder, connection)
+                    for index in range(self.queues)
                 ]
             for each in running:
                 each.result()
-            self._judge(folder)
+            self._check(folder)
 
     def lines(self) -> Iterator[str]:
         """Yield the lines of the report."""
         yield f"{self.store}, seed {self.seed}: {self.done} commands stopped by SIGTERM, {self.jobs} jobs"
-        yield f"  {len(self.wrong):6} WRONG"
-        yield from (f"    {what}" for what in self.wrong[:40])
+        yield f"  {len(self.violations):6} WRONG"
+        yield from (f"    {violation}" for violation in self.violations[:40])
 
-    def _run_in_queue(self, place: int, ends: float, app: Flask, folder: Path, connection: Connection) -> None:
-        dice, queue = random.Random(self.seed + place), f"queue-{place}"
+    def _run_in_queue(self, index: int, deadline: float, app: Flask, folder: Path, connection: Connection) -> None:
+        rng, queue = random.Random(self.seed + index), f"queue-{index}"
         with app.app_context():
-            for number in range(place, self.rounds, self.queues):
-                if time.monotonic() >= ends:
+            for number in range(index, self.rounds, self.queues):
+                if time.monotonic() >= deadline:
                     break
-                self._fill(dice, app, queue)
-                self._round(dice, Command(folder, connection, number, *self._options(queue)), queue)
-            self._drain(Command(folder, connection, self.rounds + place, *self._options(queue)), queue)
+                self._fill(rng, app, queue)
+                self._round(rng, Command(folder, connection, number, *self._options(queue)), queue)
+            self._drain(Command(folder, connection, self.rounds + index, *self._options(queue)), queue)
 
     def _options(self, queue: str) -> list[str]:
         return ["--queue", queue, "--processes", str(self.processes)]
 
-    def _fill(self, dice: random.Random, app: Flask, queue: str) -> None:
+    def _fill(self, rng: random.Random, app: Flask, queue: str) -> None:
         """Top up the queue with uniquely labelled jobs."""
-        while (size := jobs.driver().size(queue).ready) < _FEW:
-            labels = [f"{queue}-{dice.getrandbits(64):x}" for _ in range(_FEW - size)]
+        while (size := jobs.driver().size(queue).ready) < _BACKLOG:
+            labels = [f"{queue}-{rng.getrandbits(64):x}" for _ in range(_BACKLOG - size)]
             for label in labels:
-                app.extensions["chaos"].note("made", label=label, kind="plain")
-            jobs.dispatch_many([Plain(label, dice.uniform(0, _LONGEST)) for label in labels], queue=queue)
+                app.extensions["chaos"].record_event("made", label=label, kind="plain")
+            jobs.dispatch_many([Plain(label, rng.uniform(0, _LONGEST)) for label in labels], queue=queue)
 
-    def _round(self, dice: random.Random, command: Command, queue: str) -> None:
+    def _round(self, rng: random.Random, command: Command, queue: str) -> None:
         try:
             # Until it has workers, the command still has Python's default signal handlers.
             wait_until(lambda: not command.is_alive or command.process.children(), within=60)
-            if dice.random() < 0.75:
+            if rng.random() < 0.75:
                 wait_until(lambda: not command.is_alive or "worker started" in command.log, within=60)
-            time.sleep(dice.uniform(0, _LATEST))
+            time.sleep(rng.uniform(0, _MAX_STOP_DELAY))
             self._stop(command, queue)
         finally:
             command.end()
@@ -102,7 +102,7 @@ class Rounds:
 
     def _drain(self, command: Command, queue: str) -> None:
         try:
-            wait_until(lambda: not any(self._held(queue)), within=120)
+            wait_until(lambda: not any(self._queue_sizes(queue)), within=120)
             self._stop(command, queue)
         finally:
             command.end()
@@ -111,23 +111,23 @@ class Rounds:
         workers = command.process.children()
         command.process.terminate()
         _, alive = psutil.wait_procs(workers, timeout=60)
-        complaint = command.complaint(may_be_cut_off=False)
-        self.wrong += [complaint] if complaint is not None else []
-        self.wrong += [f"{len(alive)} of {len(workers)} workers did not end"] if alive else []
-        reserved = self._held(queue)[1]
-        self.wrong += [f"{reserved} jobs are reserved after an exit"] if reserved else []
+        exit_error = command.exit_error(may_be_disconnected=False)
+        self.violations += [exit_error] if exit_error is not None else []
+        self.violations += [f"{len(alive)} of {len(workers)} workers did not end"] if alive else []
+        reserved = self._queue_sizes(queue)[1]
+        self.violations += [f"{reserved} jobs are reserved after an exit"] if reserved else []
 
     @staticmethod
-    def _held(queue: str) -> tuple[int, int]:
+    def _queue_sizes(queue: str) -> tuple[int, int]:
         size = jobs.driver().size(queue)
         return size.ready + size.delayed, size.reserved
 
-    def _judge(self, folder: Path) -> None:
+    def _check(self, folder: Path) -> None:
         reader = Reader(folder / "ledger")
-        story = Story(reader.new())
+        timeline = Timeline(reader.new())
         reader.close()
-        self.jobs = len(story.jobs)
-        for told in story.jobs.values():
-            attempts = [begin["attempt"] for begin in told.begins]
-            if len(told.ends) != 1 or attempts != [1]:
-                self.wrong.append(f"{told.label}: ended {len(told.ends)} times, begun in attempts {attempts}")
+        self.jobs = len(timeline.jobs)
+        for trace in timeline.jobs.values():
+            attempts = [begin["attempt"] for begin in trace.begins]
+            if len(trace.ends) != 1 or attempts != [1]:
+                self.violations.append(f"{trace.label}: ended {len(trace.ends)} times, begun in attempts {attempts}")

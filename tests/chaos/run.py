@@ -19,16 +19,16 @@ from tests.chaos.faults import ALL, Faults
 from tests.chaos.ledger import Ledger, Line, Reader
 from tests.chaos.load import Load
 from tests.chaos.operator import Operator
-from tests.chaos.stores import Connection, held_locks, left_behind, opened, proxied
-from tests.chaos.story import Story
+from tests.chaos.stores import Connection, held_locks, left_behind, open_store, proxied
+from tests.chaos.timeline import Timeline
 from tests.support.processes import ServerProcess
 from tests.support.proxy import Proxy
 
 # More jobs are pushed whenever fewer than this many are unfinished.
-_FEW = 150
+_BACKLOG = 150
 
 # The poll interval and the maximum extra delay of a fault, in seconds.
-_LOOK, _JITTER = 0.01, 0.03
+_POLL_INTERVAL, _JITTER = 0.01, 0.03
 
 
 @dataclass(frozen=True)
@@ -57,7 +57,7 @@ class Plan:
     preload: bool = False
     operator: bool = False
     atomic: bool = False
-    patience: float = 60.0
+    drain_timeout: float = 60.0
     faults: Mapping[str, int] = field(default_factory=lambda: ALL)
 
 
@@ -81,38 +81,40 @@ class Report:
             yield f"  {times:6} x {kind}"
         for what, times in self.findings.counts.items():
             yield f"  {times:6} {what}"
-        yield f"  {len(self.findings.wrong):6} WRONG"
-        yield from (f"    {what}" for what in self.findings.wrong[:40])
+        yield f"  {len(self.findings.violations):6} WRONG"
+        yield from (f"    {what}" for what in self.findings.violations[:40])
 
 
 def run(plan: Plan, folder: Path) -> Report:
     """Run the plan, writing the ledger and logs to `folder`."""
     with ExitStack() as stack:
-        connection, server = stack.enter_context(opened(plan.store, folder, own="restart server" in plan.faults))
-        reached, proxy = connection, None
+        connection, server = stack.enter_context(open_store(plan.store, folder, own="restart server" in plan.faults))
+        worker_connection, proxy = connection, None
         if plan.store != "sqlite" and {"cut", "hang"} & plan.faults.keys():
-            reached, proxy = stack.enter_context(proxied(connection))
-        return Run(plan, folder, connection, reached, stack).report(proxy, server)
+            worker_connection, proxy = stack.enter_context(proxied(connection))
+        return Run(plan, folder, connection, worker_connection, stack).report(proxy, server)
 
 
 class Run:
     """The state of a run. Only workers use the proxy; the producer and the final checks connect directly."""
 
-    def __init__(self, plan: Plan, folder: Path, connection: Connection, reached: Connection, stack: ExitStack) -> None:
+    def __init__(
+        self, plan: Plan, folder: Path, connection: Connection, worker_connection: Connection, stack: ExitStack
+    ) -> None:
         self._is_atomic = plan.atomic and plan.store != "redis"
         settings = {"retry_after": plan.lease, "uses_app_engine": self._is_atomic}
         self._plan = plan
         self._folder = folder
         self._connection = {**connection, **settings}
-        self._reached = {**reached, **settings}
-        self._dice = random.Random(plan.seed)
+        self._worker_connection = {**worker_connection, **settings}
+        self._rng = random.Random(plan.seed)
         self._commands: list[Command] = []
         self._started = 0
         self._lines: list[Line] = []
         self._known: set[int] = set()
         self._busy: set[int] = set()
         self._ended: set[str] = set()
-        self._wrong: list[str] = []
+        self._violations: list[str] = []
         self._app = create_app(str(folder), self._connection)
         self._ledger: Ledger = self._app.extensions["chaos"]
         self._reader = Reader(folder / "ledger")
@@ -131,37 +133,37 @@ class Run:
         driver.prepare()
         assert isinstance(driver, KeepsLocks)
         faults = Faults(random.Random(self._plan.seed + 1), self._ledger, driver.store, proxy, server, self._plan.lease)
-        self._storm(faults)
+        self._inject_faults(faults)
         if proxy is not None:
             proxy.heal()
-        self._calm()
-        findings = self._look()
-        findings.wrong[:0] = self._wrong + self._operator.wrong
-        return Report(self._plan, time.monotonic() - began, self._story.faults, findings)
+        self._drain()
+        findings = self._check()
+        findings.violations[:0] = self._violations + self._operator.violations
+        return Report(self._plan, time.monotonic() - began, self._timeline.faults, findings)
 
-    def _storm(self, faults: Faults) -> None:
+    def _inject_faults(self, faults: Faults) -> None:
         plan = self._plan
-        load = Load(self._ledger, self._dice, with_rejected=plan.operator, resumable=True, atomic=self._is_atomic)
+        load = Load(self._ledger, self._rng, with_rejected=plan.operator, resumable=True, atomic=self._is_atomic)
         kinds, weights = list(plan.faults), list(plan.faults.values())
         began, strikes, pace = time.monotonic(), 0, self._pace()
         while (age := time.monotonic() - began) < plan.limit and (
-            age < plan.seconds or load.made < plan.jobs or strikes < plan.strikes
+            age < plan.seconds or load.created < plan.jobs or strikes < plan.strikes
         ):
-            self._follow()
-            if load.made - len(self._ended) < _FEW:
+            self._read_ledger()
+            if load.created - len(self._ended) < _BACKLOG:
                 load.push()
-            self._replace()
-            faults.due()
+            self._replace_exited()
+            faults.end_expired()
             if plan.operator:
                 self._operator.act()
             if plan.operator and age > plan.seconds / 3 and not self._has_rotated:
                 self._rotate_key()
                 jobs.dispatch(load.plain(), front=True)  # so that an old worker fetches one despite the backlog
             if self._busy and next(pace):
-                time.sleep(self._dice.uniform(0, _JITTER))
-                strikes += faults.strike(self._dice.choices(kinds, weights)[0], self._commands, self._busy)
-            time.sleep(_LOOK)
-        faults.due(all_of_them=True)
+                time.sleep(self._rng.uniform(0, _JITTER))
+                strikes += faults.inject(self._rng.choices(kinds, weights)[0], self._commands, self._busy)
+            time.sleep(_POLL_INTERVAL)
+        faults.end_expired(force=True)
 
     def _rotate_key(self) -> None:
         """Simulate a careless one-step rotation: sign with a new key that the running workers lack."""
@@ -172,7 +174,7 @@ class Run:
         self._stack.enter_context(app.app_context())
         if self._is_atomic:
             self._stack.callback(db.engine.dispose)
-        self._ledger.note("fault", kind="rotate key", pids=[], computed=[])
+        self._ledger.record_event("fault", kind="rotate key", pids=[], computed=[])
 
     def _deploy_key(self) -> None:
         """Restart the workers with the new key, once."""
@@ -183,17 +185,17 @@ class Run:
     def _pace(self) -> Iterator[bool]:
         """Yield whether the next fault is due."""
         plan = self._plan
-        goes_by_jobs = bool(plan.jobs and plan.strikes)
-        mean, due = plan.jobs / plan.strikes if goes_by_jobs else plan.every, 0.0
+        is_paced_by_jobs = bool(plan.jobs and plan.strikes)
+        mean, due = plan.jobs / plan.strikes if is_paced_by_jobs else plan.every, 0.0
         while True:
-            now = len(self._ended) if goes_by_jobs else time.monotonic()
+            now = len(self._ended) if is_paced_by_jobs else time.monotonic()
             yield now >= due
             if now >= due:
-                due = now + self._dice.expovariate(1 / mean)
+                due = now + self._rng.expovariate(1 / mean)
 
-    def _calm(self) -> None:
+    def _drain(self) -> None:
         """Wait for the remaining jobs to finish, then stop the commands."""
-        driver, ends = jobs.driver(), time.monotonic() + self._plan.patience
+        driver, deadline = jobs.driver(), time.monotonic() + self._plan.drain_timeout
         self._deploy_key()
         driver.resume("default")  # an expired pause stays in the store
         while True:
@@ -202,40 +204,40 @@ class Run:
                 self._operator.retry()
             elif not size.ready + size.delayed + size.reserved + size.waiting:
                 break
-            self._replace()
-            if time.monotonic() >= ends:
-                self._wrong.append(f"after {self._plan.patience:g} s of peace there are still {size}")
+            self._replace_exited()
+            if time.monotonic() >= deadline:
+                self._violations.append(f"after {self._plan.drain_timeout:g} s of peace there are still {size}")
                 break
             time.sleep(0.1)
         for command in self._commands:
             command.stop()
-        self._bury(self._commands)
+        self._check_exits(self._commands)
         self._commands = []
-        self._follow()
+        self._read_ledger()
         _, left = psutil.wait_procs(list(_alive(self._known)), timeout=10)
-        self._wrong += [f"worker {process.pid} has outlived its command" for process in left]
+        self._violations += [f"worker {process.pid} has outlived its command" for process in left]
 
-    def _look(self) -> Findings:
+    def _check(self) -> Findings:
         """Run the checks after all commands have exited."""
-        self._follow()
+        self._read_ledger()
         driver, failed = jobs.driver(), []
         while page := driver.failed(before=failed[-1].position if failed else None, limit=500):
             failed += page
-        self._story = Story(self._lines)
-        findings = Check(self._story, failed, self._written_pages() if self._is_atomic else ()).all()
+        self._timeline = Timeline(self._lines)
+        findings = Check(self._timeline, failed, self._written_pages() if self._is_atomic else ()).all()
         while driver.flush() or driver.prune_batches(older_than=0):
             pass
         locks = {f"overlap/chaos.exclusive/{line['key']}" for line in self._lines if line.get("kind") == "exclusive"}
-        findings.wrong += [f"still held: {key}" for key in held_locks(driver.store, locks)]
+        findings.violations += [f"still held: {key}" for key in held_locks(driver.store, locks)]
         left = (what for what in left_behind(self._connection) if "record" not in what)  # records outlive their jobs
-        findings.wrong += [f"left in the store: {what}" for what in left]
+        findings.violations += [f"left in the store: {what}" for what in left]
         return findings
 
     def _written_pages(self) -> list[tuple[str, int]]:
         with db.engine.connect() as connection:
             return [(label, page) for label, page in connection.execute(written_pages.select())]
 
-    def _follow(self) -> None:
+    def _read_ledger(self) -> None:
         for line in self._reader.new():
             self._lines.append(line)
             if line["event"] == "worker":
@@ -247,22 +249,24 @@ class Run:
             elif line["event"] in ("end", "hook", "cancelled"):
                 self._ended.add(line["label"])
 
-    def _replace(self) -> None:
+    def _replace_exited(self) -> None:
         """Replace each command that has exited."""
-        gone = [command for command in self._commands if not command.is_alive]
-        self._bury(gone)
-        self._commands = [command for command in self._commands if command not in gone]
+        exited = [command for command in self._commands if not command.is_alive]
+        self._check_exits(exited)
+        self._commands = [command for command in self._commands if command not in exited]
         while len(self._commands) < self._plan.commands:
             options = ["--processes", str(self._plan.processes), "--threads", str(self._plan.threads)]
             options += ["--preload"] if self._plan.preload else []
-            self._commands.append(Command(self._folder, self._reached, self._started, *options))
+            self._commands.append(Command(self._folder, self._worker_connection, self._started, *options))
             self._started += 1
 
-    def _bury(self, commands: list[Command]) -> None:
-        self._wrong += [complaint for command in commands if (complaint := self._complaint(command)) is not None]
+    def _check_exits(self, commands: list[Command]) -> None:
+        self._violations += [
+            exit_error for command in commands if (exit_error := self._exit_error(command)) is not None
+        ]
 
-    def _complaint(self, command: Command) -> str | None:
-        return command.complaint(may_be_cut_off="cut" in self._plan.faults)
+    def _exit_error(self, command: Command) -> str | None:
+        return command.exit_error(may_be_disconnected="cut" in self._plan.faults)
 
     def _close(self) -> None:
         for command in self._commands:
@@ -275,7 +279,7 @@ class Run:
 
 
 @contextmanager
-def _gone() -> Iterator[None]:
+def _ignore_exited() -> Iterator[None]:
     try:
         yield
     except psutil.NoSuchProcess:
@@ -285,7 +289,7 @@ def _gone() -> Iterator[None]:
 def _alive(pids: set[int]) -> Iterator[psutil.Process]:
     """Yield the workers that are still running, skipping PIDs that the system has reused."""
     for pid in pids:
-        with _gone():
+        with _ignore_exited():
             process = psutil.Process(pid)
             if "tests.chaos.app:create_app" in " ".join(process.cmdline()):
                 yield process

@@ -19,7 +19,7 @@ Connection = dict[str, Any]
 
 
 @contextmanager
-def opened(kind: str, folder: Path, *, own: bool = False) -> Iterator[tuple[Connection, ServerProcess | None]]:
+def open_store(kind: str, folder: Path, *, own: bool = False) -> Iterator[tuple[Connection, ServerProcess | None]]:
     """Yield the connection settings of an isolated store, and its server if `own` requests a dedicated one.
 
     The server is None for SQLite and for the shared server.
@@ -53,9 +53,9 @@ def left_behind(connection: Connection) -> list[str]:
 
 def held_locks(store: Store, keys: Iterable[str]) -> list[str]:
     """Return the locks that are still held. Those that a dead holder left behind are removed."""
-    stranger, held = Holder("the look at the end", "none"), []
+    probe, held = Holder("the look at the end", "none"), []
     for key in keys:
-        if isinstance(store.acquire(key, stranger, places=1, seconds=5), Taken):
+        if isinstance(store.acquire(key, probe, places=1, seconds=5), Taken):
             held.append(key)
-        store.release(key, stranger)
+        store.release(key, probe)
     return held

@@ -19,7 +19,7 @@ def test_random_worker_kills_neither_lose_nor_duplicate_jobs(store: str, tmp_pat
 
     report = run(plan, tmp_path)
 
-    assert report.findings.wrong == [], "\n".join(report.lines())
+    assert report.findings.violations == [], "\n".join(report.lines())
 
 
 @pytest.mark.alone
@@ -33,17 +33,17 @@ def test_no_job_is_lost_under_all_fault_types(store: str, seconds: int, tmp_path
 
     report = run(plan, tmp_path)
 
-    assert report.findings.wrong == [], "\n".join(report.lines())
+    assert report.findings.violations == [], "\n".join(report.lines())
 
 
 @pytest.mark.volume
 @pytest.mark.parametrize("store", ["postgresql", "redis"])
 def test_20_000_jobs_survive_500_worker_kills(store: str, tmp_path: Path) -> None:
-    plan = Plan(store, seed=1, jobs=20_000, strikes=500, processes=6, patience=120, faults={"kill worker": 1})
+    plan = Plan(store, seed=1, jobs=20_000, strikes=500, processes=6, drain_timeout=120, faults={"kill worker": 1})
 
     report = run(plan, tmp_path)
 
-    assert report.findings.wrong == [], "\n".join(report.lines())
+    assert report.findings.violations == [], "\n".join(report.lines())
     assert report.faults["kill worker"] >= 500
 
 
@@ -54,5 +54,5 @@ def test_300_graceful_shutdowns_at_random_times_leave_no_job_reserved(store: str
 
     rounds.run(tmp_path)
 
-    assert rounds.wrong == [], "\n".join(rounds.lines())
+    assert rounds.violations == [], "\n".join(rounds.lines())
     assert rounds.done == 300

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.chaos.check import Check
 from tests.chaos.ledger import Line
-from tests.chaos.story import Story
+from tests.chaos.timeline import Timeline
 
 
 def line(event: str, at: float, *, attempt: int = 1, **facts: object) -> Line:
@@ -20,12 +20,12 @@ KILLED_AND_RETRIED = [
 
 
 def test_a_kill_right_after_slow_middleware_may_use_an_attempt() -> None:
-    story = Story([*KILLED_AND_RETRIED, line("admitted", 1.9999)])
+    timeline = Timeline([*KILLED_AND_RETRIED, line("admitted", 1.9999)])
 
-    assert Check(story, []).all().wrong == []
+    assert Check(timeline, []).all().violations == []
 
 
 def test_a_kill_within_middleware_must_not_use_an_attempt() -> None:
-    [finding] = Check(Story(KILLED_AND_RETRIED), []).all().wrong
+    [finding] = Check(Timeline(KILLED_AND_RETRIED), []).all().violations
 
     assert "attempts [1] were charged" in finding

@@ -2,7 +2,7 @@
 
 - A Python block after a comment ``<!-- file: app.py -->`` is written to that file. After ``<!-- change: app.py -->``
   its lines replace those of the file that assign the same names.
-- Any other Python block is executed, in one namespace per page (see `stage.open_shop`).
+- Any other Python block is executed, in one namespace per page (see `sandbox.open_shop`).
 - In a console block ``flask --app NAME …`` runs in a subprocess, on the files that the page has written.
 - In a console block each line that begins with ``$`` is run, and the lines below it must be in its output, in order;
   ``…`` matches anything, and any job id matches any other. Its exit code must be 0, unless ``echo $?`` follows.
@@ -20,7 +20,7 @@ from sybil import Document, Example, Sybil
 from sybil.evaluators.python import PythonEvaluator
 from sybil.parsers.markdown import CodeBlockParser
 
-from .stage import ID, Stage
+from .sandbox import ID, Sandbox
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", *(ROOT / "docs").rglob("*.md")])
@@ -29,7 +29,7 @@ _FILE = re.compile(r"<!-- (file|change): (\S+) -->\n\s*$")
 _python = PythonEvaluator()
 
 
-def parsed(page: Path, stage: Stage) -> Document:
+def parse_page(page: Path, sandbox: Sandbox) -> Document:
     """Parse the page, and bind its examples to the sandbox."""
 
     def run_python(example: Example) -> None:
@@ -37,31 +37,31 @@ def parsed(page: Path, stage: Stage) -> Document:
         if name is None:
             _python(example)
         elif name[1] == "change":
-            stage.change(name[2], example.parsed)
+            sandbox.change(name[2], example.parsed)
         else:
-            path = stage.folder / name[2]
+            path = sandbox.folder / name[2]
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(example.parsed, encoding="utf-8")
 
     def run_console(example: Example) -> None:
-        _run_console(example.parsed, stage)
+        _run_console(example.parsed, sandbox)
 
     parsers = [CodeBlockParser("python", run_python), CodeBlockParser("console", run_console)]
     document = Sybil(parsers).parse(page)
-    document.namespace = stage.names
+    document.namespace = sandbox.names
     document.namespace["pages"] = page.parent
     return document
 
 
-def _run_console(text: str, stage: Stage) -> None:
+def _run_console(text: str, sandbox: Sandbox) -> None:
     commands = list(_commands(text))
     following = [command for command, _ in commands[1:]] + [""]
     for (command, expected), after in zip(commands, following, strict=True):
-        said = stage.run(command)
-        assert stage.exit_code == 0 or "echo $?" in (command, after), (
-            f"$ {command}\nexits with {stage.exit_code}\n{said}"
+        output = sandbox.run(command)
+        assert sandbox.exit_code == 0 or "echo $?" in (command, after), (
+            f"$ {command}\nexits with {sandbox.exit_code}\n{output}"
         )
-        _check(command, expected, said)
+        _check(command, expected, output)
 
 
 def _commands(text: str) -> Iterator[tuple[str, str]]:
@@ -70,12 +70,12 @@ def _commands(text: str) -> Iterator[tuple[str, str]]:
         yield command.partition("  #")[0].strip(), output
 
 
-def _check(command: str, expected: str, said: str) -> None:
-    rest = _plain(said)
-    for fragment in filter(None, (part.strip() for part in _plain(expected).split("…"))):
+def _check(command: str, expected: str, output: str) -> None:
+    rest = _normalize(output)
+    for fragment in filter(None, (part.strip() for part in _normalize(expected).split("…"))):
         _, found, rest = rest.partition(fragment)
-        assert found, f"$ {command}\ndoes not say {fragment!r} (from there on), but\n{said}"
+        assert found, f"$ {command}\ndoes not say {fragment!r} (from there on), but\n{output}"
 
 
-def _plain(text: str) -> str:
+def _normalize(text: str) -> str:
     return " ".join(ID.sub("ID", text).split())

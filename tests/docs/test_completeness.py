@@ -21,7 +21,7 @@ from .pages import ROOT
 DOCS = ROOT / "docs"
 
 
-def told(page: str) -> set[str]:
+def documented_names(page: str) -> set[str]:
     """Return the names that appear in the page's inline code."""
     code = re.findall(r"`([^`\n]+)`", (DOCS / page).read_text("utf-8"))
     return {name for part in code for name in re.findall(r"\w+", part)}
@@ -32,26 +32,28 @@ def public(cls: type) -> set[str]:
 
 
 def test_every_setting_is_documented() -> None:
-    own = {key for made in BUILT_IN.values() for key in made.keys}
+    own = {key for factory in BUILT_IN.values() for key in factory.keys}
 
-    assert {*config.KEYS, *config.COMMON, *own} <= told("reference/configuration.md")
+    assert {*config.KEYS, *config.COMMON, *own} <= documented_names("reference/configuration.md")
 
 
 def test_every_job_option_is_documented() -> None:
-    assert set(OPTIONS) <= told("guides/jobs.md")
+    assert set(OPTIONS) <= documented_names("guides/jobs.md")
 
 
 def test_every_signal_is_documented() -> None:
     signals = {name for name, value in vars(events).items() if isinstance(value, NamedSignal)}
 
-    assert signals <= told("reference/signals.md")
+    assert signals <= documented_names("reference/signals.md")
     assert signals
 
 
 def test_every_command_and_option_is_documented() -> None:
     text = (DOCS / "reference/cli.md").read_text("utf-8")
     described = {*re.findall(r"`([a-z-]+)(?= |`)", text), *re.findall(r"--[a-z-]+", text)}
-    options = {option for command in jobs_cli.commands.values() for given in command.params for option in given.opts}
+    options = {
+        option for command in jobs_cli.commands.values() for parameter in command.params for option in parameter.opts
+    }
 
     assert {*jobs_cli.commands, *(option for option in options if option.startswith("--"))} <= described
 
@@ -59,26 +61,26 @@ def test_every_command_and_option_is_documented() -> None:
 def test_every_error_is_documented() -> None:
     own = {name for name, cls in inspect.getmembers(errors, inspect.isclass) if issubclass(cls, errors.JobsError)}
 
-    assert own - {"JobsError"} <= told("reference/errors.md")
+    assert own - {"JobsError"} <= documented_names("reference/errors.md")
 
 
 @pytest.mark.parametrize("cls", [FakeQueue, Result])
 def test_every_assertion_is_documented(cls: type) -> None:
-    assert public(cls) - {"installed", "name"} <= told("guides/testing.md")
+    assert public(cls) - {"installed", "name"} <= documented_names("guides/testing.md")
 
 
 def test_every_driver_method_and_capability_is_documented() -> None:
     classes = {**vars(driver), **vars(operator_capabilities)}
-    claimed = {name for name, cls in classes.items() if inspect.isclass(cls) and issubclass(cls, driver.Driver)}
+    capabilities = {name for name, cls in classes.items() if inspect.isclass(cls) and issubclass(cls, driver.Driver)}
 
-    described = told("writing-a-driver.md")
+    described = documented_names("writing-a-driver.md")
 
     methods = {name for name in public(driver.Driver) if inspect.isfunction(getattr(driver.Driver, name))}
-    assert methods | claimed | {name for name in contract.__all__ if name != "Contract"} <= described
+    assert methods | capabilities | {name for name in contract.__all__ if name != "Contract"} <= described
 
 
 def test_every_public_name_is_documented() -> None:
-    everything = set().union(*(told(str(page.relative_to(DOCS))) for page in DOCS.rglob("*.md")))
+    everything = set().union(*(documented_names(str(page.relative_to(DOCS))) for page in DOCS.rglob("*.md")))
     in_blocks = set(re.findall(r"\w+", (DOCS / "reference/api.md").read_text("utf-8")))
 
     assert set(flask_jobs.__all__) <= everything | in_blocks

@@ -26,8 +26,8 @@ GUIDE = (ROOT / "docs/guides/deploying.md").read_text("utf-8")
 STOP_SECONDS = 13
 
 
-def block(language: str, beginning: str) -> str:
-    found = re.search(rf"```{language}\n({re.escape(beginning)}.*?)```", GUIDE, re.DOTALL)
+def block(language: str, prefix: str) -> str:
+    found = re.search(rf"```{language}\n({re.escape(prefix)}.*?)```", GUIDE, re.DOTALL)
     assert found is not None
     return found[1]
 
@@ -51,14 +51,14 @@ def start(site: Site) -> Callable[[Sequence[str]], tuple[Worker, int]]:
     return start
 
 
-def stop_of(command: Sequence[str]) -> float:
+def max_shutdown_seconds(command: Sequence[str]) -> float:
     return float(command[command.index("--grace") + 1]) + STOP_SECONDS
 
 
-def is_good(port: int, path: str) -> bool:
+def is_healthy(port: int, path: str) -> bool:
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as answer:
-            return bool(answer.status == 200)
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as response:
+            return bool(response.status == 200)
     except OSError:
         return False
 
@@ -82,7 +82,7 @@ def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     worker.started().process.send_signal(signal.SIGTERM)
 
     assert worker.ended() == 0
-    assert stop_of(command) <= int(settings["TimeoutStopSec"])
+    assert max_shutdown_seconds(command) <= int(settings["TimeoutStopSec"])
 
 
 @pytest.mark.slow
@@ -98,7 +98,7 @@ def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> No
     worker.process.send_signal(signal.SIGTERM)
 
     assert worker.ended() == 0
-    assert stop_of(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
+    assert max_shutdown_seconds(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
 
 
 def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: Any) -> None:
@@ -106,15 +106,15 @@ def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: An
     pod = deployment["template"]
     assert deployment["selector"]["matchLabels"] == pod["metadata"]["labels"]
     (container,) = pod["spec"]["containers"]
-    (named,) = container["ports"]
+    (named_port,) = container["ports"]
     worker, port = start(container["command"])
 
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        asked = container[probe]["httpGet"]
-        assert asked["port"] == named["name"]
-        wait_until(lambda path=asked["path"]: is_good(port, path))
+        request = container[probe]["httpGet"]
+        assert request["port"] == named_port["name"]
+        wait_until(lambda path=request["path"]: is_healthy(port, path))
     worker.process.send_signal(signal.SIGTERM)
 
-    assert named["containerPort"] == 9090
+    assert named_port["containerPort"] == 9090
     assert worker.ended() == 0
-    assert stop_of(container["command"]) <= pod["spec"]["terminationGracePeriodSeconds"]
+    assert max_shutdown_seconds(container["command"]) <= pod["spec"]["terminationGracePeriodSeconds"]

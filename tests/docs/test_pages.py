@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from .pages import PAGES, ROOT, parsed
-from .stage import set_stage
+from .pages import PAGES, ROOT, parse_page
+from .sandbox import open_sandbox
 
 DIRECTIVES = {"{toctree}", "{eval-rst}", "{literalinclude}", "{include}"}
 LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml", *DIRECTIVES}
 
 # Base folders of the relative paths in CONTRIBUTING.md and tests/README.md.
-PLACES = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
+BASE_FOLDERS = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_examples_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with set_stage(tmp_path, monkeypatch) as stage:
-        for example in parsed(page, stage).examples():
+    with open_sandbox(tmp_path, monkeypatch) as sandbox:
+        for example in parse_page(page, sandbox).examples():
             example.evaluate()
 
 
@@ -50,4 +50,4 @@ def test_paths_in_the_contributor_guides_exist() -> None:
     paths = re.findall(r"`((?:[\w.]+/)*(?:\w+\.py|\w+/))`", text)
 
     assert len(paths) > 50
-    assert [path for path in paths if not any((folder / path).exists() for folder in PLACES)] == []
+    assert [path for path in paths if not any((folder / path).exists() for folder in BASE_FOLDERS)] == []

@@ -108,11 +108,11 @@ def _comment(name: str, text: str) -> str:
     arguments = dict.fromkeys(re.findall(r"(?<!:):([a-z]\w*)", text))
     width = max(map(len, arguments), default=0)
     lines = [f"-- {STATEMENTS[name]}", f"-- [{name}]"]
-    lines += [f"--   :{each:<{width}}  {_meaning(name, each)}" for each in arguments]
+    lines += [f"--   :{each:<{width}}  {_describe_argument(name, each)}" for each in arguments]
     return "\n".join(lines) + "\n"
 
 
-def _meaning(name: str, argument: str) -> str:
+def _describe_argument(name: str, argument: str) -> str:
     return ARGUMENTS.get(f"{name}:{argument}") or ARGUMENTS[argument.rstrip("0123456789")]
 
 
@@ -169,10 +169,10 @@ def formatted(text: str) -> str:
 def _length(text: str, start: int) -> int:
     """Count the characters from `start` to the closing bracket of the enclosing pair."""
     depth = 1
-    for place in range(start, len(text)):
-        depth += {"(": 1, ")": -1}.get(text[place], 0)
+    for index in range(start, len(text)):
+        depth += {"(": 1, ")": -1}.get(text[index], 0)
         if not depth:
-            return place - start
+            return index - start
     return len(text)
 
 
@@ -189,13 +189,13 @@ def _wrapped(line: str) -> Iterator[str]:
 def _cuts(line: str, start: int) -> list[tuple[bool, int, int]]:
     """Return possible line breaks as (not after a comma, depth, -position), so that the best one sorts first."""
     cuts, depth, is_quoted = [], 0, False
-    for place, character in enumerate(line[:_WIDTH]):
+    for index, character in enumerate(line[:_WIDTH]):
         is_quoted ^= character == "'"
         depth += {"(": 1, ")": -1}.get(character, 0)
-        if character == " " and place > start and not is_quoted:
-            is_after_comma = line[place - 1] == ","
-            if is_after_comma or _WORDS.match(line, place):
-                cuts.append((not is_after_comma, depth, -place))
+        if character == " " and index > start and not is_quoted:
+            is_after_comma = line[index - 1] == ","
+            if is_after_comma or _WORDS.match(line, index):
+                cuts.append((not is_after_comma, depth, -index))
     return cuts
 
 

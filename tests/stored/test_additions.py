@@ -18,7 +18,7 @@ from tests.stored.test_stored import EXAMPLES, flask
 
 EXAMPLE = EXAMPLES[0]
 
-MADE_NOW = {table.name for table in metadata.sorted_tables}
+CURRENT_TABLES = {table.name for table in metadata.sorted_tables}
 
 
 @pytest.fixture
@@ -47,19 +47,19 @@ def schema_of(file: Path) -> set[tuple[str, str]]:
     with closing(sqlite3.connect(file)) as connection:
         return {
             (table, name)
-            for table in MADE_NOW
+            for table in CURRENT_TABLES
             for pragma in ("table_info", "index_list")
             for _, name, *_ in connection.execute(f"PRAGMA {pragma}({table})")
         }
 
 
 def test_init_db_upgrades_the_schema_without_breaking_old_workers(shop: Flask, file: Path) -> None:
-    assert not {table for table, _ in schema_of(file)} >= MADE_NOW
+    assert not {table for table, _ in schema_of(file)} >= CURRENT_TABLES
 
     flask(shop, "init-db")
     run(file, (EXAMPLE / "worker.sql").read_text(encoding="utf-8"))
 
-    assert {table for table, _ in schema_of(file)} == MADE_NOW
+    assert {table for table, _ in schema_of(file)} == CURRENT_TABLES
     assert jobs.driver().size("worker") == Sizes(delayed=1)
     assert jobs.driver().count_failed(queue="worker") == 1  # type: ignore[attr-defined]
     assert jobs.driver().size("default") == Sizes(ready=4, delayed=1)

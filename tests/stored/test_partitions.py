@@ -53,12 +53,12 @@ def driver(engines: tuple[sa.Engine, sa.Engine], monkeypatch: pytest.MonkeyPatch
     driver.close()
 
 
-def acknowledge_as_before(engine: sa.Engine, reservation: Reservation) -> None:
+def acknowledge_as_old_worker(engine: sa.Engine, reservation: Reservation) -> None:
     seq, _, holder = reservation.receipt.partition(":")
-    given = {"seq": int(seq), "holder": holder, "settlement": f"ack {reservation.receipt}"}
+    params = {"seq": int(seq), "holder": holder, "settlement": f"ack {reservation.receipt}"}
     with engine.begin() as connection:
         for statement in ACKNOWLEDGE.split(";"):
-            connection.execute(sa.text(statement), given)
+            connection.execute(sa.text(statement), params)
 
 
 def test_a_partition_advances_after_an_old_worker_acks_its_first_job(
@@ -71,7 +71,7 @@ def test_a_partition_advances_after_an_old_worker_acks_its_first_job(
     for _ in jobs[:3]:
         reservation = pop_one(driver)
         ran.append(reservation.envelope.id)
-        acknowledge_as_before(engines[0], reservation)
+        acknowledge_as_old_worker(engines[0], reservation)
 
     assert [*ran, *run_all(driver)] == ids_of(jobs)
 
@@ -80,7 +80,7 @@ def test_a_partition_emptied_by_an_old_worker_is_deleted(
     driver: DatabaseDriver, engines: tuple[sa.Engine, sa.Engine]
 ) -> None:
     driver.push([partitioned(7)])
-    acknowledge_as_before(engines[0], pop_one(driver))
+    acknowledge_as_old_worker(engines[0], pop_one(driver))
     pop(driver)
 
     with engines[0].connect() as connection:

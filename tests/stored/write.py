@@ -85,7 +85,7 @@ def filled(folder: Path, **config: Any) -> Iterator[Path]:
         db.engine.dispose()
 
 
-def dumped(client: redis.Redis, prefix: str) -> dict[str, Any]:
+def dump_keys(client: redis.Redis, prefix: str) -> dict[str, Any]:
     """Return the keys with this prefix as JSON-compatible data: `{name: [type, content]}`."""
     read = {
         "hash": client.hgetall,
@@ -98,7 +98,7 @@ def dumped(client: redis.Redis, prefix: str) -> dict[str, Any]:
     return {key: [client.type(key), read[client.type(key)](key)] for key in found}
 
 
-def a_workers_statements(file: Path) -> str:
+def record_worker_statements(file: Path) -> str:
     """Return the SQL that a worker sends to acknowledge, release and fail one job each in the queue `worker`."""
     statements: list[str] = []
     engine = open_engine(f"sqlite:///{file}")
@@ -119,12 +119,12 @@ def main(target: Path) -> None:
         folder = Path(name)
         with filled(folder) as file, sqlite3.connect(file) as connection:
             (target / "sqlite.sql").write_text("\n".join(connection.iterdump()) + "\n", encoding="utf-8")
-            (target / "worker.sql").write_text(a_workers_statements(file), encoding="utf-8")
+            (target / "worker.sql").write_text(record_worker_statements(file), encoding="utf-8")
         client = redis.Redis(decode_responses=True, encoding="latin-1", protocol=2)  # some values are bytes
         prefix = f"stored-{uuid.uuid4().hex}"
         try:
             with filled(folder, JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": {"prefix": prefix}}):
-                text = json.dumps(dumped(client, prefix), indent=0, ensure_ascii=True)
+                text = json.dumps(dump_keys(client, prefix), indent=0, ensure_ascii=True)
             (target / "redis.json").write_text(text.replace(prefix, "PREFIX") + "\n", encoding="utf-8")
         finally:
             for key in client.scan_iter(f"*{prefix}*"):

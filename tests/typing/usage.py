@@ -192,10 +192,10 @@ jobs.listen("order-placed", "welcome")  # type: ignore[arg-type]
 
 def dispatching(app: Flask, session: Session) -> None:
     jobs.init_app(app)
-    answer = jobs.dispatch(Send(order, "t"))
-    assert_type(answer, Dispatched)
-    assert_type(answer.id, str)
-    assert_type(answer.status, Status)
+    dispatched = jobs.dispatch(Send(order, "t"))
+    assert_type(dispatched, Dispatched)
+    assert_type(dispatched.id, str)
+    assert_type(dispatched.status, Status)
     jobs.dispatch(
         Send(order, "t"),
         queue="mail",

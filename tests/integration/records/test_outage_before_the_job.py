@@ -38,10 +38,10 @@ def order(shop):
 
 
 @pytest.mark.parametrize("atomic", [False, True])
-@pytest.mark.parametrize("place", ["class", "instance", "dispatch"])
+@pytest.mark.parametrize("source", ["class", "instance", "dispatch"])
 @pytest.mark.parametrize(("limit", "backoff", "last_delay"), [(5, [1, 700], None), (0, (1, 700), 700)])
-def test_max_attempts_and_backoff_apply(shop, jobs, order, travel, atomic, place, limit, backoff, last_delay):
-    options = {"class": {}, "instance": {}, "dispatch": {}, place: {"max_attempts": limit, "backoff": backoff}}
+def test_max_attempts_and_backoff_apply(shop, jobs, order, travel, atomic, source, limit, backoff, last_delay):
+    options = {"class": {}, "instance": {}, "dispatch": {}, source: {"max_attempts": limit, "backoff": backoff}}
     job_class = jobs.register("custom")(type("Custom", (Ship,), {"atomic": atomic, **options["class"]}))
     jobs.dispatch(job_class(order, **options["instance"]), **options["dispatch"])
 

@@ -139,7 +139,7 @@ def test_cursors_and_steps_keep_their_values_through_a_retry(jobs):
     @jobs.task("typed", max_attempts=1)
     def typed():
         current_job.step("none", calls.append, "ran")
-        cursors = [current_job.cursor(str(place), start="start") for place in range(4)]
+        cursors = [current_job.cursor(str(index), start="start") for index in range(4)]
         seen.append((current_job.step("key", uuid.uuid4), [cursor.value for cursor in cursors]))
         for cursor, value in zip(cursors, values, strict=True):
             cursor.commit(value)

@@ -27,7 +27,7 @@ from flask_jobs.cli import jobs_cli
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 # Seconds that a page's simulated background worker may take to become idle.
-CATCH_UP = 10.0
+CATCH_UP_TIMEOUT = 10.0
 
 
 def open_shop(folder: Path) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def open_shop(folder: Path) -> dict[str, Any]:
     }
 
 
-class Stage:
+class Sandbox:
     """The namespace and the folder of one page, and a console that runs `flask` in this process."""
 
     def __init__(self, folder: Path) -> None:
@@ -76,12 +76,12 @@ class Stage:
         path = self.folder / "app.py"
         if not path.exists():
             return self.names["app"]  # type: ignore[no-any-return]
-        module = sys.modules.get("app") or _imported(path)
+        module = sys.modules.get("app") or _import_app(path)
         if "made" not in vars(module):
             vars(module)["made"] = module.create_app()
         return vars(module)["made"]  # type: ignore[no-any-return]
 
-    def note(self, sender: Flask, *, job_id: str, **facts: object) -> None:
+    def on_dispatched(self, sender: Flask, *, job_id: str, **details: object) -> None:
         """Remember the id of the last dispatched job, which replaces `ID` in commands."""
         self.last_id = job_id
 
@@ -90,8 +90,8 @@ class Stage:
         path = self.folder / name
         text = path.read_text("utf-8")
         for line in lines.splitlines():
-            beginning = re.escape(line.partition("=")[0])
-            text, count = re.subn(rf"^{beginning}=.*$", lambda _, line=line: line, text, flags=re.MULTILINE)
+            prefix = re.escape(line.partition("=")[0])
+            text, count = re.subn(rf"^{prefix}=.*$", lambda _, line=line: line, text, flags=re.MULTILINE)
             assert count == 1, f"{name} has {count} lines like {line!r}"
         path.write_text(text, encoding="utf-8")
         if (module := sys.modules.pop(path.stem, None)) is not None:
@@ -106,8 +106,8 @@ class Stage:
             case ["flask", "--app", _, *_]:
                 return self._process("flask", *words[1:])
             case ["flask", *_, "run"]:
-                return self._checked(self.app.name)
-            case ["flask", "jobs", "work", *options] if not _ends(options):
+                return self._succeed(self.app.name)
+            case ["flask", "jobs", "work", *options] if not _exits_by_itself(options):
                 self._worker = options
                 return self._catch_up()
             case ["flask", "jobs", *arguments]:
@@ -132,12 +132,12 @@ class Stage:
         """Run due jobs and pending retries, if the page has started a worker."""
         if self._worker is None:
             return ""
-        said = self._flask(["work", "--stop-when-empty", *self._worker])
-        ends = time.monotonic() + CATCH_UP
-        while self._has_retries() and time.monotonic() < ends:
+        output = self._flask(["work", "--stop-when-empty", *self._worker])
+        deadline = time.monotonic() + CATCH_UP_TIMEOUT
+        while self._has_retries() and time.monotonic() < deadline:
             time.sleep(0.05)
-            said += self._flask(["work", "--stop-when-empty", *self._worker])
-        return said
+            output += self._flask(["work", "--stop-when-empty", *self._worker])
+        return output
 
     def _has_retries(self) -> bool:
         with self.app.app_context():
@@ -145,9 +145,9 @@ class Stage:
             return any(job.history for queue in driver.queues() for job in driver.jobs(queue))
 
     def _post(self, url: str) -> str:
-        answer = self.app.test_client().post(url.removeprefix("http://127.0.0.1:5000"))
-        assert answer.status_code < 400, answer.text
-        return answer.text
+        response = self.app.test_client().post(url.removeprefix("http://127.0.0.1:5000"))
+        assert response.status_code < 400, response.text
+        return response.text
 
     def _pytest(self, arguments: list[str]) -> str:
         # Loading the plugins that only our own tests need would take longer than the tests of a page.
@@ -167,13 +167,13 @@ class Stage:
         self.exit_code = done.returncode
         return done.stdout + done.stderr
 
-    def _checked(self, said: str) -> str:
+    def _succeed(self, output: str) -> str:
         self.exit_code = 0
-        return said
+        return output
 
 
 @contextmanager
-def set_stage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def open_sandbox(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sandbox]:
     """Yield a sandbox in this folder, and afterwards close whatever its examples have opened."""
     monkeypatch.chdir(folder)
     monkeypatch.setenv("COLUMNS", "110")
@@ -181,25 +181,25 @@ def set_stage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
     monkeypatch.setattr(logging.getLogger("flask_jobs"), "propagate", False)
     # Otherwise a page that sets up OpenTelemetry would enable tracing for all later tests in this process.
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
-    stage = Stage(folder)
-    monkeypatch.setitem(sys.modules, "page", stage.module)
-    with job_dispatched.connected_to(stage.note), stage.names["app"].app_context():
-        db, order = stage.names["db"], stage.names["Order"]()
+    sandbox = Sandbox(folder)
+    monkeypatch.setitem(sys.modules, "page", sandbox.module)
+    with job_dispatched.connected_to(sandbox.on_dispatched), sandbox.names["app"].app_context():
+        db, order = sandbox.names["db"], sandbox.names["Order"]()
         db.create_all()
         db.session.add(order)
         db.session.commit()
-        stage.names["order"] = order
-        yield stage
-        _close(stage.names["app"], db)
+        sandbox.names["order"] = order
+        yield sandbox
+        _close(sandbox.names["app"], db)
     module = sys.modules.pop("app", None)
-    for value in (*stage.names.values(), *(vars(module).values() if module else ())):
+    for value in (*sandbox.names.values(), *(vars(module).values() if module else ())):
         if isinstance(value, Flask):
             _close(value)
     # Classes may be referenced elsewhere, and their methods would keep all of the page's globals alive.
-    stage.names.clear()
+    sandbox.names.clear()
 
 
-def _imported(path: Path) -> ModuleType:
+def _import_app(path: Path) -> ModuleType:
     spec = importlib.util.spec_from_file_location("app", path)
     assert spec is not None
     assert spec.loader is not None
@@ -208,7 +208,7 @@ def _imported(path: Path) -> ModuleType:
     return module
 
 
-def _ends(options: list[str]) -> bool:
+def _exits_by_itself(options: list[str]) -> bool:
     return not {"--once", "--stop-when-empty", "--max-jobs", "--max-time"}.isdisjoint(options)
 
 

@@ -8,33 +8,33 @@ from dataclasses import dataclass, field
 
 from tests.chaos.ledger import Line
 
-MOMENT = 0.005
+RACE_WINDOW = 0.005
 """Seconds between a job's last line and the worker recording its completion, or between its reservation and its first
 line. A kill or suspension in this window is indistinguishable from one just before or after it.
 """
 
-COMPUTED = 0.0015
+RACE_WINDOW_CPU = 0.0015
 """The same window in CPU seconds, including taking a lock. Unlike elapsed time, it does not grow on a busy machine."""
 
 
 @dataclass(frozen=True)
-class Strike:
+class Hit:
     """A process was killed or suspended between `began` and `ended`, after using `cpu_time` seconds of CPU."""
 
     began: float
     ended: float
-    computed: float | None
+    cpu_time: float | None
 
-    def is_amid(self, line: Line) -> bool:
+    def is_right_after(self, line: Line) -> bool:
         """Whether the fault fell in the race window after this line."""
         if self.ended < line["at"]:
             return False
-        is_close = self.computed is not None and self.computed - line["cpu"] <= COMPUTED
-        return is_close or self.began <= line["at"] + MOMENT
+        is_close = self.cpu_time is not None and self.cpu_time - line["cpu"] <= RACE_WINDOW_CPU
+        return is_close or self.began <= line["at"] + RACE_WINDOW
 
 
 @dataclass
-class Told:
+class JobTrace:
     """The ledger lines of one job, in chronological order."""
 
     made: Line
@@ -56,37 +56,37 @@ class Told:
         return next((end for end in self.ends if end["pid"] == begin["pid"] and end["at"] >= begin["at"]), None)
 
 
-class Story:
+class Timeline:
     """The whole ledger, by job and by process."""
 
     def __init__(self, lines: Iterable[Line]) -> None:
-        self.jobs: dict[str, Told] = {}
+        self.jobs: dict[str, JobTrace] = {}
         self.labels: dict[str, str] = {}
         self.faults: Counter[str] = Counter()
         self.reclaimed: Counter[str] = Counter()
         self.lost: Counter[str] = Counter()
         self.unverified = 0
-        self.forsaken: set[int] = set()
+        self.died_with_supervisor: set[int] = set()
         self.broken: set[tuple[str, int]] = set()
         self._last: dict[int, float] = {}
-        self._struck: dict[int, list[Strike]] = defaultdict(list)
+        self._hits: dict[int, list[Hit]] = defaultdict(list)
         self._lists = {"taken": "taken", "begin": "begins", "end": "ends", "hook": "hooks", "cancelled": "cancels"}
         self._lists |= {"page": "pages", "checkpoint": "checkpoints", "admitted": "admitted"}
         for line in sorted(lines, key=lambda line: float(line["at"])):
-            self._take(line)
+            self._add(line)
 
-    def _take(self, line: Line) -> None:
+    def _add(self, line: Line) -> None:
         self._last[line["pid"]] = line["at"]
         match line["event"]:
             case "made":
-                self._told(line["label"]).made.update(line)
+                self._trace(line["label"]).made.update(line)
             case "fault":
                 self.faults[line["kind"]] += 1
                 if line["kind"] in ("kill supervisor", "kill tree"):
-                    self.forsaken.update(line["pids"])
-                computed = line.get("computed", [line["cpu"]])
-                for pid, cpu in zip(line["pids"], computed, strict=True):
-                    self._struck[pid].append(Strike(line["at"], line.get("until", line["at"]), cpu))
+                    self.died_with_supervisor.update(line["pids"])
+                cpu_time = line.get("computed", [line["cpu"]])
+                for pid, cpu in zip(line["pids"], cpu_time, strict=True):
+                    self._hits[pid].append(Hit(line["at"], line.get("until", line["at"]), cpu))
             case "reclaimed":
                 self.reclaimed[line["id"]] += 1
             case "unverified":
@@ -96,39 +96,37 @@ class Story:
             case "settlement-lost":
                 self.lost[line["id"]] += 1
             case event if event in self._lists:
-                told = self._told(line["label"])
-                getattr(told, self._lists[event]).append(line)
+                trace = self._trace(line["label"])
+                getattr(trace, self._lists[event]).append(line)
                 if "id" in line:
                     self.labels[line["id"]] = line["label"]
 
-    def _told(self, label: str) -> Told:
-        return self.jobs.setdefault(label, Told({"label": label}))
+    def _trace(self, label: str) -> JobTrace:
+        return self.jobs.setdefault(label, JobTrace({"label": label}))
 
-    def was_struck(self, pid: int, since: float, until: float) -> bool:
+    def was_hit(self, pid: int, since: float, until: float) -> bool:
         """Whether the process was killed or suspended between these timestamps."""
-        return any(strike.began <= until and since <= strike.ended for strike in self._struck.get(pid, ()))
+        return any(hit.began <= until and since <= hit.ended for hit in self._hits.get(pid, ()))
 
-    def was_struck_amid(self, line: Line) -> bool:
+    def was_hit_right_after(self, line: Line) -> bool:
         """Whether the process was killed or suspended in the race window after this line, and got no further."""
         pid, at = line["pid"], line["at"]
-        strikes = [strike for strike in self._struck.get(pid, ()) if strike.is_amid(line)]
-        return any(not (at < self._last[pid] < strike.began) for strike in strikes)
+        hits = [hit for hit in self._hits.get(pid, ()) if hit.is_right_after(line)]
+        return any(not (at < self._last[pid] < hit.began) for hit in hits)
 
-    def has_expired(self, told: Told) -> bool:
+    def has_expired(self, trace: JobTrace) -> bool:
         """Whether a lease of the job has expired.
 
         The worker that reclaims the job records that, but may be killed first. It is therefore enough that a process
         that held the job died together with its supervisor.
         """
-        return any(self.reclaimed[line["id"]] or line["pid"] in self.forsaken for line in told.taken)
+        return any(self.reclaimed[line["id"]] or line["pid"] in self.died_with_supervisor for line in trace.taken)
 
-    def after(self, line: Line) -> str:
+    def describe_next_fault(self, line: Line) -> str:
         """Describe the first fault that hit the process after this line."""
         pid, at = line["pid"], line["at"]
-        strike = min(
-            (one for one in self._struck.get(pid, ()) if one.ended >= at), key=lambda one: one.began, default=None
-        )
-        if strike is None:
+        hit = min((one for one in self._hits.get(pid, ()) if one.ended >= at), key=lambda one: one.began, default=None)
+        if hit is None:
             return f"process {pid} was not struck after it"
-        computed = -1 if strike.computed is None else strike.computed - line["cpu"]
-        return f"process {pid} was struck {strike.began - at:.4f} s after it and computed for {computed:.4f} s"
+        cpu_time = -1 if hit.cpu_time is None else hit.cpu_time - line["cpu"]
+        return f"process {pid} was struck {hit.began - at:.4f} s after it and computed for {cpu_time:.4f} s"
