@@ -1,4 +1,4 @@
-"""The app that goes through the faults. Its jobs write into the ledger what happens to them."""
+"""The app under test. Its jobs record their events in the ledger."""
 
 from __future__ import annotations
 
@@ -37,20 +37,20 @@ db = SQLAlchemy()
 
 PAGES = 3
 
-# Without a key, so that nothing but the library prevents a duplicate.
+# No primary key, so that only the library prevents duplicates.
 written_pages = db.Table("chaos_pages", sa.Column("label", sa.String(40)), sa.Column("page", sa.Integer))
 
 
 def ledger() -> Ledger:
-    """That of the current app."""
+    """Return the current app's ledger."""
     found: Ledger = current_app.extensions["chaos"]
     return found
 
 
 class Labelled(Job):
-    """Sleeps for so many seconds. Its label tells it apart from all others, in the ledger and after a rerun."""
+    """Sleeps for `seconds`. Its unique label identifies it in the ledger, even after a rerun."""
 
-    # More than any job loses to workers that are killed, so that only poison fails.
+    # More attempts than any job loses to killed workers, so that only poison jobs fail.
     max_attempts = 50
     backoff = 0
 
@@ -59,13 +59,13 @@ class Labelled(Job):
         self.seconds = seconds
 
     def handle(self) -> None:
-        about = {"label": self.label, "id": current_job.id, "attempt": current_job.attempt}
-        ledger().note("begin", **about)
-        facts = self.work() or {}
-        ledger().note("end", **about, **facts)
+        identity = {"label": self.label, "id": current_job.id, "attempt": current_job.attempt}
+        ledger().record_event("begin", **identity)
+        fields = self.work() or {}
+        ledger().record_event("end", **identity, **fields)
 
     def work(self) -> dict[str, Any] | None:
-        """What the job is for; may tell something for its last line."""
+        """Do the job's work, and optionally return extra fields for its "end" line."""
         time.sleep(self.seconds)
         return None
 
@@ -73,17 +73,17 @@ class Labelled(Job):
         return self.label
 
     def failed(self, error: BaseException) -> None:
-        ledger().note("hook", label=self.label, error=type(error).__name__)
+        ledger().record_event("hook", label=self.label, error=type(error).__name__)
 
 
 @jobs.register("chaos.plain")
 class Plain(Labelled):
-    """Also delayed, in chains and in batches."""
+    """An ordinary job, also used with a delay, in chains and in batches."""
 
 
 @jobs.register("chaos.unique")
 class Unique(Labelled):
-    """One of a key at a time, from its push to its end."""
+    """Only one job per key exists at a time, from its push until it finishes."""
 
     unique = True
 
@@ -95,11 +95,11 @@ class Unique(Labelled):
         return self.key
 
 
-class NoteAdmission:
+class RecordAdmission:
     """The innermost middleware. Records that the others, which can be slow, have let the job through."""
 
     def handle(self, job: Labelled, call_next: Callable[[], None]) -> None:
-        ledger().note("admitted", label=job.label, attempt=current_job.attempt)
+        ledger().record_event("admitted", label=job.label, attempt=current_job.attempt)
         call_next()
 
 
@@ -111,24 +111,24 @@ def limit(_job: Job) -> Limit:
 @jobs.register("chaos.limited")
 class Limited(Labelled):
     def middleware(self) -> list[Any]:
-        return [RateLimited("chaos"), NoteAdmission()]
+        return [RateLimited("chaos"), RecordAdmission()]
 
 
 @jobs.register("chaos.exclusive")
 class Exclusive(Labelled):
-    """One of a key runs at a time."""
+    """Only one job per key runs at a time."""
 
     def __init__(self, label: str, key: str) -> None:
         super().__init__(label, 0.01)
         self.key = key
 
     def middleware(self) -> list[Any]:
-        return [WithoutOverlapping(self.key, release_after=0.1), NoteAdmission()]
+        return [WithoutOverlapping(self.key, release_after=0.1), RecordAdmission()]
 
 
 @jobs.register("chaos.ordered")
 class Ordered(Labelled):
-    """One of a partition runs at a time, and the others wait for it."""
+    """Only one job per partition runs at a time, and the others wait for it."""
 
     def __init__(self, label: str, key: str) -> None:
         super().__init__(label, 0.003)
@@ -161,10 +161,10 @@ class Resumable(Labelled):
             time.sleep(self.seconds)
             self.write(page, opened_at)
             cursor.commit(page + 1)
-            ledger().note("checkpoint", label=self.label, page=page)
+            ledger().record_event("checkpoint", label=self.label, page=page)
 
     def write(self, page: int, opened_at: float) -> None:
-        ledger().note("page", label=self.label, page=page, opened_at=opened_at)
+        ledger().record_event("page", label=self.label, page=page, opened_at=opened_at)
 
 
 @jobs.register("chaos.atomic")
@@ -183,20 +183,20 @@ class Atomic(Resumable):
 
 @jobs.register("chaos.poison")
 class Poison(Labelled):
-    """Kills the process that runs it."""
+    """Kills its worker process."""
 
     def __init__(self, label: str, attempts: int) -> None:
         super().__init__(label)
         self.max_attempts = attempts
 
     def work(self) -> None:
-        ledger().note("fault", kind="poison", pids=[os.getpid()])
+        ledger().record_event("fault", kind="poison", pids=[os.getpid()])
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 @jobs.register("chaos.callback")
 class Callback(Labelled):
-    """Tells how it finds its batch."""
+    """Records the counts of its batch."""
 
     def work(self) -> dict[str, Any]:
         assert current_job.batch is not None
@@ -205,42 +205,42 @@ class Callback(Labelled):
         return {"counts": {name: getattr(state, name) for name in names}}
 
 
-def note_worker(app: Flask, **_: Any) -> None:
-    app.extensions["chaos"].note("worker")
+def on_worker_started(app: Flask, **_: Any) -> None:
+    app.extensions["chaos"].record_event("worker")
 
 
-def note_taken(app: Flask, *, job: Any, job_id: str, attempt: int, **_: Any) -> None:
-    app.extensions["chaos"].note("taken", label=job.label, id=job_id, attempt=attempt)
+def on_job_processing(app: Flask, *, job: Any, job_id: str, attempt: int, **_: Any) -> None:
+    app.extensions["chaos"].record_event("taken", label=job.label, id=job_id, attempt=attempt)
 
 
-def note_reclaimed(app: Flask, *, job_id: str, charged: bool, **_: Any) -> None:
-    app.extensions["chaos"].note("reclaimed", id=job_id, charged=charged)
+def on_lease_expired(app: Flask, *, job_id: str, charged: bool, **_: Any) -> None:
+    app.extensions["chaos"].record_event("reclaimed", id=job_id, charged=charged)
 
 
-def note_broken(app: Flask, *, job_id: str, attempt: int, error: BaseException | None, **_: Any) -> None:
+def on_job_released(app: Flask, *, job_id: str, attempt: int, error: BaseException | None, **_: Any) -> None:
     if isinstance(error, ConnectionLost):
-        app.extensions["chaos"].note("broken", id=job_id, attempt=attempt)
+        app.extensions["chaos"].record_event("broken", id=job_id, attempt=attempt)
     elif isinstance(error, MalformedEnvelope):
-        app.extensions["chaos"].note("unverified", id=job_id)
+        app.extensions["chaos"].record_event("unverified", id=job_id)
 
 
-def note_lost(app: Flask, *, job_id: str, reason: str, **_: Any) -> None:
-    app.extensions["chaos"].note("settlement-lost", id=job_id, reason=reason)
+def on_settlement_lost(app: Flask, *, job_id: str, reason: str, **_: Any) -> None:
+    app.extensions["chaos"].record_event("settlement-lost", id=job_id, reason=reason)
 
 
 RECEIVERS: list[tuple[NamedSignal, Callable[..., None]]] = [
-    (worker_started, note_worker),
-    (job_processing, note_taken),
-    (lease_expired, note_reclaimed),
-    (job_released, note_broken),
-    (settlement_lost, note_lost),
+    (worker_started, on_worker_started),
+    (job_processing, on_job_processing),
+    (lease_expired, on_lease_expired),
+    (job_released, on_job_released),
+    (settlement_lost, on_settlement_lost),
 ]
 
 
 def create_app(folder: str | None = None, connection: dict[str, Any] | None = None, *, rotated: bool = False) -> Flask:
-    """The app in a folder of its own; workers are told of it by their environment."""
-    place = Path(folder or os.environ["CHAOS_FOLDER"])
-    app = Flask("chaos", instance_path=str(place))
+    """Create the app in the given folder. Workers read the arguments from the environment."""
+    path = Path(folder or os.environ["CHAOS_FOLDER"])
+    app = Flask("chaos", instance_path=str(path))
     settings = dict(connection or json.loads(os.environ["CHAOS_CONNECTION"]))
     if settings.pop("uses_app_engine", False):
         app.config["SQLALCHEMY_DATABASE_URI"] = settings.pop("url")
@@ -251,10 +251,10 @@ def create_app(folder: str | None = None, connection: dict[str, Any] | None = No
         JOBS_DEFAULT="chaos",
         JOBS_CONNECTIONS={"chaos": settings},
     )
-    if rotated or (place / "rotated").exists():
+    if rotated or (path / "rotated").exists():
         app.config.update(SECRET_KEY="a new one", SECRET_KEY_FALLBACKS=[app.secret_key])
-    app.extensions["chaos"] = Ledger(place / "ledger")
+    app.extensions["chaos"] = Ledger(path / "ledger")
     jobs.init_app(app)
-    for told, receiver in RECEIVERS:
-        told.connect(receiver, app)
+    for event_signal, receiver in RECEIVERS:
+        event_signal.connect(receiver, app)
     return app

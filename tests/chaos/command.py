@@ -1,4 +1,4 @@
-"""One `flask jobs work` under faults: its processes, and what its end should be."""
+"""A `flask jobs work` command under test: its processes and its expected exit code."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 
 ROOT = Path(__file__).parents[2]
 
-_CUT_OFF = (
+_DISCONNECT_MESSAGES = (
     "Check that the server is running and the URL",
     "was lost before the reply arrived",
     "A worker could not start",
@@ -25,21 +25,21 @@ _CUT_OFF = (
 
 
 class Command:
-    """A supervisor with its workers, in a session of its own."""
+    """A supervisor and its workers, in a separate process session."""
 
     def __init__(
         self, folder: Path, connection: Connection, number: int, *options: str, app: str = "tests.chaos.app"
     ) -> None:
-        kept = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
-        ours = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": str(ROOT)}
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        variables = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": str(ROOT)}
         flask = [sys.executable, "-m", "flask", "--app", f"{app}:create_app"]
         self._process = Worker(
             [*flask, "jobs", "work", "--sleep", "0.5", *options],
-            environment={**kept, **ours},
+            environment={**inherited, **variables},
             folder=folder,
             log=folder / f"log-{number}",
         )
-        self.is_to_die = False
+        self.expects_kill = False
         self.process = psutil.Process(self._process.pid)
 
     @property
@@ -51,7 +51,7 @@ class Command:
         return self._process.log
 
     def workers(self, known: Collection[int]) -> list[psutil.Process]:
-        """Its worker processes that have come so far as to look for jobs."""
+        """Return the command's worker processes whose PIDs are in `known`."""
         with contextlib.suppress(psutil.NoSuchProcess):
             return [child for child in self.process.children() if child.pid in known]
         return []
@@ -62,20 +62,25 @@ class Command:
         with contextlib.suppress(psutil.NoSuchProcess):
             self.process.terminate()
 
-    def complaint(self, *, may_be_cut_off: bool) -> str | None:
-        """What was wrong with its end, if it has ended and not been killed.
+    def exit_error(self, *, may_be_disconnected: bool) -> str | None:
+        """Wait for the command to exit, and describe the problem if it failed without being killed on purpose.
 
-        Where connections are cut, one may fall on the start of a command, which says so and leaves.
+        A connection cut may hit a command during startup. It then reports the error and exits, which is acceptable.
         """
         code = self._process.ended(60)
-        if self.is_to_die or code == 0:
+        if self.expects_kill or code == 0:
             return None
-        if may_be_cut_off and code == 1 and "worker started" not in self.log and any(map(self.log.count, _CUT_OFF)):
+        if (
+            may_be_disconnected
+            and code == 1
+            and "worker started" not in self.log
+            and any(map(self.log.count, _DISCONNECT_MESSAGES))
+        ):
             return None
         return f"a command exited with {code}: {self.log[-2_000:]}"
 
     def end(self) -> None:
-        """Kill the process and all that it has started."""
+        """Kill the process and its children."""
         with contextlib.suppress(psutil.NoSuchProcess):
             for child in self.process.children():
                 child.kill()

@@ -1,4 +1,4 @@
-"""The files for service managers in the guide on deploying: they are valid, and their commands and probes work."""
+"""The service files in the deployment guide are valid, and their commands and probes work."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from .pages import ROOT
 
 GUIDE = (ROOT / "docs/guides/deploying.md").read_text("utf-8")
 
-# What a stop takes beyond `--grace`: three seconds to interrupt jobs, and ten to put them back.
+# Shutdown time beyond `--grace`: three seconds to interrupt jobs, and ten to release them.
 STOP_SECONDS = 13
 
 
-def block(language: str, beginning: str) -> str:
-    found = re.search(rf"```{language}\n({re.escape(beginning)}.*?)```", GUIDE, re.DOTALL)
+def block(language: str, prefix: str) -> str:
+    found = re.search(rf"```{language}\n({re.escape(prefix)}.*?)```", GUIDE, re.DOTALL)
     assert found is not None
     return found[1]
 
@@ -41,7 +41,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 @pytest.fixture
 def start(site: Site) -> Callable[[Sequence[str]], tuple[Worker, int]]:
-    """Starts a documented command for the app of the tests, with a health port that is free."""
+    """Starts a documented command with the test app and a free health check port."""
 
     def start(command: Sequence[str]) -> tuple[Worker, int]:
         assert list(command[:5]) == ["flask", "--app", "shop", "jobs", "work"]
@@ -51,20 +51,20 @@ def start(site: Site) -> Callable[[Sequence[str]], tuple[Worker, int]]:
     return start
 
 
-def stop_of(command: Sequence[str]) -> float:
+def max_shutdown_seconds(command: Sequence[str]) -> float:
     return float(command[command.index("--grace") + 1]) + STOP_SECONDS
 
 
-def is_good(port: int, path: str) -> bool:
+def is_healthy(port: int, path: str) -> bool:
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as answer:
-            return bool(answer.status == 200)
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as response:
+            return bool(response.status == 200)
     except OSError:
         return False
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-def test_the_unit_for_systemd_is_valid(tmp_path: Path) -> None:
+def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     unit = tmp_path / "shop-worker@.service"
     text = block("ini", "[Unit]")
     unit.write_text(text.replace("/srv/shop/.venv/bin/flask", sys.executable))
@@ -75,18 +75,18 @@ def test_the_unit_for_systemd_is_valid(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_command_for_systemd_starts_and_stops_in_time(start: Any) -> None:
+def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     settings = dict(line.split("=", 1) for line in block("ini", "[Unit]").splitlines() if "=" in line)
     command = settings["ExecStart"].replace("%i", "1").removeprefix("/srv/shop/.venv/bin/").split()
     worker, _ = start(command)
     worker.started().process.send_signal(signal.SIGTERM)
 
     assert worker.ended() == 0
-    assert stop_of(command) <= int(settings["TimeoutStopSec"])
+    assert max_shutdown_seconds(command) <= int(settings["TimeoutStopSec"])
 
 
 @pytest.mark.slow
-def test_the_service_for_compose_gets_healthy_and_stops_in_time(start: Any) -> None:
+def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> None:
     service = yaml.safe_load(block("yaml", "services:"))["services"]["worker"]
     worker, port = start(service["command"])
     kind, program, *arguments = service["healthcheck"]["test"]
@@ -98,23 +98,23 @@ def test_the_service_for_compose_gets_healthy_and_stops_in_time(start: Any) -> N
     worker.process.send_signal(signal.SIGTERM)
 
     assert worker.ended() == 0
-    assert stop_of(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
+    assert max_shutdown_seconds(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
 
 
-def test_the_deployment_for_kubernetes_passes_its_probes_and_stops_in_time(start: Any) -> None:
+def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: Any) -> None:
     deployment = yaml.safe_load(block("yaml", "apiVersion: apps/v1"))["spec"]
     pod = deployment["template"]
     assert deployment["selector"]["matchLabels"] == pod["metadata"]["labels"]
     (container,) = pod["spec"]["containers"]
-    (named,) = container["ports"]
+    (named_port,) = container["ports"]
     worker, port = start(container["command"])
 
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        asked = container[probe]["httpGet"]
-        assert asked["port"] == named["name"]
-        wait_until(lambda path=asked["path"]: is_good(port, path))
+        request = container[probe]["httpGet"]
+        assert request["port"] == named_port["name"]
+        wait_until(lambda path=request["path"]: is_healthy(port, path))
     worker.process.send_signal(signal.SIGTERM)
 
-    assert named["containerPort"] == 9090
+    assert named_port["containerPort"] == 9090
     assert worker.ended() == 0
-    assert stop_of(container["command"]) <= pod["spec"]["terminationGracePeriodSeconds"]
+    assert max_shutdown_seconds(container["command"]) <= pod["spec"]["terminationGracePeriodSeconds"]

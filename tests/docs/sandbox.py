@@ -1,4 +1,4 @@
-"""What the examples of a page find around them: a small shop, a folder, and a console."""
+"""The sandbox in which a page's examples run: a small shop app, a folder and a console."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from flask_jobs.cli import jobs_cli
 
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 
-# A worker that a page has started runs in the background; this is how long it may take to have nothing to do.
-CATCH_UP = 10.0
+# Seconds that a page's simulated background worker may take to become idle.
+CATCH_UP_TIMEOUT = 10.0
 
 
 def open_shop(folder: Path) -> dict[str, Any]:
-    """The names that every example may use: an app with a database, its jobs, one model, and one order."""
+    """Return the globals available to every example: an app, its database and jobs, a model and a few stubs."""
     db = SQLAlchemy(model_class=type("Base", (DeclarativeBase,), {}))
     jobs = Jobs()
 
@@ -58,7 +58,7 @@ def open_shop(folder: Path) -> dict[str, Any]:
     }
 
 
-class Stage:
+class Sandbox:
     """The namespace and the folder of one page, and a console that runs `flask` in this process."""
 
     def __init__(self, folder: Path) -> None:
@@ -72,26 +72,26 @@ class Stage:
 
     @property
     def app(self) -> Flask:
-        """The app that the page tells to write into app.py, or the shop."""
+        """The app from the page's app.py if it has one, otherwise the shop."""
         path = self.folder / "app.py"
         if not path.exists():
             return self.names["app"]  # type: ignore[no-any-return]
-        module = sys.modules.get("app") or _imported(path)
+        module = sys.modules.get("app") or _import_app(path)
         if "made" not in vars(module):
             vars(module)["made"] = module.create_app()
         return vars(module)["made"]  # type: ignore[no-any-return]
 
-    def note(self, sender: Flask, *, job_id: str, **facts: object) -> None:
-        """Remember the job that was dispatched last: `ID` means it."""
+    def on_dispatched(self, sender: Flask, *, job_id: str, **details: object) -> None:
+        """Remember the id of the last dispatched job, which replaces `ID` in commands."""
         self.last_id = job_id
 
     def change(self, name: str, lines: str) -> None:
-        """Replace the lines of a file that assign the same names, and let the next command load the file again."""
+        """Replace the lines of a file that assign the same names, and make the next command reload the file."""
         path = self.folder / name
         text = path.read_text("utf-8")
         for line in lines.splitlines():
-            beginning = re.escape(line.partition("=")[0])
-            text, count = re.subn(rf"^{beginning}=.*$", lambda _, line=line: line, text, flags=re.MULTILINE)
+            prefix = re.escape(line.partition("=")[0])
+            text, count = re.subn(rf"^{prefix}=.*$", lambda _, line=line: line, text, flags=re.MULTILINE)
             assert count == 1, f"{name} has {count} lines like {line!r}"
         path.write_text(text, encoding="utf-8")
         if (module := sys.modules.pop(path.stem, None)) is not None:
@@ -106,8 +106,8 @@ class Stage:
             case ["flask", "--app", _, *_]:
                 return self._process("flask", *words[1:])
             case ["flask", *_, "run"]:
-                return self._checked(self.app.name)
-            case ["flask", "jobs", "work", *options] if not _ends(options):
+                return self._succeed(self.app.name)
+            case ["flask", "jobs", "work", *options] if not _exits_by_itself(options):
                 self._worker = options
                 return self._catch_up()
             case ["flask", "jobs", *arguments]:
@@ -120,7 +120,7 @@ class Stage:
         raise AssertionError(f"the console of the examples does not know {command!r}")
 
     def _flask(self, arguments: list[str]) -> str:
-        with self.app.app_context():  # the page's own may be that of the shop
+        with self.app.app_context():  # the active context may belong to the shop
             result = self.app.test_cli_runner().invoke(jobs_cli, arguments)
         assert result.exception is None or isinstance(result.exception, SystemExit), result.output
         self.exit_code = result.exit_code
@@ -129,15 +129,15 @@ class Stage:
         return result.output
 
     def _catch_up(self) -> str:
-        """Let the worker that the page has started do what is due, and what waits for its next attempt."""
+        """Run due jobs and pending retries, if the page has started a worker."""
         if self._worker is None:
             return ""
-        said = self._flask(["work", "--stop-when-empty", *self._worker])
-        ends = time.monotonic() + CATCH_UP
-        while self._has_retries() and time.monotonic() < ends:
+        output = self._flask(["work", "--stop-when-empty", *self._worker])
+        deadline = time.monotonic() + CATCH_UP_TIMEOUT
+        while self._has_retries() and time.monotonic() < deadline:
             time.sleep(0.05)
-            said += self._flask(["work", "--stop-when-empty", *self._worker])
-        return said
+            output += self._flask(["work", "--stop-when-empty", *self._worker])
+        return output
 
     def _has_retries(self) -> bool:
         with self.app.app_context():
@@ -145,9 +145,9 @@ class Stage:
             return any(job.history for queue in driver.queues() for job in driver.jobs(queue))
 
     def _post(self, url: str) -> str:
-        answer = self.app.test_client().post(url.removeprefix("http://127.0.0.1:5000"))
-        assert answer.status_code < 400, answer.text
-        return answer.text
+        response = self.app.test_client().post(url.removeprefix("http://127.0.0.1:5000"))
+        assert response.status_code < 400, response.text
+        return response.text
 
     def _pytest(self, arguments: list[str]) -> str:
         # Loading the plugins that only our own tests need would take longer than the tests of a page.
@@ -167,39 +167,39 @@ class Stage:
         self.exit_code = done.returncode
         return done.stdout + done.stderr
 
-    def _checked(self, said: str) -> str:
+    def _succeed(self, output: str) -> str:
         self.exit_code = 0
-        return said
+        return output
 
 
 @contextmanager
-def set_stage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
-    """A stage in this folder; what its examples have opened is closed behind it."""
+def open_sandbox(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sandbox]:
+    """Yield a sandbox in this folder, and afterwards close whatever its examples have opened."""
     monkeypatch.chdir(folder)
     monkeypatch.setenv("COLUMNS", "110")
-    # pytest listens at the root logger; without it the worker writes its lines as in a plain app.
+    # pytest adds handlers to the root logger. Without propagation, the worker logs as it does in a plain app.
     monkeypatch.setattr(logging.getLogger("flask_jobs"), "propagate", False)
-    # A page that sets up OpenTelemetry would have the jobs of all later tests in this process traced.
+    # Otherwise a page that sets up OpenTelemetry would enable tracing for all later tests in this process.
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
-    stage = Stage(folder)
-    monkeypatch.setitem(sys.modules, "page", stage.module)
-    with job_dispatched.connected_to(stage.note), stage.names["app"].app_context():
-        db, order = stage.names["db"], stage.names["Order"]()
+    sandbox = Sandbox(folder)
+    monkeypatch.setitem(sys.modules, "page", sandbox.module)
+    with job_dispatched.connected_to(sandbox.on_dispatched), sandbox.names["app"].app_context():
+        db, order = sandbox.names["db"], sandbox.names["Order"]()
         db.create_all()
         db.session.add(order)
         db.session.commit()
-        stage.names["order"] = order
-        yield stage
-        _close(stage.names["app"], db)
+        sandbox.names["order"] = order
+        yield sandbox
+        _close(sandbox.names["app"], db)
     module = sys.modules.pop("app", None)
-    for value in (*stage.names.values(), *(vars(module).values() if module else ())):
+    for value in (*sandbox.names.values(), *(vars(module).values() if module else ())):
         if isinstance(value, Flask):
             _close(value)
-    # Classes may be remembered elsewhere, and through their methods they would keep all that the page has made.
-    stage.names.clear()
+    # Classes may be referenced elsewhere, and their methods would keep all of the page's globals alive.
+    sandbox.names.clear()
 
 
-def _imported(path: Path) -> ModuleType:
+def _import_app(path: Path) -> ModuleType:
     spec = importlib.util.spec_from_file_location("app", path)
     assert spec is not None
     assert spec.loader is not None
@@ -208,7 +208,7 @@ def _imported(path: Path) -> ModuleType:
     return module
 
 
-def _ends(options: list[str]) -> bool:
+def _exits_by_itself(options: list[str]) -> bool:
     return not {"--once", "--stop-when-empty", "--max-jobs", "--max-time"}.isdisjoint(options)
 
 
