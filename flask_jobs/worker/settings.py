@@ -89,15 +89,19 @@ def safety_margin(retry_after: float) -> float:
 class TimeoutFinding:
     """A time limit that conflicts with the other worker settings.
 
+<<<<<<< ours
     `setting` is the option to change, and `job` the registered name of its job, or None for an option of `flask jobs
     work`. With `is_error` a worker refuses to start. `str()` joins the problem and the advice.
+=======
+    `setting` is the option to change, and `job` the registered name of the job that it belongs to; None for an option
+    of `flask jobs work`. `str()` gives problem and advice together.
+>>>>>>> theirs
     """
 
     setting: str
     job: str | None
     problem: str
     advice: str
-    is_error: bool = True
 
     def __str__(self) -> str:
         return f"{self.problem} {self.advice}"
@@ -153,4 +157,4 @@ def _outlives_grace(job: str, timeout: float, grace: float) -> TimeoutFinding:
         "from their last checkpoint or from the beginning."
     )
     advice = f"Set --grace {math.ceil(timeout)} to let them finish, or --grace {grace:g} if that is intended."
-    return TimeoutFinding("--grace", job, problem, advice, is_error=False)
+    return TimeoutFinding("--grace", job, problem, advice)

@@ -9,7 +9,7 @@ from flask_jobs.worker.settings import TimeoutFinding, check_timeouts
 def test_without_renewal_a_timeout_must_be_below_the_lease(timeout: float | None):
     (finding,) = check_timeouts(4, {"billing.invoice": timeout}, retry_after=5, renew=False)
 
-    assert (finding.setting, finding.job, finding.is_error) == ("timeout", "billing.invoice", True)
+    assert (finding.setting, finding.job) == ("timeout", "billing.invoice")
     limit = f"a run time of {timeout:g} s" if timeout else "unlimited run time"
     assert f"billing.invoice allows {limit}" in finding.problem
     assert "retry_after is 5 s" in finding.problem
@@ -34,7 +34,7 @@ def test_with_renewal_a_job_may_take_as_long_as_it_likes():
 def test_the_job_with_the_longest_limit_is_named_if_a_stop_does_not_wait_for_it():
     (finding,) = check_timeouts(60, {"endless": 0, "slow": 90, "slowest": 600}, retry_after=90, renew=True, grace=30)
 
-    assert finding == TimeoutFinding("--grace", "slowest", finding.problem, finding.advice, is_error=False)
+    assert finding == TimeoutFinding("--grace", "slowest", finding.problem, finding.advice)
     assert "slowest may run for 600 s, but a shutdown interrupts running jobs after 30 s" in finding.problem
     assert "--grace 600" in finding.advice
 
