@@ -74,7 +74,7 @@ def memory_driver(state: AppState, jobs: int) -> float:
 
 def dispatch(state: AppState, jobs: int) -> float:
     """Dispatch the jobs one by one."""
-    with _nowhere(state):
+    with _null_driver(state):
         began = time.process_time()
         for number in range(jobs):
             queue.dispatch(nothing(number, 0.0))
@@ -83,7 +83,7 @@ def dispatch(state: AppState, jobs: int) -> float:
 
 def dispatch_many(state: AppState, jobs: int) -> float:
     """Dispatch all jobs in one call."""
-    with _nowhere(state):
+    with _null_driver(state):
         began = time.process_time()
         queue.dispatch_many(nothing(number, 0.0) for number in range(jobs))
         return time.process_time() - began
@@ -101,11 +101,11 @@ def measured(jobs: int, repeats: int) -> dict[str, list[float]]:
     """The minimum of all repeats in µs of CPU time per job, for each measurement, with and without signatures."""
     with TemporaryDirectory(prefix="bench-") as folder:
         states = {"signed": _state(folder, sign=True), "JOBS_SIGN off": _state(folder, sign=False)}
-        figures = {(kind, name): [0.0] * 0 for kind in states for name in MEASURES}
-        for _ in range(repeats):  # in turn, so that other load on the machine affects all measurements alike
-            for kind, name in figures:
-                figures[kind, name].append(1e6 * MEASURES[name](states[kind], jobs) / jobs)
-    return {kind: [min(figures[kind, name]) for name in MEASURES] for kind in states}
+        samples = {(kind, name): [0.0] * 0 for kind in states for name in MEASURES}
+        for _ in range(repeats):  # interleaved, so that other load on the machine affects all measurements equally
+            for kind, name in samples:
+                samples[kind, name].append(1e6 * MEASURES[name](states[kind], jobs) / jobs)
+    return {kind: [min(samples[kind, name]) for name in MEASURES] for kind in states}
 
 
 def section(jobs: int = JOBS, repeats: int = REPEATS) -> str:
@@ -133,7 +133,7 @@ def _held_job(envelope: Envelope) -> HeldJob:
     return HeldJob(reservation, time.monotonic() + RETRY_AFTER)
 
 
-class _Nowhere(MemoryDriver):
+class _NullDriver(MemoryDriver):
     """Stores nothing."""
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
@@ -142,9 +142,9 @@ class _Nowhere(MemoryDriver):
 
 
 @contextmanager
-def _nowhere(state: AppState) -> Iterator[None]:
-    """Dispatch to a driver that stores nothing within the block."""
-    driver = _Nowhere()
+def _null_driver(state: AppState) -> Iterator[None]:
+    """Within the block, dispatch to a driver that stores nothing."""
+    driver = _NullDriver()
     with state.app.app_context(), state.connections.diverted(lambda settings, subject: driver):
         yield
 

@@ -1,4 +1,4 @@
-"""Background jobs for Flask: a job is a class, and none is lost."""
+"""Reliable background jobs for Flask."""
 
 from importlib import import_module
 from importlib.util import find_spec

@@ -1,7 +1,7 @@
-"""The library's only source of time, and functions whose answers hold for some time.
+"""The library's only source of time, and a time-based cache.
 
-Instants are epoch seconds from `time.time`, so a test that freezes or moves `time.time` moves them. Waiting uses the
-system's monotonic clock, read by its number: test clocks replace `time.monotonic`, and a wait must end all the same.
+Timestamps are epoch seconds from `time.time`, so they follow a test that freezes or shifts `time.time`. Waiting reads
+the system's monotonic clock by its clock id: test clocks replace `time.monotonic`, and waits must still time out.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ A = TypeVar("A")
 
 
 def now() -> float:
-    """Return the present instant in epoch seconds, by this host's clock (or the test's)."""
+    """Return the current time in epoch seconds, from this host's clock (or the test's)."""
     return time.time()
 
 
 IMPORTED_AT = now()
-"""When the library was imported, which comes before the modules of the application. Forked processes inherit it."""
+"""When the library was imported, which precedes the application's modules. Forked processes inherit it."""
 
 
 def _find_monotonic_clock() -> Callable[[], float]:
@@ -37,31 +37,31 @@ def _find_monotonic_clock() -> Callable[[], float]:
 
 
 monotonic = _find_monotonic_clock()
-"""Seconds that never stop and never go back, for measuring and waiting."""
+"""Monotonic time in seconds, for measuring and waiting. Unaffected by test clocks."""
 
 
 def as_datetime(instant: float) -> dt.datetime:
-    """Return the instant as an aware datetime in UTC."""
+    """Return the timestamp as an aware datetime in UTC."""
     return dt.datetime.fromtimestamp(instant, tz=dt.UTC)
 
 
-def cached_for(ask: Callable[[], A], *, every: float) -> Callable[[], A]:
-    """Return a function that calls `ask` at most once in `every` seconds, and returns the last answer in between.
+def cached_for(fetch: Callable[[], A], *, every: float) -> Callable[[], A]:
+    """Return a function that calls `fetch` at most once per `every` seconds, and caches the result in between.
 
-    Threads that call the function at the same time share one answer.
+    Concurrent callers share one result.
     """
-    next_time = float("-inf")
-    answer: A
-    asking = threading.Lock()
+    expires_at = float("-inf")
+    result: A
+    lock = threading.Lock()
 
-    def answered() -> A:
-        nonlocal next_time, answer
-        if monotonic() < next_time:
-            return answer
-        with asking:
-            if monotonic() >= next_time:
-                answer = ask()
-                next_time = monotonic() + every
-            return answer
+    def cached() -> A:
+        nonlocal expires_at, result
+        if monotonic() < expires_at:
+            return result
+        with lock:
+            if monotonic() >= expires_at:
+                result = fetch()
+                expires_at = monotonic() + every
+            return result
 
-    return answered
+    return cached

@@ -1,4 +1,4 @@
-"""`current_job`, the exceptions that end an attempt early, and what middleware finds around a job.
+"""`current_job`, the exceptions that end an attempt early, and the interfaces available to middleware.
 
 The exceptions derive from `BaseException`, so that ``except Exception`` in a job does not catch them.
 """
@@ -79,8 +79,8 @@ class JobInterrupted(BaseException):
 class LockBackend:
     """A store for locks and limits.
 
-    `shares_connection`: the store belongs to the job's own connection, and a lock ends together with the job's
-    reservation. In any other store a lock ends after `lock_seconds`, unless the worker extends it.
+    `shares_connection` means that the store belongs to the job's own connection, so a lock expires with the job's
+    reservation. In any other store a lock expires after `lock_seconds`, unless the worker extends it.
     """
 
     store: Store
@@ -93,23 +93,23 @@ class MiddlewareServices(Protocol):
 
     @property
     def releases_spend_attempts(self) -> bool:
-        """Whether a release before the body has started costs an attempt, if the release does not say so itself."""
+        """Whether a release before the body has started costs an attempt, unless the release specifies otherwise."""
 
     @property
     def timezone(self) -> str:
-        """The time zone of schedules that name none: JOBS_TIMEZONE."""
+        """The default time zone for schedules: JOBS_TIMEZONE."""
 
     def lock_backend(self, name: str | None) -> LockBackend:
-        """Return the store with that name, or for None the one of JOBS_STORE."""
+        """Return the named store, or the JOBS_STORE default if `name` is None."""
 
     def limits(self, limiter: str, job: object) -> Sequence[Limit]:
-        """Return the limits that the limiter has for the job."""
+        """Return the limiter's limits for the job."""
 
     def name_of(self, job: object) -> str:
         """Return the job's registered name, even if the job was stored under an alias."""
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Call `extend` repeatedly, each time before `seconds` are over. Returns the function that stops this."""
+        """Call `extend` repeatedly, less than `seconds` apart. Returns a function that stops the calls."""
 
 
 class Steps(Protocol):
@@ -123,8 +123,8 @@ class Run(Protocol):
     """The running attempt, as middleware sees it.
 
     Functions in `cleanups` are called after each attempt, in reverse order, outside of the time limit, when the job's
-    sessions are removed. Functions in `undo` are called when the attempt has ended without a release. Errors of both
-    are logged and change nothing.
+    sessions are removed. Functions in `undo` are called if the attempt ends without a release. Errors from either are
+    logged and ignored.
     """
 
     reservation: Reservation
@@ -143,7 +143,7 @@ class Run(Protocol):
         """Report the job's progress."""
 
     def scheduled_for(self) -> dt.datetime:
-        """Return the tick that the job was made for, or when it was dispatched if no schedule has made it."""
+        """Return the job's scheduled time, or its dispatch time if it was not dispatched by a schedule."""
 
     def find_batch(self) -> Batch | None:
         """Return the job's batch, or None if the job belongs to none."""
@@ -152,13 +152,13 @@ class Run(Protocol):
         """Return the steps and cursors of this attempt."""
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
 
     def has_yielded(self) -> bool:
         """Whether this attempt continues one that yielded."""
 
     def reload_rows(self) -> None:
-        """Read the job's rows again, and expire all others. Call it after taking a lock."""
+        """Reload the job's rows, and expire all others. Call it after acquiring a lock."""
 
 
 class Cursor(Generic[T]):
@@ -181,7 +181,7 @@ class Cursor(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class ChainPosition:
-    """The running job's place in its chain: `link` counts from 1, and is 0 for the chain's `catch` job."""
+    """The running job's position in its chain: `link` counts from 1, and is 0 for the chain's `catch` job."""
 
     id: str
     link: int
@@ -225,7 +225,7 @@ class JobContext:
 
     @property
     def chain(self) -> ChainPosition | None:
-        """The job's place in its chain, or None."""
+        """The job's position in its chain, or None."""
         ties = self.run.reservation.envelope.ties
         return None if ties is None or ties.chain is None else ChainPosition(ties.chain, ties.link)
 
@@ -286,5 +286,5 @@ def _current() -> JobContext:
         raise NoCurrentJob("No job is running, so current_job is unavailable. In a test, use jobs.run(job).") from None
 
 
-current_job: JobContext = LocalProxy(_current)  # type: ignore[assignment]  # a proxy stands for what it returns
+current_job: JobContext = LocalProxy(_current)  # type: ignore[assignment]  # the proxy acts as its target
 """The running job: `id`, `name`, `queue`, `attempt`, `progress()`, `release()`, `fail()`, `delete()`, `stopping`."""

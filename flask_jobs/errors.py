@@ -3,24 +3,24 @@
 ::
 
     JobsError
-    ├── ConfigurationError      a setting, a name or the way objects are connected cannot work
+    ├── ConfigurationError      a setting, a name or the app's setup is invalid
     │   └── SchemaMissing       the tables are missing or have another version
-    ├── InvalidArgument         a call got an argument that it cannot use (also a ValueError); nothing was sent
+    ├── InvalidArgument         an argument is invalid (also a ValueError); nothing was sent
     ├── NotRegistered           a job or model class without a registered name
     ├── UnserializableJob       a field of a job cannot be stored; the message says which
     ├── UnrebuildableJob        the job's class does not accept the stored fields
     │   └── NewerVersion        the job was stored by a newer version of its class
-    ├── ModelNotFound           a database row that the job refers to does not exist any more
+    ├── ModelNotFound           a database row that the job refers to no longer exists
     ├── UnknownJob              no job class is registered under the stored name
     ├── MalformedEnvelope       the stored body cannot be decoded, or is not signed with the app's key
     ├── MaxAttemptsExceeded     a limit of the job was reached before its body could run again
-    ├── WorkerDied              the worker process ended while the job's body ran
+    ├── WorkerDied              the worker process exited while the job's body ran
     ├── CapabilityMissing       the connection's driver does not support this operation
     ├── CheckpointError         a job broke a rule of steps, cursors or `atomic`
     ├── NoResult                the job has no stored return value
-    ├── BatchNotFound           the batch is not stored, or not any more
+    ├── BatchNotFound           the batch was never stored, or was pruned
     ├── KeyHeld                 another job holds the unique key of a failed job, which cannot be retried now
-    ├── StoreError              a store failed; has the jobs that are to be pushed again
+    ├── StoreError              a store operation failed; carries the jobs to push again
     │   ├── StoreRefused        the store rejected the operation (disk full, locked, read-only)
     │   ├── ConnectionLost      the store did not respond; says whether a push was stored
     │   └── PushFailed          jobs could not be stored after a commit
@@ -58,7 +58,7 @@ class InvalidArgument(JobsError, ValueError):
 
 
 class NotRegistered(JobsError):
-    """A job or model class has no registered name; the message says what to write."""
+    """A job or model class has no registered name; the message shows how to register it."""
 
 
 class UnserializableJob(JobsError):
@@ -76,7 +76,7 @@ class NewerVersion(UnrebuildableJob):
 class ModelNotFound(JobsError):
     """A database row that the job refers to was deleted, or is hidden by a query filter. A retry would not help.
 
-    `quietly`: the model is registered with ``delete_when_missing``, so the job ends without failing.
+    `quietly` means that the model is registered with ``delete_when_missing``, so the job ends without failing.
     """
 
     def __init__(self, message: str, *, quietly: bool = False) -> None:
@@ -105,7 +105,7 @@ class MaxAttemptsExceeded(JobsError):
 
 
 class WorkerDied(JobsError):
-    """The worker process ended while the job's body ran; the message says how."""
+    """The worker process exited while the job's body ran; the message says how."""
 
 
 class CapabilityMissing(JobsError):

@@ -2,7 +2,7 @@
 
 The signals are blinker signals, and the app object sends them. Receivers get ``job_id``, ``job_name``, ``queue``,
 ``attempt`` and ``connection``, and the details of the transition (``job``, ``error``, ``delay``, ``reason``,
-``seconds``). An error of a receiver or log handler is logged and changes nothing. The values of a job's fields are
+``seconds``). Errors in receivers and log handlers are logged and ignored. The values of a job's fields are
 never logged.
 """
 
@@ -31,7 +31,7 @@ from .serializer.metadata import named
 logger = logging.getLogger(__name__)
 lifecycle = logging.getLogger("flask_jobs.lifecycle")
 
-# How many discarded jobs one log line names.
+# The maximum number of discarded jobs listed in one log line.
 _MAX_LISTED = 20
 
 _signals = Namespace()
@@ -111,7 +111,7 @@ class JobEvents:
         return ConnectionEvents(self.app, self.connection)
 
     def dispatched(self, envelope: Envelope, *, delay: float | None = None) -> None:
-        """Report a stored job. `delay`: seconds until it is due, if the caller asked for a delay."""
+        """Report a stored job. `delay` is the seconds until it is due, if the caller requested a delay."""
         details = {"delay": delay}
         if delay is None:
             self._report(job_dispatched, logging.DEBUG, envelope, 0, details, "dispatched")
@@ -139,7 +139,7 @@ class JobEvents:
     def discarded_duplicate(self, envelope: Envelope, *, holder: str, answered: bool = False) -> None:
         """Report a job that is not stored because the job `holder` has its unique key.
 
-        `answered`: the code that dispatched the job gets this answer, so no warning is logged.
+        `answered` means that the dispatching code receives this result, so no warning is logged.
         """
         reason = f"its unique key is held by the job {holder}"
         level = logging.INFO if answered else logging.WARNING
@@ -157,7 +157,7 @@ class JobEvents:
     def processed(
         self, reservation: Reservation, *, job: Job | None, seconds: float, reason: str | None = None
     ) -> None:
-        """Report a job that has ended well. `reason` says why, if its body did not run to the end."""
+        """Report a job that succeeded. `reason` is set if its body was skipped or stopped early."""
         details = {"job": job, "seconds": seconds, "reason": reason}
         envelope, attempt = reservation.envelope, reservation.attempt
         if reason is None:
@@ -176,33 +176,34 @@ class JobEvents:
         times: int = 0,
         is_dropped: bool = False,
     ) -> None:
-        """Report a job that is back in its queue, with a warning if the attempt has failed, which is its `error`.
+        """Report a requeued job. Logs a warning if the attempt failed with an `error`.
 
-        `times` is how often the job was put back without having run. The 10th, 100th, 1,000th … time is a warning,
-        because it may go on for ever. So is `is_dropped`: the connection has no queue, and the job is gone.
+        `times` counts the job's releases without running. The 10th, 100th, 1,000th … is logged as a warning, because
+        the job may loop forever. So is `is_dropped`, which means that the job is lost because the connection has no
+        queue.
         """
-        is_circling = times >= 10 and str(times).strip("0") == "1"
-        level = logging.WARNING if error is not None or is_dropped or is_circling else logging.INFO
+        is_looping = times >= 10 and str(times).strip("0") == "1"
+        level = logging.WARNING if error is not None or is_dropped or is_looping else logging.INFO
         details = {"job": job, "delay": delay, "reason": reason, "error": error}
         message = "released, due in %.12g s: %s"
         first: object = round(delay, 2)
         if is_dropped:
             message, first = "dropped, because the connection %s cannot requeue it: %s", self.connection
-        why = f"{reason}; it was released {times:,} times without having run" if is_circling else reason
+        why = f"{reason}; it was released {times:,} times without having run" if is_looping else reason
         self._report(job_released, level, reservation.envelope, reservation.attempt, details, message, first, why)
 
     def failed(self, reservation: Reservation, *, job: Job | None, error: BaseException) -> None:
-        """Report a job that has failed for good."""
+        """Report a job that has failed permanently."""
         details = {"job": job, "error": error}
         why = history.summary(error)
         self._report(job_failed, logging.ERROR, reservation.envelope, reservation.attempt, details, "failed: %s", why)
 
     def timed_out(self, reservation: Reservation, *, job: Job | None, seconds: float, error: BaseException) -> None:
-        """Report an attempt that reached its limit of `seconds`. The report of its settlement writes the log line."""
+        """Report an attempt that timed out after `seconds`. The log line is written when it is settled."""
         self._send(job_timed_out, reservation, {"job": job, "seconds": seconds, "error": error})
 
     def interrupted(self, reservation: Reservation, *, job: Job | None, reason: str) -> None:
-        """Report an attempt that a stopping worker interrupted. The report of its settlement writes the log line."""
+        """Report an attempt that a stopping worker interrupted. The log line is written when it is settled."""
         self._send(job_interrupted, reservation, {"job": job, "reason": reason})
 
     def settlement_lost(
@@ -215,9 +216,9 @@ class JobEvents:
         error: BaseException | None = None,
         known: bool = True,
     ) -> None:
-        """Report an attempt whose result is not stored. `known`: the store refused it; otherwise it may be stored.
+        """Report an unconfirmed settlement. If `known`, the store rejected it; otherwise it may have been applied.
 
-        `operation` is what the store was told: ``ack``, ``release`` or ``fail``. `error` is that of the attempt.
+        `operation` is ``ack``, ``release`` or ``fail``. `error` is the error that the attempt raised.
         """
         level = logging.WARNING if known else logging.ERROR
         details = {"job": job, "reason": reason, "operation": operation, "error": error}
@@ -267,9 +268,9 @@ class JobEvents:
         fields = self._fields(envelope, attempt)
         if log.is_enabled(lifecycle, level):
             # A job that has not been reserved yet has no attempt.
-            place = f"queue {envelope.queue}, attempt {attempt}" if attempt else f"queue {envelope.queue}"
+            location = f"queue {envelope.queue}, attempt {attempt}" if attempt else f"queue {envelope.queue}"
             line = f"[job:%s] %s (%s) {message}"
-            names = (envelope.id, named(envelope), place)
+            names = (envelope.id, named(envelope), location)
             error = details.get("error")
             shown = error if error is not None and log.needs_traceback(error) else None
             if shown is not None and (path := _changed_file(shown)) is not None:
@@ -280,10 +281,7 @@ class JobEvents:
 
 
 class ConnectionEvents:
-    """Reports what happens to the workers, queues and batches of one connection, and what operators do there.
-
-    `app` is the sender of the signals.
-    """
+    """Reports worker, queue, batch and operator events for one connection. `app` is the sender of the signals."""
 
     def __init__(self, app: object, connection: str = "") -> None:
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
@@ -303,7 +301,7 @@ class ConnectionEvents:
         self._report(worker_idle, {"queues": tuple(queues)}, None)
 
     def interrupted(self, queues: Sequence[str], *, signal: str, running: int) -> None:
-        """Report that a stop signal, such as ``SIGTERM``, has come while so many jobs were running. Logs nothing."""
+        """Report a stop signal, such as ``SIGTERM``, and the number of running jobs. Logs nothing."""
         self._report(worker_interrupted, {"queues": tuple(queues), "signal": signal, "running": running}, None)
 
     def workers_paused(self, queues: Sequence[str], *, reason: str) -> None:
@@ -320,13 +318,13 @@ class ConnectionEvents:
         self._report(worker_stopping, details, "worker stopping on %s: %s", self.connection, description or reason)
 
     def finding_opened(self, kind: str, subject: str | None, problem: str, advice: str) -> None:
-        """Report that something needs an operator."""
+        """Report a problem that needs an operator's attention."""
         details = {"kind": kind, "subject": subject, "problem": problem, "advice": advice}
         message = "needs attention on %s: %s %s"
         self._report(finding_opened, details, message, self.connection, problem, advice, level=logging.WARNING)
 
     def finding_closed(self, kind: str, subject: str | None, problem: str) -> None:
-        """Report that what needed an operator is in order again."""
+        """Report that a problem has been resolved."""
         details = {"kind": kind, "subject": subject, "problem": problem}
         self._report(finding_closed, details, "resolved on %s: %s", self.connection, problem)
 
@@ -341,18 +339,18 @@ class ConnectionEvents:
         self._report(queue_resumed, {"queue": queue}, "queue %s on %s resumed", queue, self.connection)
 
     def retried(self, job_id: str, *, retried_from: str) -> None:
-        """Report a failed job that waits in its queue again, under a new id."""
+        """Report a failed job that was requeued under a new id."""
         details = {"job_id": job_id, "retried_from": retried_from}
         message = "[job:%s] retried on %s, as [job:%s] had failed"
         self._report(job_retried, details, message, job_id, self.connection, retried_from)
 
     def promoted(self, job_id: str) -> None:
-        """Report a delayed job that a worker may run now."""
+        """Report a delayed job that was made due immediately."""
         message = "[job:%s] on %s is due now, before the end of its delay"
         self._report(job_promoted, {"job_id": job_id}, message, job_id, self.connection)
 
     def discarded(self, count: int, *, reason: str, queue: str | None = None) -> None:
-        """Report waiting jobs that were ``cleared``, or failed ones that were ``flushed``; of one queue, or of all."""
+        """Report waiting jobs that were ``cleared`` or failed jobs that were ``flushed``, in one queue or all."""
         details = {"count": count, "reason": reason, "queue": queue}
         what = f"{'failed ' if reason == 'flushed' else ''}{'job' if count == 1 else 'jobs'}"
         of_queue = "" if queue is None else f" of queue {queue}"
@@ -378,10 +376,10 @@ class ConnectionEvents:
 
 
 def _changed_file(error: BaseException) -> str | None:
-    """Return a file of the traceback that has changed since it was loaded. The traceback shows its new lines."""
+    """Return a file in the traceback that changed after it was loaded, and whose lines may therefore be wrong."""
     frames = traceback.walk_tb(log.application_frames(error.__traceback__))
     for path in dict.fromkeys(frame.f_code.co_filename for frame, _ in frames):
-        with suppress(OSError, ValueError):  # code may come from elsewhere than a file
+        with suppress(OSError, ValueError):  # the code may not come from a file
             if clock.IMPORTED_AT < os.stat(path).st_mtime <= clock.now():
                 return path
     return None
@@ -400,9 +398,9 @@ def _send(signal: NamedSignal, sender: object, details: dict[str, Any]) -> None:
 
 def _call(receiver: Callable[..., Any], signal: NamedSignal, sender: object, details: dict[str, Any]) -> None:
     try:
-        answer = receiver(sender, **details)
-        if inspect.iscoroutine(answer):
-            answer.close()
+        result = receiver(sender, **details)
+        if inspect.iscoroutine(result):
+            result.close()
             raise TypeError("The receiver is a coroutine function. Write it with def, not async def.")
     except (JobTimeout, JobInterrupted, KeyboardInterrupt):
         # Receivers may run within the time limit of a job that dispatches another job.

@@ -1,7 +1,7 @@
-"""`Jobs`, the extension object that an application creates. `Jobs.dispatch` leads to `dispatch/dispatcher.py`.
+"""`Jobs`, the extension object that an application creates. For `Jobs.dispatch`, see `dispatch/dispatcher.py`.
 
-``import flask_jobs`` must not import SQLAlchemy, which alone takes longer than Flask. Some functions here therefore
-import what they need; the rest is imported when the first app is connected.
+``import flask_jobs`` must not import SQLAlchemy, which is slower to import than Flask. Some functions here therefore
+use local imports; the rest is imported when the first app is initialised.
 """
 
 from __future__ import annotations
@@ -115,9 +115,9 @@ class Jobs:
     def carry(self, name: str, read: Callable[[], str | int | None], restore: Callable[[Any], object]) -> None:
         """Store a request-scoped value with each job, such as a tenant, and restore it in the worker.
 
-        `read` returns the value at the dispatch, or None for no value. `restore` is called with the value before each
-        attempt, before the rows of the job are loaded, and before `failed()`. Each call has an app context and context
-        variables of its own, so you need not reset the value.
+        `read` returns the value at dispatch, or None for no value. `restore` is called with the value before each
+        attempt, before the job's rows are loaded, and before `failed()`. Each call has its own app context and context
+        variables, so you need not reset the value.
         """
         self.registry.carried.add(name, read, restore)
 
@@ -174,9 +174,9 @@ class Jobs:
     ) -> Callable[[S], S] | None:
         """Dispatch a job periodically, on a cron expression or at an interval (`every`).
 
-        Use it as a decorator above ``@jobs.register`` or ``@jobs.task``, or call it with a `job`. Each time (tick)
-        dispatches one job. `missed` says which ticks fire later if no worker ran, and `grace` how late they may fire.
-        `timezone` is JOBS_TIMEZONE by default, and `name` the name of the job.
+        Use it as a decorator above ``@jobs.register`` or ``@jobs.task``, or call it with a `job`. Each scheduled time
+        (tick) dispatches one job. `missed` selects which ticks fire late if no worker was running, and `grace` limits
+        how late. `timezone` defaults to JOBS_TIMEZONE, and `name` to the job's name.
 
         Declare schedules at import time or in the app factory. A new schedule in a view or a job issues a warning.
         """
@@ -206,9 +206,9 @@ class Jobs:
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
         """Register a signal receiver that runs as a job under this name.
 
-        The function takes the sender first, like every receiver, and then the signal's arguments that it names. They
-        are stored with the job. Instead of a sender that cannot be stored, such as the app, it gets None. With `sender`
-        it listens to this sender only. `aliases` and `options` are those of `task`.
+        Like any receiver, the function takes the sender first, followed by the signal arguments that it declares. These
+        are stored with the job. A sender that cannot be stored, such as the app, is passed as None. `sender` restricts
+        the receiver to one sender. `aliases` and `options` are the same as for `task`.
         """
         return self._listeners.listen(signal, name, sender=sender, aliases=aliases, options=options)
 
@@ -218,8 +218,7 @@ class Jobs:
         """Create a job for each message that another service sends to a broker queue.
 
         The function takes the `Message`, and is a task: its jobs are retried, and kept if they fail. `connection` must
-        use a broker. `name` is the name of the jobs, by default ``consumer:`` and the queue. `options` are those of
-        `task`.
+        use a broker. `name` is the job name, by default ``consumer:`` and the queue. `options` are as for `task`.
         """
 
         def add(function: Callable[[Message], R]) -> Task[[Message], R]:
@@ -247,7 +246,7 @@ class Jobs:
         delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         front: bool = False,
-        id: str | UUID | None = None,  # noqa: A002  # the word that users look for
+        id: str | UUID | None = None,  # noqa: A002  # the name that users expect
         session: Session | scoped_session[Any] | None = None,
         max_attempts: int | None = None,
         timeout: Duration | None = None,
@@ -258,7 +257,7 @@ class Jobs:
 
         If the app's session has an open transaction that has written, the job is stored with the commit, and discarded
         with a rollback; `after_commit` overrides this. `delay` is seconds, a timedelta or an aware datetime. `front`
-        puts the job at the head of its queue. With an `id` (a UUID) of your own, a repeated call stores the job once.
+        puts the job at the head of its queue. If you pass your own `id` (a UUID), a repeated call stores the job once.
         `session` supplies the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout` and
         `backoff` override the job's options. So does `expires`: the job is skipped unless it starts within that many
         seconds of its due time, or by that aware datetime.
@@ -286,7 +285,7 @@ class Jobs:
         backoff: Duration | Sequence[Duration] | None = None,
         expires: Duration | datetime | None = None,
     ) -> list[Dispatched]:
-        """Store many jobs together, in order and in few round trips; the options apply to each of them."""
+        """Store jobs in bulk, in order and in few round trips; the options apply to each of them."""
         overrides = options_of_dispatch(max_attempts, timeout, backoff)
         options = Options(queue, connection, delay, after_commit, front, None, session, overrides, expires)
         return self.state.dispatcher.dispatch_many(jobs, options)
@@ -323,14 +322,14 @@ class Jobs:
         from .app_state import BoundConnection
         from .operations.jobs.actions import stop_jobs
 
-        wanted, own = (id.id, id.connection) if isinstance(id, Dispatched) else (job_id(id), None)
-        state, options = self.state, Options(connection=connection or own)
-        named = state.dispatcher.builder.connection_for(None, options, wanted)
+        target_id, dispatched_on = (id.id, id.connection) if isinstance(id, Dispatched) else (job_id(id), None)
+        state, options = self.state, Options(connection=connection or dispatched_on)
+        named = state.dispatcher.builder.connection_for(None, options, target_id)
         if named.driver.runs_inline:
             return False
         state.dispatcher.require_free_lock(named, state.dispatcher.session_for(options))
         return bool(
-            stop_jobs(BoundConnection(state, named.settings, named.driver), [wanted], by="the application").done
+            stop_jobs(BoundConnection(state, named.settings, named.driver), [target_id], by="the application").done
         )
 
     def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
@@ -457,16 +456,16 @@ class Jobs:
         return self.state.workflows.find_batch(batch_id, Options(connection=connection))
 
     def find_chain(self, chain_id: str, *, connection: str | None = None) -> StoredChain | None:
-        """Return the chain with this id: its current job and those still to come. None if the chain has ended."""
+        """Return the chain with this id: its current job and the remaining ones. None if the chain has ended."""
         driver = self.state.connections.driver(connection, chain_id)
         return driver.chain(chain_id) if isinstance(driver, RunsChains) else None
 
     def push_again(self, error: StoreError, *, connection: str | None = None) -> list[Dispatched]:
         """Push the jobs that a dispatch or a commit could not store, and cancel those that it could not cancel.
 
-        Each goes to the connection it was dispatched to, unless the call names one. Safe to repeat, even if some of the
-        jobs were stored: each job is stored once by its id. Raises `InvalidArgument` if the error has no jobs, because
-        the call that raised it had sent nothing.
+        Each goes to its original connection, unless `connection` is set. Idempotent, even if some of the jobs were
+        stored, because they are deduplicated by id. Raises `InvalidArgument` if the error carries no jobs, because the
+        call that raised it sent nothing.
         """
         return [push.answer for push in self.state.dispatcher.push_again(error, Options(connection=connection))]
 
@@ -493,9 +492,9 @@ class Jobs:
         return FakeQueue.installed(self.state, only=only, connection=connection)
 
     def fake_queue(self, connection: str | None = None) -> FakeQueue:
-        """Return what a connection with ``"driver": "fake"`` has recorded, such as the connection ``fake``.
+        """Return the jobs recorded by a connection with ``"driver": "fake"``, such as the connection ``fake``.
 
-        Within `jobs.fake()` this is the queue of the block. Raises `ConfigurationError` for other connections.
+        Within `jobs.fake()` this is the block's queue. Raises `ConfigurationError` for other connections.
         """
         from .testing.fake import queue_of
 
@@ -548,7 +547,7 @@ class Jobs:
     def driver(self, connection: str | None = None) -> StoreDriver:
         """Return the driver of a connection of the current app; None means the default connection.
 
-        The type is that of a built-in store. The `sync` driver and custom drivers may implement only `Driver`.
+        The return type describes the built-in stores. The `sync` driver and custom drivers may implement only `Driver`.
         """
         return cast("StoreDriver", self.state.connections.driver(connection))
 
@@ -579,7 +578,7 @@ def _warn_unless_starting() -> None:
 
 @cache
 def _state_of() -> Callable[[Registry], AppState]:
-    """Import `state_of` once: an import statement in each dispatch would cost time."""
+    """Import `state_of` once, to avoid the cost of an import statement in each dispatch."""
     from .app_state import state_of
 
     return state_of

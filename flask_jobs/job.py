@@ -1,4 +1,4 @@
-"""The `Job` class that applications subclass, the tasks made of functions, and how both are stored and rebuilt."""
+"""The `Job` class that applications subclass, function-based tasks, and how both are stored and rebuilt."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ Deadline = Duration | dt.datetime | Callable[[], Duration | dt.datetime | None] 
 TASK_HOOKS = ("middleware", "failed", "tags")
 """Methods of `Job` that a task sets through options."""
 
-# Only so many calls of a task are checked for a forgotten dispatch. The check takes longer than the rest of the call,
-# and the first calls show the mistake.
+# How many calls of a task are checked for a forgotten dispatch. The check costs more than the rest of the call, and the
+# first calls are enough to reveal the mistake.
 _CHECKED_CALLS = 1_000
 
 
@@ -78,7 +78,7 @@ class Job:
     """Whether a timeout fails the job without a retry."""
 
     prefetch: int | None = None
-    """1: a worker never fetches the job together with others; None: the connection's setting."""
+    """Set to 1 so that workers never prefetch the job with others; None uses the connection's setting."""
 
     max_releases: int | None = None
     """How many times the job may be released before its body has started; None means no limit."""
@@ -108,7 +108,7 @@ class Job:
     delete_when_missing: bool | None = None
     """Whether the job is skipped if a database row that it refers to no longer exists; None: the model's setting."""
 
-    # These three have no value here, which a dataclass field of the same name would inherit as its default.
+    # These three are unset here, because a dataclass field of the same name would inherit the value as its default.
     keep_result: ClassVar[Duration | None]
     """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. Default: not kept."""
 
@@ -263,7 +263,7 @@ def require_job(job: object) -> None:
         return
     if isinstance(job, Task):
         raise InvalidArgument(f"{job.__name__} is a task: call it with its arguments to get the job to dispatch.")
-    raise InvalidArgument(f"Only a job can be dispatched, an instance of a Job class; this is {_described(job)}.")
+    raise InvalidArgument(f"Only a job can be dispatched, an instance of a Job class; this is {_describe(job)}.")
 
 
 def require_body(job: Job) -> None:
@@ -273,12 +273,12 @@ def require_body(job: Job) -> None:
 
 
 def require_no_arguments(cls: type[Job]) -> None:
-    """Raise `InvalidArgument` if `handle()` of the class cannot be called as a worker does: without arguments."""
+    """Raise `InvalidArgument` if the class's `handle()` cannot be called without arguments, as a worker calls it."""
     handle = inspect.getattr_static(cls, "handle")
     if inspect.isabstract(cls) or not inspect.isfunction(handle):
         return
     try:
-        # What a decorator wraps may get its arguments from the decorator.
+        # A decorator may supply the arguments of the function that it wraps.
         signature_of(handle, follow_wrapped=False).bind("self")
     except TypeError as error:
         raise InvalidArgument(
@@ -287,7 +287,7 @@ def require_no_arguments(cls: type[Job]) -> None:
         ) from None
 
 
-def _described(thing: object) -> str:
+def _describe(thing: object) -> str:
     if isinstance(thing, type) and issubclass(thing, Job):
         return f"the class {thing.__qualname__}: call it with its arguments"
     if isinstance(thing, type):
@@ -298,10 +298,10 @@ def _described(thing: object) -> str:
 
 
 def task_job(function: Callable[..., Any], options: Mapping[str, object]) -> type[TaskJob]:
-    """Make a job class for the function, with `options` as its class attributes.
+    """Create a job class for the function, with `options` as its class attributes.
 
-    The options `unique_id`, `partition_key` and `display_name` are functions, and called with the same arguments.
-    So are `middleware` and `tags`, unless they are lists, and `failed`, which takes the error first.
+    The options `unique_id`, `partition_key` and `display_name` are functions, called with the task's arguments. So are
+    `middleware` and `tags`, unless they are lists, and `failed`, which takes the error first.
     """
     if isinstance(options.get("display_name"), str):
         raise InvalidArgument("display_name of a task must be a function that takes the arguments of the task.")
@@ -327,15 +327,15 @@ def _method(function: Callable[..., Any]) -> Callable[[TaskJob], Any]:
     return lambda job: job.call_with_arguments(function)
 
 
-def _hook(name: str, given: object, signature: inspect.Signature) -> object:
+def _hook(name: str, option_value: object, signature: inspect.Signature) -> object:
     """Return the method that implements one of the `TASK_HOOKS`."""
-    if given is None:
+    if option_value is None:
         return getattr(Job, name)
-    if name == "middleware" and not inspect.isroutine(given) and not isinstance(given, partial):
-        given = checked_middleware(given, what="middleware")
-    if name != "failed" and isinstance(given, list | tuple):
-        return lambda job: given
-    function = _checked_hook(name, given, signature)
+    if name == "middleware" and not inspect.isroutine(option_value) and not isinstance(option_value, partial):
+        option_value = checked_middleware(option_value, what="middleware")
+    if name != "failed" and isinstance(option_value, list | tuple):
+        return lambda job: option_value
+    function = _checked_hook(name, option_value, signature)
 
     def method(job: TaskJob, *error: BaseException) -> object:
         bound = inspect.BoundArguments(signature, dict(job.arguments))
@@ -345,18 +345,18 @@ def _hook(name: str, given: object, signature: inspect.Signature) -> object:
     return method
 
 
-def _checked_hook(name: str, given: Any, signature: inspect.Signature) -> Any:
+def _checked_hook(name: str, option_value: Any, signature: inspect.Signature) -> Any:
     """Check the signature now, because the first call may come only when a job fails in production."""
     leading = ["error"] if name == "failed" else []
     named = {each.name: None for each in signature.parameters.values() if each.kind not in VARIADIC}
     sample = inspect.BoundArguments(signature, named)
     try:
         with suppress(ValueError):  # some built-in functions have no signature
-            signature_of(given, follow_wrapped=False).bind(*leading, *sample.args, **sample.kwargs)
+            signature_of(option_value, follow_wrapped=False).bind(*leading, *sample.args, **sample.kwargs)
     except TypeError:
         kind = "a function" if leading else "a list, or a function"
         raise InvalidArgument(f"{name} must be {kind} that takes ({', '.join([*leading, *named])}).") from None
-    return given
+    return option_value
 
 
 def checked_middleware(value: object, *, what: str) -> tuple[Middleware, ...]:
@@ -391,7 +391,7 @@ def attributes_of(value: object) -> dict[str, object]:
 
 
 def rebuild(cls: type[T], fields: Mapping[str, object]) -> T:
-    """Make an instance with these fields without calling its constructor. Raises `UnrebuildableJob` if that fails.
+    """Create an instance with these fields without calling its constructor. Raises `UnrebuildableJob` if that fails.
 
     `cls` is a job class, or a dataclass in a field of a job. Fields of a dataclass that were not stored get their
     defaults.
@@ -408,7 +408,7 @@ def rebuild(cls: type[T], fields: Mapping[str, object]) -> T:
 
 
 def advice_on_missing_field(cls: type[Job], name: str, field: str) -> str:
-    """Return what to do if the job `name` was stored without this field. Empty if the class does not take the field."""
+    """Return advice for a job stored without this field, or an empty string if the class does not take the field."""
     if issubclass(cls, TaskJob) or field not in signature_of(cls.__init__).parameters:
         return ""
     return (
@@ -420,14 +420,14 @@ def advice_on_missing_field(cls: type[Job], name: str, field: str) -> str:
 def _new_instance(cls: type[T]) -> T:
     try:
         return cls.__new__(cls)
-    except Exception as error:  # `__new__` of the application may raise anything
+    except Exception as error:  # the application's `__new__` may raise anything
         raise UnrebuildableJob(f"{cls.__qualname__} cannot be created without arguments for its __new__.") from error
 
 
 def _set_field(value: object, name: str, field: object) -> None:
     try:
         object.__setattr__(value, name, field)  # works for frozen dataclasses, too
-    except Exception as error:  # a property of the application may raise anything
+    except Exception as error:  # the application's property may raise anything
         raise UnrebuildableJob(f"{type(value).__qualname__} cannot take the stored field {name!r}.") from error
 
 
@@ -449,7 +449,7 @@ def _set_defaults(value: Any, fields: Mapping[str, object]) -> None:
 def _default_of(field: dataclasses.Field[Any]) -> object:
     try:
         return field.default_factory() if callable(field.default_factory) else None
-    except Exception as error:  # a factory of the application may raise anything
+    except Exception as error:  # the application's factory may raise anything
         raise UnrebuildableJob(f"The default of the field {field.name!r} cannot be created.") from error
 
 

@@ -1,6 +1,6 @@
 """Keeps Alembic's autogenerate from dropping the job tables, which no model of the application describes.
 
-Alembic 1.18 and newer loads this module by itself, through the entry point `alembic.plugins`. For older releases the
+Alembic 1.18 and newer loads this module automatically, via the entry point `alembic.plugins`. For older releases the
 library calls `exclude_tables_from_autogenerate`.
 """
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from alembic.runtime.plugins import Plugin
 
 PREFIX = "flask_jobs"
-"""The names of all tables of the library begin with this."""
+"""The prefix of all the library's table names."""
 
 
 class _PluginModule(ModuleType):
@@ -36,13 +36,13 @@ def setup(plugin: Plugin) -> None:
     from alembic.util import DispatchPriority
 
     # A comparator returns a value only to skip those after it, and this one never does.
-    plugin.add_autogenerate_comparator(_leave_out, "schema", priority=DispatchPriority.FIRST)  # type: ignore[arg-type]
+    plugin.add_autogenerate_comparator(_exclude_job_tables, "schema", priority=DispatchPriority.FIRST)  # type: ignore[arg-type]
     # Runs again after the comparison, in case the filter could not be installed.
-    plugin.add_autogenerate_comparator(_leave_out, "schema", priority=DispatchPriority.LAST)  # type: ignore[arg-type]
+    plugin.add_autogenerate_comparator(_exclude_job_tables, "schema", priority=DispatchPriority.LAST)  # type: ignore[arg-type]
 
 
 def exclude_tables_from_autogenerate() -> None:
-    """Keep an Alembic that this process has imported from dropping the job tables."""
+    """Keep Alembic, if it is already imported, from dropping the job tables."""
     if "alembic" in sys.modules:
         _register()
 
@@ -51,18 +51,18 @@ def exclude_tables_from_autogenerate() -> None:
 def _register() -> None:
     from alembic.autogenerate import comparators
 
-    comparators.dispatch_for("schema")(_leave_out)
+    comparators.dispatch_for("schema")(_exclude_job_tables)
 
 
-def _leave_out(context: AutogenContext, operations: UpgradeOps, schemas: Iterable[str | None]) -> None:
+def _exclude_job_tables(context: AutogenContext, operations: UpgradeOps, schemas: Iterable[str | None]) -> None:
     """Remove the job tables from the comparison, unless the application's own metadata describes them."""
     described = {table.name for table in context.sorted_tables}
 
-    def is_spared(table: str | None) -> bool:
+    def is_excluded(table: str | None) -> bool:
         return table is not None and table.startswith(PREFIX) and table not in described
 
-    # Alembic 1.18 and newer compares after this call, older releases have done so.
-    # The attribute is private. Without it, only the operations that exist by now are filtered.
+    # Alembic 1.18 and newer compares after this call, older releases before it. The attribute is private; without it,
+    # only the operations generated so far are filtered.
     filters = getattr(context, "_object_filters", [])
-    filters.append(lambda _, name, kind, *__: kind != "table" or not is_spared(name))
-    operations.ops[:] = [each for each in operations.ops if not is_spared(getattr(each, "table_name", None))]
+    filters.append(lambda _, name, kind, *__: kind != "table" or not is_excluded(name))
+    operations.ops[:] = [each for each in operations.ops if not is_excluded(getattr(each, "table_name", None))]

@@ -1,8 +1,8 @@
-"""Spans for OpenTelemetry: one for each dispatch, and one for each attempt.
+"""OpenTelemetry spans: one for each dispatch, and one for each attempt.
 
-This module is imported only when the application uses OpenTelemetry. It knows the names of the semantic conventions for
-messaging, which are not stable yet. Where these put the queue into the name of a span, the name of the job stands: a
-list of traces would otherwise have the same name in each line.
+This module is imported only if the application uses OpenTelemetry. It follows the semantic conventions for messaging,
+which are not stable yet, except that span names contain the job name instead of the queue. Otherwise every row in a
+list of traces would have the same name.
 """
 
 from __future__ import annotations
@@ -22,28 +22,28 @@ if TYPE_CHECKING:
     from .execution.executor import AttemptCall
     from .execution.pipeline import JobRun
 
-# The newest conventions call the system `messaging.system.name`; most programs that show traces know the older name.
+# The latest conventions use `messaging.system.name`, but most trace viewers expect the older attribute.
 _SYSTEM = {"messaging.system": "flask_jobs", "messaging.system.name": "flask_jobs"}
 _DISPATCH = {**_SYSTEM, "messaging.operation.name": "dispatch", "messaging.operation.type": "create"}
 _RUN = {**_SYSTEM, "messaging.operation.name": "run", "messaging.operation.type": "process"}
 _QUEUE, _ID = "messaging.destination.name", "messaging.message.id"
 _ERROR = "error.type"
 
-# Our own names.
+# Attributes specific to this library.
 _JOB, _ATTEMPT, _OUTCOME = "flask_jobs.job.name", "flask_jobs.job.attempt", "flask_jobs.outcome"
-_PUT_BACK, _REASON, _DELAY = "put back", "flask_jobs.reason", "flask_jobs.delay"
+_RELEASED, _REASON, _DELAY = "put back", "flask_jobs.reason", "flask_jobs.delay"
 
 
 def is_set_up() -> bool:
-    """Whether the application has set up what records spans, and not only imported the interface."""
+    """Whether the application has configured a tracer provider, rather than only importing the API."""
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
 class Tracing:
     """Records the spans of one app.
 
-    An attempt begins a trace of its own that is linked to the dispatch, because jobs outlive requests. With `joins` it
-    belongs to the trace of the dispatch.
+    An attempt starts a new trace that links to the dispatch, because jobs outlive requests. With `joins` it is part of
+    the dispatch's trace instead.
     """
 
     def __init__(self, *, joins: bool) -> None:
@@ -62,7 +62,7 @@ class Tracing:
     def run(
         self, metadata: Callable[[Envelope], Mapping[str, Any]], run: JobRun, attempt: AttemptCall
     ) -> BaseException | None:
-        """Make the attempt within a span. `metadata` returns that of a job, after a check of its signature."""
+        """Run the attempt within a span. `metadata` verifies a job's signature and returns its metadata."""
         origin = propagate.extract(_carried(metadata(run.reservation.envelope)))
         dispatched = trace.get_current_span(origin).get_span_context()
         span = self._tracer.start_span(
@@ -77,13 +77,13 @@ class Tracing:
             return attempt()
         finally:
             context.detach(token)
-            _mark(span, run.outcome)
+            _record_outcome(span, run.outcome)
             span.end()
 
     def record_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
         """Record that a job or its result was not stored. `operation` is "send", "ack", "release" or "fail".
 
-        This takes a span of its own below the dispatch, because the job's other spans end before the store is called.
+        This needs a separate child span of the dispatch, because the job's other spans end before the store is called.
         """
         is_send = operation == "send"
         names = {"messaging.operation.name": operation, "messaging.operation.type": "send" if is_send else "settle"}
@@ -110,8 +110,8 @@ def _carried(metadata: Mapping[str, Any]) -> Mapping[str, str]:
     return carried if isinstance(carried, dict) else {}
 
 
-def _mark(span: Span, outcome: object) -> None:
-    """Note on the span how the attempt ended: whether the job was put back, or which error it raised."""
+def _record_outcome(span: Span, outcome: object) -> None:
+    """Record on the span how the attempt ended: whether the job was released, or which error it raised."""
     if outcome is not None:
         span.set_attribute(_OUTCOME, type(outcome).__name__.lower())
     match outcome:
@@ -120,9 +120,9 @@ def _mark(span: Span, outcome: object) -> None:
         case Skipped(reason):
             span.set_attribute(_REASON, reason)
         case Released(delay, reason):
-            span.add_event(_PUT_BACK, {_REASON: reason, _DELAY: delay})
+            span.add_event(_RELEASED, {_REASON: reason, _DELAY: delay})
         case Interrupted(reason):
-            span.add_event(_PUT_BACK, {_REASON: reason})
+            span.add_event(_RELEASED, {_REASON: reason})
         case _:
             error = getattr(outcome, "error", None)
             if isinstance(error, BaseException):

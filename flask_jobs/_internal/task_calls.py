@@ -30,7 +30,7 @@ class Parameters:
         return self._signature.bind(*args, **kwargs).arguments
 
     def match(self, arguments: Mapping[str, object]) -> bool:
-        """Whether all required arguments are there, and no unknown ones."""
+        """Whether all required arguments are present, and no unknown ones."""
         return self._required <= arguments.keys() <= self._known
 
     def missing(self, arguments: Mapping[str, object]) -> list[str]:
@@ -45,7 +45,7 @@ class Parameters:
 
 _POP = opmap["POP_TOP"]
 
-# Bytes of one instruction. Cache entries of the instruction before are zeros.
+# The size of one instruction. The preceding instruction's inline cache entries are zeros.
 _INSTRUCTION_BYTES = 2
 
 _watched: set[weakref.ref[object]] = set()
@@ -54,8 +54,8 @@ _watched: set[weakref.ref[object]] = set()
 def warn_if_discarded(job: object, name: str) -> None:
     """Warn if the code that called the task does not use the job.
 
-    That is so if its next instruction drops the result of the call, and the job is deleted by that instruction. If the
-    job is not deleted, other code has kept it, as in ``found.extend(map(remind, names))``.
+    This is the case if its next instruction discards the call's result, and that instruction frees the job. If the job
+    is not freed, other code holds a reference, as in ``found.extend(map(remind, names))``.
     """
     frame = sys._getframe(2)
     code, offset = frame.f_code, frame.f_lasti + _INSTRUCTION_BYTES
@@ -67,7 +67,7 @@ def warn_if_discarded(job: object, name: str) -> None:
 
 
 def _watch(job: object, name: str, code: CodeType, offset: int) -> None:
-    def end(reference: weakref.ref[object]) -> None:
+    def on_collected(reference: weakref.ref[object]) -> None:
         _watched.discard(reference)
         frame = sys._getframe(1)
         if frame.f_code is code and frame.f_lasti == offset:
@@ -78,4 +78,4 @@ def _watch(job: object, name: str, code: CodeType, offset: int) -> None:
                 stacklevel=2,
             )
 
-    _watched.add(weakref.ref(job, end))
+    _watched.add(weakref.ref(job, on_collected))

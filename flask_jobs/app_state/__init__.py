@@ -46,15 +46,15 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         for message in () if app.testing else (*state.config.warnings(), *state.idle_schedules()):
             log.write(logger, logging.WARNING, "%s", message)
 
-    state.stop_looking_for_sessions = watch_from_first_context(app, lambda: state.sessions, also=begin)
-    # At the first request and not for each command, of which many have nothing to do with jobs.
+    state.stop_session_discovery = watch_from_first_context(app, lambda: state.sessions, also=begin)
+    # Warn at the first request rather than in every CLI command, since many commands are unrelated to jobs.
     state.on_first_request = log_warnings
     request_started.connect(log_warnings, app)
 
 
 def _begin_before_savepoints(state: AppState) -> None:
-    """Let savepoints lie within transactions on each engine of the app that may have to take in jobs."""
-    from ..dispatch import session_events  # with SQLAlchemy, which an app without sessions may not need
+    """Ensure that savepoints are nested in a transaction on each app engine that may store jobs."""
+    from ..dispatch import session_events  # imports SQLAlchemy, which an app without sessions may not need
 
     for settings in state.config.connections.values():
         if settings.driver != "database" or settings.options.get("url") is not None:

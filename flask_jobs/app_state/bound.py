@@ -14,7 +14,7 @@ from .state import AppState
 
 D = TypeVar("D", bound=Driver)
 
-# What a connection cannot do if its driver lacks the capability.
+# The operation that each capability enables, for error messages.
 _PURPOSES: Mapping[type[Driver], str] = {
     Clearable: "clear queues",
     Inspectable: "show jobs",

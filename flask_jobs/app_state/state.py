@@ -62,7 +62,7 @@ _in_job = ContextVar("flask_jobs.in_job", default=False)
 
 
 class AppState:
-    """Builds and keeps the objects that belong to one app.
+    """Creates and holds the objects that belong to one app.
 
     The secret key, TESTING and the app's sessions are read when they are first needed, so the app may be configured in
     any order.
@@ -79,10 +79,10 @@ class AppState:
     ) -> None:
         self.app = app
         self.registry = registry
-        self.stop_looking_for_sessions: Callable[[], None] = lambda: None
-        self.on_first_request: Callable[..., None] | None = None  # the signal does not keep its receivers
+        self.stop_session_discovery: Callable[[], None] = lambda: None
+        self.on_first_request: Callable[..., None] | None = None  # signals hold only weak references
         self.trial_ids: set[str] = set()
-        """The ids of jobs that `Jobs.run` runs now. They are stored nowhere."""
+        """The ids of the jobs that `Jobs.run` is currently running. These jobs are not stored."""
         self.used_queues: dict[str, set[str]] = {}
         self._session = session
         self._sessions: Sessions = NoSessions()
@@ -93,10 +93,10 @@ class AppState:
         self._events: dict[str, JobEvents] = {}
         self._executors: dict[str, Executor] = {}
         self._local_services = LocalServices()
-        # Never entered, so it stops no job. One object for the app, so that its warning is logged once.
+        # Never entered, so it never interrupts a job. One instance per app, so that its warning is logged once.
         self._no_timer = SignalTimer()
         self.config = config.read(app.config, lambda driver: drivers.factory(driver, factories).keys)
-        self.connections = Connections(self.config, self._make_driver, self._has_limit)
+        self.connections = Connections(self.config, self._create_driver, self._has_limit)
         self.dispatcher = Dispatcher(
             serializer=self.serializer_for,
             connections=self.connections,
@@ -110,14 +110,14 @@ class AppState:
 
     @property
     def sessions(self) -> Sessions:
-        """The app's SQLAlchemy sessions. Looked for again at each use until the app has some."""
+        """The app's SQLAlchemy sessions. Discovery is repeated on each access until it finds some."""
         if isinstance(self._sessions, NoSessions):
             self._sessions = sessions_of(self.app, self._session)
         return self._sessions
 
     @property
     def serializer(self) -> Serializer:
-        """Turns jobs into envelopes and back. Created again once, if the secret key is set after the first use."""
+        """Converts between jobs and envelopes. Recreated once if the secret key is set after the first use."""
         if self._serializer is None or (self._lacks_key and self.app.secret_key):
             self._lacks_key, tracing = not self.app.secret_key, self._find_tracing()
             self._serializer = Serializer(
@@ -130,7 +130,7 @@ class AppState:
         return self._serializer
 
     def serializer_for(self, driver: Driver) -> Serializer:
-        """Return the serializer, unless jobs of this driver would have to be signed and there is no key."""
+        """Return the serializer, or raise if this driver's jobs must be signed and there is no key."""
         if driver.durable and self.config.sign and not self.app.secret_key:
             raise ConfigurationError(
                 "Stored jobs are signed, and the app has no SECRET_KEY. Set app.config['SECRET_KEY'], or "
@@ -149,12 +149,12 @@ class AppState:
         return sorted(stored, key=lambda name: (name != self.config.default, name))
 
     def schedules(self, connection: str) -> list[Schedule]:
-        """Return the schedules of the code whose jobs go to this connection."""
+        """Return the declared schedules whose jobs go to this connection."""
         declared = self.registry.schedules.by_name.values()
         return [each for each in declared if (each.connection or self.config.default) == connection]
 
     def idle_schedules(self) -> Iterator[str]:
-        """Say which schedules cannot fire, because their connection has no workers."""
+        """Yield warnings about schedules that cannot fire because their connection has no workers."""
         for name, settings in self.config.connections.items():
             names = ", ".join(schedule.name for schedule in self.schedules(name))
             if names and settings.driver in config.WITHOUT_STORE:
@@ -173,7 +173,7 @@ class AppState:
         missed: str | None = None,
         read_every: float = LOOK_EVERY,
     ) -> ScheduleKeeper:
-        """Return what fires these schedules, which belong to the connection of the driver."""
+        """Return a `ScheduleKeeper` that fires these schedules on the driver's connection."""
         return ScheduleKeeper(
             schedules,
             driver,
@@ -185,7 +185,7 @@ class AppState:
         )
 
     def build_scheduled(self, connection: str, schedule: Schedule, timing: Timing, tick: int, job_id: str) -> Push:
-        """Make the job of a schedule for a tick, in an app context of its own, and return its push."""
+        """Create a schedule's job for a tick, in a separate app context, and return its push."""
         builder = self.dispatcher.builder
         with self.isolated_context():
             named = builder.connection_for(None, Options(connection=connection))
@@ -198,16 +198,16 @@ class AppState:
         return self._events[connection]
 
     def executor(self, connection: str) -> Executor:
-        """Return what runs the stored jobs of a connection. Raises if they would be unsigned, as `serializer_for` does.
+        """Return the executor for a connection's stored jobs. Raises like `serializer_for` if they cannot be signed.
 
-        The app is complete when stored jobs run, so the contexts of jobs are no longer searched for sessions.
+        The app is fully configured by the time stored jobs run, so this also stops session discovery.
         """
         self.serializer_for(self.connections.driver(connection))
-        self.stop_looking_for_sessions()
+        self.stop_session_discovery()
         return self.inline_executor(connection)
 
     def inline_executor(self, connection: str) -> Executor:
-        """Return what runs jobs that never leave this process, and so need neither a store nor a signature."""
+        """Return the executor for jobs that never leave this process, and so need neither a store nor a signature."""
         if connection not in self._executors:
             self._executors[connection] = self.new_executor(connection)
         return self._executors[connection]
@@ -257,8 +257,8 @@ class AppState:
                 tracing.record_failure(operation, envelope, error)
 
     def _find_tracing(self) -> Tracing | None:
-        """Return what records spans, if the app has set up OpenTelemetry by now and wants its jobs to be traced."""
-        # Clients of stores import the interface of OpenTelemetry if it is installed, also where nothing is traced.
+        """Return the tracer if the app has configured OpenTelemetry by now and job tracing is enabled."""
+        # Store clients import the OpenTelemetry API whenever it is installed, even if nothing is traced.
         if self.config.trace is None or "opentelemetry.trace" not in sys.modules:
             return None
         from .. import tracing
@@ -266,11 +266,11 @@ class AppState:
         return tracing.Tracing(joins=self.config.trace == "parent") if tracing.is_set_up() else None
 
     def find_batch(self, connection: str, batch_id: str | None) -> Batch | None:
-        """Return the batch with this id, or None if it is not stored. Without an id there is none."""
+        """Return the batch with this id, or None if it is not stored or the id is None."""
         return None if batch_id is None else self.workflows.find_batch(batch_id, Options(connection=connection))
 
     def job_context(self) -> AbstractContextManager[object]:
-        """Make an app context like that of an attempt. External URLs follow JOBS_BASE_URL if it is set."""
+        """Create an app context like an attempt's. External URLs use JOBS_BASE_URL if it is set."""
         context = self.app.app_context()
         if self.config.base_url is not None:
             _bind_urls(context, self.config.base_url)
@@ -282,7 +282,7 @@ class AppState:
 
     @contextmanager
     def isolated_context(self) -> Iterator[None]:
-        """Enter an app context with a session of its own, as an attempt has. The caller's session is set aside."""
+        """Enter an app context with its own session, like an attempt's. The caller's session is set aside."""
         with self.sessions.set_aside(), self.job_context():
             try:
                 yield
@@ -293,7 +293,7 @@ class AppState:
         """Return the current test's transaction, if the app is being tested and has sessions."""
         if not self.app.testing or isinstance(self.sessions, NoSessions):
             return None
-        from ..dispatch.rollback_fixtures import RollbackFixture  # with SQLAlchemy
+        from ..dispatch.rollback_fixtures import RollbackFixture  # imports SQLAlchemy
 
         session = self.sessions.existing()
         with self.ensure_context():
@@ -314,14 +314,14 @@ class AppState:
             self.records.check(cls, connection.settings, connection.driver)
 
     def check_limiters(self, job: Job) -> None:
-        """Raise if the job's middleware names a limiter that there is not, or is made with a wrong argument."""
+        """Raise if the job's middleware names an unknown limiter or is constructed with an invalid argument."""
         if type(job).middleware is Job.middleware and not self.config.middleware:
             return
         try:
             layers = [*self.config.middleware, *job.middleware()]
         except InvalidArgument:
             raise
-        except Exception:  # it may need what only a worker has, and is asked again there
+        except Exception:  # middleware() may only work in a worker, which calls it again
             return
         for layer in layers:
             if isinstance(layer, RateLimited):
@@ -334,7 +334,7 @@ class AppState:
             return Unsigned()
         return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or (), salt=salt)
 
-    def _make_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
+    def _create_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
         surroundings = replace(self._surroundings(self, settings), answer_within=answer_within)
         return drivers.factory(settings.driver, self._factories)(settings, surroundings)
 
@@ -344,7 +344,7 @@ class AppState:
 
     @contextmanager
     def ensure_context(self) -> Iterator[None]:
-        """Use the present context if it is the app's, else enter a new one for the block."""
+        """Use the current context if it belongs to the app; otherwise push a new one for the block."""
         if has_app_context() and current_app.extensions is self.app.extensions:
             yield
             return

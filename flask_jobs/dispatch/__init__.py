@@ -1,1 +1,1 @@
-"""From `jobs.dispatch` to the driver."""
+"""The path of a job from `jobs.dispatch` to the driver."""

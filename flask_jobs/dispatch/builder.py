@@ -1,4 +1,4 @@
-"""Builds what a driver stores from jobs: encoded envelopes with a queue, a due time and a place in a chain or batch."""
+"""Turns jobs into pushes: encoded envelopes with a queue, a due time and a position in a chain or batch."""
 
 from __future__ import annotations
 
@@ -93,14 +93,14 @@ class EnvelopeBuilder:
         if expires := _own_expiry(job) if options.expires is None else expiry(options.expires):
             overrides = {**(overrides or {}), **_expiry_option(expires, due, connection)}
         envelope = self._envelope(job, connection, queue, None, id_, overrides)
-        # By position: keywords in a call of a class cost a dictionary for each job.
+        # Positional arguments, because keywords in a constructor call allocate a dictionary for each job.
         push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)
         if (recorded := record_options(type(job))) is not None and recorded.keep_result:
             push = replace(push, is_named=True)  # bypasses a broker, in which `find_job` could not see the job
         return push if envelope.ties is None else _require_order(push)
 
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
-        """Build the push of a job that a schedule has made for a tick, or a consumer of a message."""
+        """Build the push of a job that a schedule created for a tick, or a consumer for a message."""
         overrides = _expiry_option(_own_expiry(job), NOW if tick is None else At(tick.at), connection)
         envelope = self._envelope(job, connection, read_option(job, "queue"), None, id_, overrides, tick)
         return Push(envelope, retry_until=deadline(job))
@@ -108,7 +108,7 @@ class EnvelopeBuilder:
     def build_changed(self, job: Job, connection: NamedConnection, before: Envelope) -> Push:
         """Build the push of a job that replaces a failed one. It keeps the queue, the tick and the options.
 
-        The failed job gives it its id, so that a form that is sent twice stores one job.
+        Its id is derived from the failed job's, so a form that is submitted twice stores one job.
         """
         id_ = derived_id(f"{before.id}\0changed", milliseconds=uuid.UUID(before.id).int >> 80)
         envelope = self._envelope(job, connection, before.queue, None, id_, options_of(before), tick_of(before))
@@ -117,10 +117,10 @@ class EnvelopeBuilder:
     def build_chain(
         self, jobs: Sequence[Job], catch: Job | None, connection: NamedConnection, options: Options
     ) -> ChainPush:
-        """Build a chain. Each job goes to its class's queue, else to that of the call; only the first is delayed."""
+        """Build a chain. Each job goes to its class's queue, else to the call's; only the first is delayed."""
         id_ = new_id()
         links = [
-            self._part(job, connection, options, Ties(chain=id_, link=place)) for place, job in enumerate(jobs, start=1)
+            self._part(job, connection, options, Ties(chain=id_, link=link)) for link, job in enumerate(jobs, start=1)
         ]
         links[0] = _require_order(replace(links[0], due=_due(options)))
         last = None if catch is None else self._part(catch, connection, options, Ties(chain=id_, is_callback=True))
@@ -136,7 +136,7 @@ class EnvelopeBuilder:
         name: str,
         allow_failures: bool,
     ) -> BatchPush:
-        """Build a batch. Each member goes to its class's queue, else to that of the call, and has the call's delay."""
+        """Build a batch. Each member goes to its class's queue, else to the call's, and has the call's delay."""
         id_ = new_id()
         callback_pushes = {
             role: self._part(job, connection, options, Ties(batch=id_, is_callback=True))
@@ -190,7 +190,7 @@ class EnvelopeBuilder:
         require_body(job)
         # Only the displayed text of a key is redacted. Stores compare a hash of the real key.
         redactor = serializer.redactor(Envelope(id_, name, queue, body)) if job.sensitive else None
-        if job.unique:  # validated above; spares plain jobs two calls
+        if job.unique:  # validated above; saves two calls for plain jobs
             connection.require_keys()
             ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str))
         if (partition := partition_of(job, queue, redactor or str)) is not None:
@@ -217,7 +217,7 @@ def _own_expiry(job: Job) -> When | None:
 
 
 def _expiry_option(expires: When | None, due: When, connection: NamedConnection) -> Metadata:
-    """Fix the instant now, because a job's `pushed_at` leaves out the time that it spends in a broker."""
+    """Resolve the expiry to a timestamp now, because a job's `pushed_at` excludes time spent in a broker."""
     if expires is None:
         return {}
     now = connection.driver.recording.now() if isinstance(connection.driver, FakeDriver) else clock.now()

@@ -1,4 +1,4 @@
-"""Cancels jobs: stored ones, and those that wait for the same commit as their cancellation."""
+"""Cancels stored jobs, and deferred jobs that wait for the same commit as their cancellation."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class PendingCancel:
-    """A cancellation that is not done yet, with the answer that the caller of `cancel` holds.
+    """A pending cancellation, with the result object that `cancel` returned to its caller.
 
-    `found` is the stored job. If the job waited for the same commit, `removed_from` is the push that had it, and
-    `removed` are the jobs that were taken out of that push. `is_done` says that the store has removed the job, in a
+    `found` is the stored job. If the job was deferred to the same commit, `removed_from` is the push that contained it,
+    and `removed` are the jobs taken out of that push. `is_done` means that the store has removed the job, in a
     transaction that may still be rolled back.
     """
 
@@ -38,12 +38,12 @@ class PendingCancel:
 
     @property
     def job_id(self) -> str:
-        """The id under which the job is stored. After a manual retry it differs from the id that the caller gave."""
+        """The id under which the job is stored. After a manual retry it differs from the id that the caller passed."""
         return self.answer.id if self.found is None else self.found.envelope.id
 
 
 Pending = PendingPush | PendingCancel
-"""What can wait for the commit of a transaction."""
+"""An operation that can be deferred until a transaction commits."""
 
 
 def separate(pending: Iterable[Pending]) -> tuple[list[PendingPush], list[PendingCancel]]:
@@ -96,7 +96,7 @@ def cancel_within(connection: sa.Connection, cancels: Sequence[PendingCancel]) -
 
 
 def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
-    """Set the answers of `cancel_within`, now that its transaction has committed. Does not raise."""
+    """Update the results of `cancel_within` after its transaction has committed. Does not raise."""
     for cancel in cancels:
         if cancel.is_done:
             cancel.answer.status = CancelStatus.CANCELLED
@@ -105,12 +105,12 @@ def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
         elif cancel.removed_from is None:
             cancel.answer.status = CancelStatus.UNKNOWN
             with suppress(JobsError):
-                # The transaction's snapshot may have been too old to see a job that still waits.
+                # The transaction's snapshot may have been too old to include a job that is still waiting.
                 cancel.answer.status = cancel_now(cancel)
 
 
 def find_status(cancel: PendingCancel) -> CancelStatus:
-    """Look whether the job waits in its store, so that the commit can cancel it. Changes nothing."""
+    """Check whether the job is waiting in its store, so that the commit can cancel it. Read-only."""
     driver = _inspectable(cancel)
     cancel.found = None if driver is None else find_latest(driver, cancel.answer.id)
     if cancel.found is None:
@@ -119,7 +119,7 @@ def find_status(cancel: PendingCancel) -> CancelStatus:
 
 
 def is_job_queued(queued: Iterable[Pending], cancel: PendingCancel) -> bool:
-    """Whether the job waits for the commit itself, and no earlier cancellation removes it."""
+    """Whether the job itself is deferred until the commit, and no earlier cancellation removes it."""
     is_queued = False
     for item in queued:
         if item.connection.settings.name == cancel.connection.settings.name:
@@ -131,19 +131,19 @@ def is_job_queued(queued: Iterable[Pending], cancel: PendingCancel) -> bool:
 
 
 def without_cancelled(queued: Sequence[Pending]) -> list[Pending]:
-    """Return what is left to do, in order, without the jobs that a later cancellation removes.
+    """Return the remaining operations in order, without the jobs that a later cancellation removes.
 
-    Such a cancellation records the jobs that it has removed, and is left out as well.
+    Such a cancellation records which jobs it removed, and is also omitted.
     """
-    left: list[Pending] = []
+    remaining: list[Pending] = []
     for item in queued:
-        if not isinstance(item, PendingCancel) or not _remove_from(left, item):
-            left.append(item)
-    return left
+        if not isinstance(item, PendingCancel) or not _remove_from(remaining, item):
+            remaining.append(item)
+    return remaining
 
 
 def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
-    """Report jobs of one connection that were cancelled before they were stored, now that this is committed."""
+    """After the commit, report one connection's jobs that were cancelled before they were stored."""
     envelopes = []
     for cancel in cancels:
         if cancel.removed_from is not None:
@@ -156,7 +156,7 @@ def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
 
 
 def report_cancelled(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
-    """Report the stored jobs of one connection that are cancelled."""
+    """Report one connection's stored jobs that were cancelled."""
     for cancel in cancels:
         if cancel.found is not None and cancel.answer.status is CancelStatus.CANCELLED:
             events.removed(cancel.found, reason="cancelled")
@@ -169,8 +169,8 @@ def _remove_from(queued: list[Pending], cancel: PendingCancel) -> bool:
         if removed := _jobs_cancelled_by(item, cancel.answer.id):
             cancel.removed_from, cancel.removed = item, removed
             if isinstance(item.package, BatchPush):
-                left = tuple(push for push in item.package.members if push not in removed)
-                item.package = replace(item.package, members=left)
+                remaining = tuple(push for push in item.package.members if push not in removed)
+                item.package = replace(item.package, members=remaining)
             else:
                 del queued[index]
             return True
@@ -178,7 +178,7 @@ def _remove_from(queued: list[Pending], cancel: PendingCancel) -> bool:
 
 
 def _jobs_cancelled_by(pending: PendingPush, job_id: str) -> Sequence[Push]:
-    """Return the jobs that go with this id: only the member of a batch, but with a chain's first job all of them."""
+    """Return the jobs that cancelling this id removes: a single job or batch member, or a first job's whole chain."""
     if isinstance(pending.package, BatchPush):
         return [push for push in pending.package.members if push.envelope.id == job_id]
     return pushes_in(pending.package) if id_of(pending.package) == job_id else ()

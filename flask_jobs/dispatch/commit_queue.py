@@ -1,6 +1,6 @@
 """The commit queue: jobs that wait for the transaction of one SQLAlchemy session.
 
-`session_events` listens to SQLAlchemy and tells the queue when the transaction or a savepoint begins, is rolled back or
+`session_events` listens to SQLAlchemy and notifies the queue when a transaction or savepoint begins, is rolled back or
 ends. The queue decides what happens to the jobs, and passes them to their `CommitHandler`.
 """
 
@@ -28,22 +28,22 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 QUEUE = "flask_jobs.commit_queue"
-"""The key of the queue in the `info` of its session, and of queues in a connection's execution options."""
+"""The key of the queue in its session's `info`, and of the queues in a connection's execution options."""
 
 
 class CommitQueue:
     """The jobs that wait for one session's transaction, and the engines through which it has written.
 
-    `frames` has one frame for the transaction and one for each open savepoint, the transaction's first. It is empty
-    while no transaction is open. `stored` are jobs that were stored within the transaction, `discarded` those whose
-    savepoint was rolled back; their handlers are told when the transaction ends. `began_unwatched`: the transaction
-    was open before the session was watched, so it may have written through any engine. `has_jobs`: a job was
-    added during this transaction. `statements` are the effects of what it has run, other than from `after_begin`
-    listeners, `streams` its streamed queries, and `error` that of the latest statement that failed. `has_failed`: its
-    request or job has failed. `aborted_by` is the error with which the database rolled back the data of waiting jobs.
-    `last_write` has the execution context of a write that may turn out to match no row. `tracker` is that of
-    the job that uses the session, and `context` identifies the app context in which it connected. `hidden_writes` are
-    the connections that had written by the time of `close()`, although no statement showed it.
+    - `frames`: the transaction's frame, then one per open savepoint. Empty while no transaction is open.
+    - `stored`, `discarded`: jobs stored within the transaction, and jobs whose savepoint was rolled back. Their
+      handlers are notified when the transaction ends.
+    - `began_unwatched`: the transaction began before the session was watched, so it may have written to any engine.
+    - `has_jobs`: a job was added during this transaction. `has_failed`: its request or job has failed.
+    - `statements`: the effects of its statements, except those of `after_begin` listeners. `streams`: streamed queries.
+    - `error`: the latest statement error. `aborted_by`: the error on which the database rolled back the jobs' data.
+    - `last_write`: the execution context of a write that may turn out to match no row.
+    - `tracker`: belongs to the job that uses the session. `context`: the app context in which the session connected.
+    - `hidden_writes`: connections that had written by the time of `close()`, although no statement showed it.
     """
 
     tracker: WriteTracker | None = None
@@ -108,22 +108,22 @@ class CommitQueue:
 
     @property
     def is_pinned(self) -> bool:
-        """Whether the transaction may hold a lock or setting that a commit would end."""
+        """Whether the transaction may hold a lock or setting that a commit would release."""
         return any(effect.pins for effect in self.statements)
 
     @property
     def needs_commit(self) -> bool:
-        """Whether the transaction may have written, or has a job that asked to wait for its commit."""
+        """Whether the transaction may have written, or has a job that explicitly waits for its commit."""
         return self.began_unwatched or self.writes > 0 or any(job.needs_commit for job in self.queued())
 
     def check_last_write(self) -> None:
-        """Stop counting the latest write if it matched no row. An event after each statement would cost far more."""
+        """Stop counting the latest write if it matched no row. An after-execute event would be far more expensive."""
         last, self.last_write = self.last_write, None
         if last is not None and last[1].rowcount == 0:
             self.frames[-1].changed -= Counter([last[0]])
 
     def queued(self) -> list[QueuedItem]:
-        """Return the jobs that wait and can still be committed, in order."""
+        """Return the deferred jobs that can still be committed, in order."""
         return [queued for frame in self.frames for queued in frame.queued if not frame.is_rolled_back]
 
     def add(self, jobs: Iterable[QueuedItem]) -> None:
@@ -134,7 +134,7 @@ class CommitQueue:
         self._handled_error = sys.exception()
 
     def begin(self, transaction: SessionTransaction) -> None:
-        """Open a frame for a transaction or savepoint that begins."""
+        """Open a frame for a new transaction or savepoint."""
         if transaction.parent is None and self.frames:
             self.end()  # another listener raised, so the end of the last transaction was not reported
         self.check_last_write()
@@ -160,7 +160,7 @@ class CommitQueue:
         frame.queued = []
 
     def end_savepoint(self) -> None:
-        """Close the innermost frame: its jobs move to the frame around it, or are discarded."""
+        """Close the innermost frame: its jobs move to the enclosing frame, or are discarded."""
         self.check_last_write()
         frame, outer = self.frames.pop(), self.frames[-1]
         (outer.queued if frame.is_committed else self.discarded).extend(frame.queued)
@@ -172,8 +172,8 @@ class CommitQueue:
     def store_within(self, connection: sa.Connection) -> None:
         """Store the jobs that can be stored through this connection, which is about to commit.
 
-        Only if the transaction has written through this connection's engine and no other. With two engines no commit
-        covers both, and a connection that has only read might be refused as a writer.
+        Does so only if the transaction has written through this connection's engine and no other. No commit covers two
+        engines, and the database may reject a write from a connection that has only read.
         """
         root = self.frames[0] if self.frames else None
         if root is None or not root.queued or self.began_unwatched:
@@ -205,7 +205,7 @@ class CommitQueue:
         store_after_commit(root.queued)
 
     def reason_to_discard(self) -> Reason | None:
-        """Say why the jobs of a transaction that has just ended must not be stored, or return None."""
+        """Return why the jobs of the transaction that just ended must be discarded, or None."""
         root = self.frames[0]
         if root.is_committed:
             return None
@@ -220,13 +220,13 @@ class CommitQueue:
         return [*self.discarded, *self.stored, *waiting]
 
     def _store(self, connection: sa.Connection, frame: TransactionFrame, *, is_joined: bool = False) -> None:
-        fitting = [queued for queued in frame.queued if queued.handler.shares(queued.item, connection.engine)]
-        for handler, items in _by_handler(fitting):
+        storable = [queued for queued in frame.queued if queued.handler.shares(queued.item, connection.engine)]
+        for handler, items in _by_handler(storable):
             postponed = set(map(id, handler.store_within(connection, items, is_joined=is_joined)))
-            fitting = [queued for queued in fitting if id(queued.item) not in postponed]
-        stored = set(fitting)
+            storable = [queued for queued in storable if id(queued.item) not in postponed]
+        stored = set(storable)
         frame.queued = [queued for queued in frame.queued if queued not in stored]
-        self.stored += fitting
+        self.stored += storable
 
     def _store_in_outer_transaction(self, root: TransactionFrame) -> None:
         """Store the jobs in the transaction that the session has joined, if there is one."""
@@ -244,7 +244,7 @@ class CommitQueue:
 
 
 class CommitHandler(Protocol[Item]):
-    """Stores the jobs of a commit queue, in the order in which they were dispatched. `Dispatcher` is the one in use."""
+    """Stores the jobs of a commit queue, in dispatch order. Implemented by `Dispatcher`."""
 
     def shares(self, item: Item, engine: sa.Engine) -> bool:
         """Whether the job can be stored through a connection of this engine."""
@@ -252,8 +252,8 @@ class CommitHandler(Protocol[Item]):
     def store_within(self, connection: sa.Connection, items: Sequence[Item], *, is_joined: bool) -> Sequence[Item]:
         """Store the jobs through a connection whose transaction is about to commit. An error rolls it back.
 
-        Return those that are left for `store_after_commit`. If the session `is_joined` to an outer transaction, none
-        may be left: another connection could wait for that transaction's locks indefinitely.
+        Returns the jobs postponed to `store_after_commit`. If the session `is_joined` to an outer transaction, none may
+        be postponed: another connection could wait for that transaction's locks indefinitely.
         """
 
     def confirm_stored(self, items: Sequence[Item]) -> None:
@@ -269,7 +269,7 @@ class CommitHandler(Protocol[Item]):
 class Reason(Enum):
     """Why jobs that waited for a commit were discarded.
 
-    `text` completes "discarded because …". `is_mistake`: the app has probably forgotten to commit.
+    `text` completes "discarded because …". `is_mistake` means that the app probably forgot to commit.
     """
 
     ROLLED_BACK = "the transaction was rolled back", False
@@ -289,7 +289,7 @@ class Reason(Enum):
 class QueuedItem:
     """One job (or cancellation) that waits for the commit, and the handler that will store it.
 
-    `needs_commit`: the app asked for the job to wait, so it is not stored without a commit.
+    `needs_commit` means that the app explicitly deferred the job, so it is not stored without a commit.
     """
 
     handler: CommitHandler[object]
@@ -316,7 +316,7 @@ class TransactionFrame:
 
 
 def is_in_transaction(connection: sa.Connection) -> bool:
-    """Whether the connection has a transaction. After the session's has ended, that is one which the session joined."""
+    """Whether the connection is in a transaction. Once the session's has ended, this can only be an outer one."""
     return not connection.closed and connection.in_transaction()
 
 
@@ -351,7 +351,7 @@ def store_after_commit(jobs: Sequence[QueuedItem]) -> None:
 
 
 def _is_failure(error: BaseException | None) -> bool:
-    """Whether this exception is an error. A command that succeeds also ends with one."""
+    """Whether this exception is an error. A successful CLI command also exits by raising one."""
     exit_code = error.code if isinstance(error, SystemExit) else getattr(error, "exit_code", 1)
     return error is not None and exit_code not in (0, None)
 

@@ -1,10 +1,10 @@
-"""The way of a job from `jobs.dispatch(...)` into its store.
+"""The path of a job from `jobs.dispatch(...)` into its store.
 
 ::
 
     Dispatcher.dispatch
         EnvelopeBuilder.build_push      encodes the job into an envelope
-        Dispatcher.push_or_defer        asks `transactions.must_wait` whether to wait for the app's commit
+        Dispatcher.push_or_defer        `transactions.must_wait` decides whether to wait for the app's commit
             no:  Pusher.push            the driver stores the job now
             yes: transactions.defer     the job waits in the session's `CommitQueue`; when the app commits, either
                      store_within           the driver stores it through the app's connection, just before the COMMIT
@@ -43,7 +43,7 @@ from .pusher import (
     as_deferred,
     has_unique_key,
     id_of,
-    new_answer,
+    new_result,
     unique_key_of,
 )
 from .recovery import Failure, add_lost, combine_failures, is_in_log, log_for_recovery
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 REMEMBERED_FOR = 90 * 86_400.0
-"""How long a job that was pushed again is remembered, in seconds, so that it is not stored twice."""
+"""How many seconds the id of a job that was pushed again is remembered, so that it is not stored twice."""
 
 P = TypeVar("P", PendingPush, PendingCancel, Pending)
 
@@ -69,7 +69,7 @@ P = TypeVar("P", PendingPush, PendingCancel, Pending)
 class Dispatcher:
     """Dispatches and cancels the jobs of one app.
 
-    Also the `CommitHandler` of that app: the commit queue calls the methods from `shares` on when a transaction ends.
+    Also the app's `CommitHandler`: the commit queue calls `shares` and the methods below it when a transaction ends.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class Dispatcher:
         self.pusher = Pusher(events, find_rollback_fixture)
 
     def dispatch(self, job: Job, options: Options) -> Dispatched:
-        """Push the job, at once or with the commit of the current transaction."""
+        """Push the job, immediately or when the current transaction commits."""
         require_job(job)
         pending = self._build(job, self.builder.connection_for(job, options), options)
         self.push_or_defer((pending,), options)
@@ -106,7 +106,7 @@ class Dispatcher:
 
     def push_or_defer(self, pending: Sequence[PendingPush], options: Options) -> None:
         """Push the jobs that need not wait, and queue the others for the commit of the current transaction."""
-        # Only now, because building the jobs may have been the first use of the session.
+        # Resolve the session only now, because building the jobs may have been its first use.
         session = self.session_for(options)
         if not transactions.is_commit_ahead(session, self):
             self._push_now(pending)
@@ -126,11 +126,11 @@ class Dispatcher:
                 deferred.append(as_deferred(push))
         if deferred:
             # Within `jobs.after_commit()` a job may wait for a session that does not exist yet.
-            transactions.defer(session or self._sessions().to_wait_for(), self, deferred, call=options.after_commit)
+            transactions.defer(session or self._sessions().for_deferral(), self, deferred, call=options.after_commit)
         self._push_now(pushed_now)
 
     def cancel(self, job: object, options: Options) -> Cancellation:
-        """Cancel a waiting job, at once or with the commit of the current transaction."""
+        """Cancel a waiting job, immediately or when the current transaction commits."""
         job_id = job
         if isinstance(job, Dispatched):
             job_id = job.id
@@ -147,11 +147,11 @@ class Dispatcher:
                 return answer
             answer.status = cancellation.find_status(cancel)
         if answer:
-            transactions.defer(session or self._sessions().to_wait_for(), self, [cancel], call=options.after_commit)
+            transactions.defer(session or self._sessions().for_deferral(), self, [cancel], call=options.after_commit)
         return answer
 
     def run_now(self, job: object, options: Options) -> bool:
-        """Make a delayed job due at once, and return whether it was delayed."""
+        """Make a delayed job due immediately, and return whether it was delayed."""
         if isinstance(job, Dispatched):
             options = replace(options, connection=options.connection or job.connection)
             job = job.id
@@ -174,7 +174,7 @@ class Dispatcher:
                 f"This {type(error).__name__} has no jobs to push again: the call that raised it sent nothing. Repeat "
                 "the call."
             )
-        # First, for what is cancelled may hold the unique key of what is pushed.
+        # Cancel first, because a cancelled job may hold the unique key of a job to be pushed.
         for job_id in error.not_cancelled:
             connection = options.connection or error.connections.get(job_id)
             self.cancel(job_id, Options(connection=connection, after_commit=False))
@@ -183,9 +183,9 @@ class Dispatcher:
     def push_packages(
         self, packages: Iterable[Package], options: Options, connections: Mapping[str, str] = MappingProxyType({})
     ) -> list[PendingPush]:
-        """Push jobs from an error or the recovery log. In the answers, `stored` has those that were not stored before.
+        """Push jobs from an error or the recovery log. In each returned push, `stored` lists the newly stored jobs.
 
-        Unless the options name a connection, `connections` has that of each id.
+        `connections` maps ids to connection names, and applies unless the options name a connection.
         """
         session = self.session_for(options)
         pending = []
@@ -197,9 +197,9 @@ class Dispatcher:
             if any(push.envelope.partition is not None for push in pushes_in(package)):
                 connection.require_partitions()
             self.require_free_lock(connection, session)
-            pending.append(PendingPush(connection, package, new_answer(connection, package)))
-        # The driver remembers an id for `remember_ids` seconds only, and logs are kept for longer.
-        self._push_now([push for push in pending if not _count_again(push, 0)], after=_count_again)
+            pending.append(PendingPush(connection, package, new_result(connection, package)))
+        # The driver remembers an id for only `remember_ids` seconds, and logs are kept longer.
+        self._push_now([push for push in pending if not _count_repush(push, 0)], after=_count_repush)
         return pending
 
     def require_free_lock(self, connection: NamedConnection, session: Session | None) -> None:
@@ -221,8 +221,8 @@ class Dispatcher:
     def shares(self, item: Pending, engine: sa.Engine) -> bool:
         """Whether the driver can store or cancel the job through a connection of this engine."""
         driver = item.connection.driver
-        able = CancelsWithin if isinstance(item, PendingCancel) else Transactional
-        return isinstance(driver, able) and driver.shares(engine)
+        capability = CancelsWithin if isinstance(item, PendingCancel) else Transactional
+        return isinstance(driver, capability) and driver.shares(engine)
 
     def store_within(self, connection: sa.Connection, items: Sequence[Pending], *, is_joined: bool) -> list[Pending]:
         """Store and cancel jobs through the app's own connection, and return those to push after its commit."""
@@ -254,9 +254,9 @@ class Dispatcher:
         """Store and cancel jobs whose transaction has committed. Tries every connection before it raises."""
         failures: list[Failure] = []
         raised: list[Exception] = []
-        left = cancellation.without_cancelled(items)
+        remaining = cancellation.without_cancelled(items)
         self._report_removed(separate(items)[1])
-        for group in _by_connection(left):
+        for group in _by_connection(remaining):
             for pushes, cancels in map(separate, _by_type(group)):
                 try:
                     if pushes:
@@ -266,19 +266,19 @@ class Dispatcher:
                     if group[0].connection.driver.runs_inline:
                         raised.append(error)
                         continue
-                    # The rest of the group would wait for the same store.
+                    # The rest of the group would wait for the same failing store.
                     failures.append((_mark_failed(group), error))
                     break
         for failure in failures:
             log_for_recovery(failure)
-        failures = [failure for failure in failures if not _is_left_to_log(failure)]
+        failures = [failure for failure in failures if not _is_only_logged(failure)]
         if failures:
             raise combine_failures(failures, raised) from failures[0][1]
         if raised:
             raise raised[0]
 
     def report_discarded(self, items: Sequence[Pending], reason: Reason) -> None:
-        """Report jobs whose transaction did not commit. Jobs that the transaction should have cancelled stay."""
+        """Report jobs whose transaction did not commit. Jobs that it would have cancelled remain stored."""
         pushes, cancels = separate(items)
         for cancel in cancels:
             cancel.answer.status = CancelStatus.DISCARDED
@@ -293,7 +293,7 @@ class Dispatcher:
             events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
 
     def _must_wait(self, push: PendingPush, session: Session | None, options: Options) -> bool:
-        """Whether the job waits for the session's commit. Raises if it must not wait and cannot be stored before."""
+        """Whether the job waits for the session's commit. Raises if it can neither wait nor be stored now."""
         default = push.connection.settings.after_commit if push.after_commit is None else push.after_commit
         if transactions.must_wait(session, self, call=options.after_commit, default=default):
             return True
@@ -303,23 +303,23 @@ class Dispatcher:
     def _push_now(
         self, pending: Sequence[PendingPush], *, after: Callable[[PendingPush], object] | None = None
     ) -> None:
-        """Push to one connection after the other, and call `after`, if given, for each push that is done.
+        """Push to each connection in turn, and call `after`, if given, for each completed push.
 
-        If a store fails, its error has all that is left, so that `push_again` can repeat it.
+        If a store fails, its error carries all remaining jobs, so that `push_again` can retry them.
         """
         groups = _by_connection(pending)
-        for place, group in enumerate(groups):
+        for index, group in enumerate(groups):
             try:
                 self.pusher.push(group)
                 if after is not None:
                     for push in group:
                         after(push)
             except StoreError as error:
-                if not group[0].connection.driver.runs_inline:  # else a job has raised it
-                    for push in chain.from_iterable(groups[place + 1 :]):
+                if not group[0].connection.driver.runs_inline:  # otherwise an inline job raised it
+                    for push in chain.from_iterable(groups[index + 1 :]):
                         push.answer.status = Status.FAILED
-                    left = chain.from_iterable(groups[place:])
-                    add_lost(error, [push for push in left if push.answer.status is Status.FAILED])
+                    remaining = chain.from_iterable(groups[index:])
+                    add_lost(error, [push for push in remaining if push.answer.status is Status.FAILED])
                 raise
 
     def _cancel_now(self, cancels: Sequence[PendingCancel]) -> None:
@@ -340,7 +340,9 @@ class Dispatcher:
         for job in jobs:
             require_job(job)
             name, cls = job.connection, type(job)
-            if connection is None or name is not last_name or cls is not last_class:  # mostly as for the job before
+            if (
+                connection is None or name is not last_name or cls is not last_class
+            ):  # usually the same as for the previous job
                 connection, last_name, last_class = self.builder.connection_for(job, options), name, cls
             yield self._build(job, connection, options)
 
@@ -364,7 +366,7 @@ class Dispatcher:
             if isinstance(other, PendingCancel):
                 cancelled.add(other.job_id)
                 holder = None if holder in cancelled else holder
-            elif holder is None and (taken := unique_key_of(other.package)) and taken.digest == key.digest:
+            elif holder is None and (other_key := unique_key_of(other.package)) and other_key.digest == key.digest:
                 holder = answered_pushes(other.package)[0].envelope.id
         # A stored holder may start before the commit, and then would not see this transaction's changes.
         if holder is None and not key.until_processing and isinstance(driver := push.connection.driver, HoldsKeys):
@@ -374,8 +376,8 @@ class Dispatcher:
         return None if holder in cancelled else holder
 
 
-def _count_again(push: PendingPush, amount: int = 1) -> int:
-    """Count how often the job was pushed again, and return the count; 0 if the driver has no store for that."""
+def _count_repush(push: PendingPush, amount: int = 1) -> int:
+    """Add to the job's count of repeated pushes and return it; 0 if the driver has no counters."""
     driver = push.connection.driver
     if not isinstance(driver, KeepsLocks):
         return 0
@@ -398,7 +400,7 @@ def _by_type(pending: Sequence[Pending]) -> list[list[Pending]]:
 
 
 def _mark_failed(pending: list[Pending]) -> list[Pending]:
-    """Set the answers of those that still wait to failed."""
+    """Mark the results of the operations that are still deferred as failed."""
     pushes, cancels = separate(pending)
     for push in pushes:
         if push.answer.status is Status.DEFERRED:
@@ -409,6 +411,6 @@ def _mark_failed(pending: list[Pending]) -> list[Pending]:
     return pending
 
 
-def _is_left_to_log(failure: Failure) -> bool:
-    """Whether the connection's settings leave the failure to the recovery log, and the log has all of it."""
+def _is_only_logged(failure: Failure) -> bool:
+    """Whether the connection is set to only log push failures, and the recovery log has everything needed."""
     return failure[0][0].connection.settings.push_failed == "log" and is_in_log(failure)

@@ -47,9 +47,9 @@ class ListenerContext(Protocol):
 
 
 class Listeners:
-    """The listeners of one `Jobs` object, which live as long as it does.
+    """The listeners of one `Jobs` object, which share its lifetime.
 
-    `state_of` returns the state of an app (None: the current one), or None if the app is not connected to that object.
+    `state_of` returns the state of an app (None: the current one), or None if the app does not use that object.
     """
 
     def __init__(self, registry: Registry, state_of: Callable[[Flask | None], ListenerContext | None]) -> None:
@@ -60,7 +60,7 @@ class Listeners:
     def listen(
         self, signal: Signal, name: str, *, sender: object, aliases: Sequence[str], options: Mapping[str, Any]
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
-        """Make a task of a function, and dispatch it whenever the signal is sent."""
+        """Turn a function into a task, and dispatch it whenever the signal is sent."""
         if not isinstance(signal, Signal):
             raise InvalidArgument(
                 f"jobs.listen takes a blinker signal and a name, as in jobs.listen(user_logged_in, {name!r}); the "
@@ -71,12 +71,14 @@ class Listeners:
                 "A job cannot listen to worker_idle: running it would trigger the signal again, in an infinite loop. "
                 "Connect a plain receiver: worker_idle.connect(...)."
             )
-        become_task = self._registry.task(name, aliases=aliases, **options)
+        register_task = self._registry.task(name, aliases=aliases, **options)
 
         def add(function: Callable[P, R]) -> Task[P, R]:
-            task = become_task(function)
-            listener = _Listener(self, signal, name, task, _taken(name, task.job.signature, _is_own(signal)))
-            self._by_name[name] = listener  # in place of an earlier one of a module that was reloaded
+            task = register_task(function)
+            listener = _Listener(
+                self, signal, name, task, _read_parameters(name, task.job.signature, _is_library_signal(signal))
+            )
+            self._by_name[name] = listener  # replaces the earlier listener if its module was reloaded
             signal.connect(listener, sender)
             return task
 
@@ -86,108 +88,116 @@ class Listeners:
         """Return the state of the app that sends the signal, else that of the current app."""
         return self._state_of(sender if isinstance(sender, Flask) else None)
 
-    def is_echo(self, signal: Signal, facts: Mapping[str, object]) -> bool:
-        """Whether an own signal of the library reports the job of a listener to such signals: that would never end."""
-        name = facts.get("job_name")
-        if not _is_own(signal) or not isinstance(name, str):
+    def would_recurse(self, signal: Signal, payload: Mapping[str, object]) -> bool:
+        """Whether a library signal is about the job of a listener to library signals, which would loop forever."""
+        name = payload.get("job_name")
+        if not _is_library_signal(signal) or not isinstance(name, str):
             return False
         try:
             known = self._registry.name_of(self._registry.job_class(name))
         except UnknownJob:
             return False
-        return known in self._by_name and _is_own(self._by_name[known].signal)
+        return known in self._by_name and _is_library_signal(self._by_name[known].signal)
 
 
 @dataclass(frozen=True, slots=True)
-class _Taken:
-    """The parameters of a listener: the name of the first one, for the sender, and the arguments that it takes."""
+class _ListenerParameters:
+    """A listener's parameters: the name of the first, which receives the sender, and the arguments it accepts."""
 
     sender: str
     required: frozenset[str]
     optional: frozenset[str]
     takes_all: bool
 
-    def of(self, facts: Mapping[str, object]) -> dict[str, object]:
+    def select(self, payload: Mapping[str, object]) -> dict[str, object]:
         """Return the arguments of the signal that the listener takes."""
-        return {key: value for key, value in facts.items() if self.takes_all or key in self.required | self.optional}
+        return {key: value for key, value in payload.items() if self.takes_all or key in self.required | self.optional}
 
 
 class _Listener:
     """The receiver of a signal. Dispatches the task with the arguments of the signal."""
 
-    def __init__(self, listeners: Listeners, signal: Signal, name: str, task: Task[..., Any], taken: _Taken) -> None:
+    def __init__(
+        self, listeners: Listeners, signal: Signal, name: str, task: Task[..., Any], params: _ListenerParameters
+    ) -> None:
         self.signal = signal
         self._listeners = listeners
         self._name = name
         self._task = task
-        self._taken = taken
+        self._params = params
 
-    def __call__(self, sender: Any, /, **facts: object) -> None:
-        sender = _itself(sender)
+    def __call__(self, sender: Any, /, **payload: object) -> None:
+        sender = _unwrap_proxy(sender)
         state = self._listeners.state_for(sender)
-        if state is None or self._listeners.is_echo(self.signal, facts) or self._would_outlive_a_trial(state, facts):
+        if (
+            state is None
+            or self._listeners.would_recurse(self.signal, payload)
+            or self._would_outlive_test_run(state, payload)
+        ):
             return
-        self._check(facts)
+        self._check(payload)
         with _context_of(state):
             job = self._task.job
-            first = sender if state.serializer.can_store(job, self._taken.sender, sender) else None
-            state.dispatcher.dispatch(self._task(first, **self._taken.of(_storable(self.signal, facts))), Options())
-
-    def _would_outlive_a_trial(self, state: ListenerContext, facts: Mapping[str, object]) -> bool:
-        """Whether this would store a job about a job of `Jobs.run`, which is not stored and cannot be found."""
-        is_trial = _is_own(self.signal) and facts.get("job_id") in state.trial_ids
-        return is_trial and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
-
-    def _check(self, facts: Mapping[str, object]) -> None:
-        if self._taken.sender in facts:
-            raise InvalidArgument(
-                f"The listener {self._name!r} takes the sender as {self._taken.sender!r}, which {_title(self.signal)} "
-                f"also sends as an argument. Write the sender first: def ...(sender, {self._taken.sender})."
+            first = sender if state.serializer.can_store(job, self._params.sender, sender) else None
+            state.dispatcher.dispatch(
+                self._task(first, **self._params.select(_storable(self.signal, payload))), Options()
             )
-        missing = sorted(self._taken.required - facts.keys())
+
+    def _would_outlive_test_run(self, state: ListenerContext, payload: Mapping[str, object]) -> bool:
+        """Whether this would store a job about a `Jobs.run` job, which is not stored and cannot be looked up."""
+        is_test_run = _is_library_signal(self.signal) and payload.get("job_id") in state.trial_ids
+        return is_test_run and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
+
+    def _check(self, payload: Mapping[str, object]) -> None:
+        if self._params.sender in payload:
+            raise InvalidArgument(
+                f"The listener {self._name!r} takes the sender as {self._params.sender!r}, which {_label(self.signal)} "
+                f"also sends as an argument. Write the sender first: def ...(sender, {self._params.sender})."
+            )
+        missing = sorted(self._params.required - payload.keys())
         if missing:
             raise InvalidArgument(
-                f"{_title(self.signal)} does not send what the listener {self._name!r} takes: {', '.join(missing)}. "
-                f"It sends {', '.join(sorted(facts)) or 'nothing but its sender'}."
+                f"{_label(self.signal)} does not send what the listener {self._name!r} takes: {', '.join(missing)}. "
+                f"It sends {', '.join(sorted(payload)) or 'nothing but its sender'}."
             )
 
 
-def _taken(name: str, signature: inspect.Signature, is_own: bool) -> _Taken:
-    parameters = list(signature.parameters.values())
-    if not parameters or parameters[0].kind not in _POSITIONAL:
+def _read_parameters(name: str, signature: inspect.Signature, is_library_signal: bool) -> _ListenerParameters:
+    params = list(signature.parameters.values())
+    if not params or params[0].kind not in _POSITIONAL:
         raise InvalidArgument(
             f"The listener {name!r} must take the sender first, as every receiver of a signal does: "
             "def ...(sender, ...)."
         )
-    first, rest = parameters[0], parameters[1:]
+    first, rest = params[0], params[1:]
     named = [p for p in rest if p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY)]
     required = frozenset(p.name for p in named if p.default is p.empty)
     optional = frozenset(p.name for p in named) - required
-    if is_own and (local := sorted(_LOCAL & (required | optional))):
+    if is_library_signal and (local := sorted(_LOCAL & (required | optional))):
         raise InvalidArgument(
             f"The listener {name!r} cannot take {' and '.join(local)}: only receivers in the same process get "
             "that, because it cannot be stored. Take job_id and job_name, or connect a plain receiver."
         )
-    return _Taken(first.name, required, optional, any(p.kind is p.VAR_KEYWORD for p in rest))
+    return _ListenerParameters(first.name, required, optional, any(p.kind is p.VAR_KEYWORD for p in rest))
 
 
-def _storable(signal: Signal, facts: Mapping[str, object]) -> dict[str, object]:
-    return {key: value for key, value in facts.items() if not (_is_own(signal) and key in _LOCAL)}
+def _storable(signal: Signal, payload: Mapping[str, object]) -> dict[str, object]:
+    return {key: value for key, value in payload.items() if not (_is_library_signal(signal) and key in _LOCAL)}
 
 
-def _is_own(signal: Signal) -> bool:
+def _is_library_signal(signal: Signal) -> bool:
     return any(own is signal for own in OWN_SIGNALS)
 
 
-def _itself(sender: Any) -> Any:
+def _unwrap_proxy(sender: Any) -> Any:
     return sender._get_current_object() if isinstance(sender, LocalProxy) else sender
 
 
 def _context_of(state: ListenerContext) -> AbstractContextManager[None]:
-    """Return the current context of the app, whose transaction a dispatch waits for, else a new one."""
-    is_there = has_app_context() and _itself(current_app) is state.app
-    return nullcontext() if is_there else state.isolated_context()
+    """Use the app's current context, so that the dispatch follows its transaction; otherwise create a new one."""
+    has_context = has_app_context() and _unwrap_proxy(current_app) is state.app
+    return nullcontext() if has_context else state.isolated_context()
 
 
-def _title(signal: Signal) -> str:
+def _label(signal: Signal) -> str:
     return f"the signal {signal.name!r}" if isinstance(signal, NamedSignal) else "the signal"

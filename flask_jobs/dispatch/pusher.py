@@ -34,7 +34,7 @@ class Pusher:
         self._find_rollback_fixture = find_rollback_fixture
 
     def push(self, pending: Sequence[PendingPush]) -> None:
-        """Push to one driver, in order. If the driver raises, the jobs before that are stored and reported."""
+        """Push to one driver, in order. If the driver raises, the preceding jobs are stored and reported."""
         driver = pending[0].connection.driver
         status = Status.RAN if driver.runs_inline else Status.PUSHED
         done = 0
@@ -55,9 +55,9 @@ class Pusher:
     def push_within(
         self, connection: sa.Connection, pending: Sequence[PendingPush], *, is_joined: bool
     ) -> list[PendingPush]:
-        """Push to one driver through the app's own connection: the jobs appear with the commit, or never.
+        """Push to one driver through the app's own connection, so that the jobs exist only if it commits.
 
-        Return the jobs to push again after the commit: the holder of their `until_processing` key may start before it,
+        Returns the jobs to push again after the commit: the holder of their `until_processing` key may start before it,
         and miss the transaction's changes. `is_joined` means that the commit belongs to an outer transaction.
         """
         named = pending[0].connection
@@ -66,7 +66,7 @@ class Pusher:
                 f"The connection {named.settings.name!r} cannot store jobs in a transaction of the app."
             )
         try:
-            answers = iter(named.driver.push_within(connection, [push.package for push in pending]))
+            all_results = iter(named.driver.push_within(connection, [push.package for push in pending]))
         except Exception as error:
             self._trace_failure(pending, error)
             raise
@@ -74,24 +74,24 @@ class Pusher:
         is_final = is_joined or named.driver.has_one_writer
         postponed = []
         for push in pending:
-            answered, key = answered_pushes(push.package), unique_key_of(push.package)
-            results = [next(answers) for _ in answered]
+            leading, key = answered_pushes(push.package), unique_key_of(push.package)
+            results = [next(all_results) for _ in leading]
             if key is not None and key.until_processing and results[0].holder is not None and not is_final:
                 postponed.append(push)
             else:
-                self.record_answers(push, answered, results)
+                self.record_results(push, leading, results)
         return postponed
 
-    def record_answers(self, pending: PendingPush, pushes: Sequence[Push], answers: Sequence[Pushed]) -> None:
-        """Record which jobs were stored, and report those that another job's unique key kept out."""
-        pairs = list(zip(pushes, answers, strict=True))
-        pending.stored = [push for push, answer in pairs if answer.stored]
-        for push, answer in pairs:
-            if answer.holder is not None:
-                self.report_duplicate(pending, push, answer.holder)
+    def record_results(self, pending: PendingPush, pushes: Sequence[Push], results: Sequence[Pushed]) -> None:
+        """Record which jobs were stored, and report those that were dropped because their unique key is held."""
+        pairs = list(zip(pushes, results, strict=True))
+        pending.stored = [push for push, result in pairs if result.stored]
+        for push, result in pairs:
+            if result.holder is not None:
+                self.report_duplicate(pending, push, result.holder)
 
     def report_stored(self, pending: Sequence[PendingPush], status: Status) -> None:
-        """Set the answers to `status`, and send `job_dispatched` for each stored job."""
+        """Set the results to `status`, and send `job_dispatched` for each stored job."""
         for push in pending:
             if push.answer.holder is None:  # else the job is a duplicate
                 push.answer.status = status
@@ -142,7 +142,7 @@ class Pusher:
             )
 
     def _push_group(self, connection: NamedConnection, pending: Sequence[PendingPush]) -> None:
-        """Push packages of one type: single jobs all at once, chains and batches one by one."""
+        """Push packages of one type: single jobs in one call, chains and batches one by one."""
         driver = connection.driver
         if (fixture := self._find_rollback_fixture()) is not None:
             within = partial(self.push_within, pending=pending, is_joined=True)
@@ -154,20 +154,20 @@ class Pusher:
                 if answer.stored:
                     single.stored = (push,)
                 else:
-                    self.record_answers(single, (push,), (answer,))
+                    self.record_results(single, (push,), (answer,))
             return
         for workflow in pending:
-            answered = answered_pushes(workflow.package)
-            answers = send(connection, partial(_push_workflow, driver, workflow.package), answered)
-            self.record_answers(workflow, answered, answers)
+            leading = answered_pushes(workflow.package)
+            results = send(connection, partial(_push_workflow, driver, workflow.package), leading)
+            self.record_results(workflow, leading, results)
 
 
 @dataclass(slots=True, eq=False)
 class PendingPush:
-    """A job, chain or batch that is not stored yet, with the answer that the caller of `dispatch` holds.
+    """A job, chain or batch that is not stored yet, with the result object that `dispatch` returned to its caller.
 
-    The connection has the driver of the moment of the dispatch, even if a fake replaces that driver before the commit.
-    `after_commit` is what the job's class says. `stored` are the jobs that the driver has added.
+    The connection keeps the driver it had at dispatch, even if a fake replaces that driver before the commit.
+    `after_commit` is the job class's setting. `stored` are the jobs that the driver has added.
     """
 
     connection: NamedConnection
@@ -179,11 +179,11 @@ class PendingPush:
 
 
 def run_if_inline(pending: Sequence[PendingPush]) -> None:
-    """Run the stored jobs if their driver has no worker, and set the answers for jobs that it dropped."""
+    """Run the stored jobs if their driver has no worker, and update the results of jobs that it dropped."""
     driver = pending[0].connection.driver
     if not isinstance(driver, RunsInline):
         return
-    # An empty batch has callbacks that are due at once.
+    # The callbacks of an empty batch are due immediately.
     groups = [pushes_in(push.package) if isinstance(push.package, BatchPush) else push.stored for push in pending]
     dropped = driver.run([push.envelope.id for group in groups for push in group]) or ()
     for one in pending if dropped else ():
@@ -193,7 +193,7 @@ def run_if_inline(pending: Sequence[PendingPush]) -> None:
 
 
 def as_deferred(pending: PendingPush) -> PendingPush:
-    """Return a copy whose jobs are marked as having waited for a commit, and set the answer to deferred."""
+    """Return a copy whose jobs are marked as deferred, and set the result's status to `DEFERRED`."""
     pending.answer.status = Status.DEFERRED
     match pending.package:
         case Push() as push:
@@ -206,7 +206,7 @@ def as_deferred(pending: PendingPush) -> PendingPush:
 
 
 def answered_pushes(package: Package) -> Sequence[Push]:
-    """Return the jobs for which a driver returns an answer: of a chain the first, of a batch each member."""
+    """Return the jobs for which a driver returns a result: a chain's first job, or each member of a batch."""
     match package:
         case Push():
             return [package]
@@ -216,14 +216,14 @@ def answered_pushes(package: Package) -> Sequence[Push]:
             return package.members
 
 
-def new_answer(connection: NamedConnection, package: Package) -> Dispatched:
-    """Return the answer to the dispatch of a package that is about to be pushed."""
+def new_result(connection: NamedConnection, package: Package) -> Dispatched:
+    """Create the dispatch result for a package that is about to be pushed."""
     chain = package.id if isinstance(package, ChainPush) else None
     return Dispatched(id_of(package), Status.PUSHED, chain=chain, connection=connection.settings.name)
 
 
 def id_of(package: Package) -> str:
-    """Return the id in the answer to the dispatch: that of the job, of the chain's first job, or of the batch."""
+    """Return the id that the dispatch reports: the job's, the chain's first job's, or the batch's."""
     return package.id if isinstance(package, BatchPush) else answered_pushes(package)[0].envelope.id
 
 
@@ -237,7 +237,7 @@ def has_unique_key(package: Package) -> bool:
 
 
 def unique_key_of(package: Package) -> Key | None:
-    """Return the unique key that the package takes. None for a batch: its members take keys one by one."""
+    """Return the package's unique key. None for a batch, whose members acquire their keys individually."""
     ties = None if isinstance(package, BatchPush) else answered_pushes(package)[0].envelope.ties
     return None if ties is None else ties.key
 

@@ -1,6 +1,6 @@
 """Jobs that could not be stored or cancelled after their transaction had committed: the error and the recovery log.
 
-The logger `flask_jobs.recovery` gets one record for each job, with all that `flask jobs push-again` needs to push or
+The logger `flask_jobs.recovery` gets one record for each job, with everything `flask jobs push-again` needs to push or
 cancel the job later.
 """
 
@@ -27,10 +27,10 @@ from .results import CancelStatus, Status
 recovery = logging.getLogger("flask_jobs.recovery")
 
 NOT_STORED, NOT_CANCELLED = "not stored after the commit: ", "not cancelled after the commit: "
-"""The beginnings of the log messages. The record follows."""
+"""The prefixes of the log messages. The JSON record follows."""
 
-# How many jobs the message of an error names.
-_NAMED = 20
+# The maximum number of jobs listed in an error message.
+_MAX_LISTED = 20
 
 Failure = tuple[Sequence[Pending], Exception]
 """Jobs of one connection that should have been stored or cancelled, and the error."""
@@ -46,20 +46,22 @@ def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
 
 
 def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -> PushFailed:
-    """Return one error for all failures. It has the jobs, so that they can be pushed again."""
+    """Combine all failures into one error. It carries the jobs, so that they can be pushed again."""
     lost = [item for items, _ in failures for item in _lost_of(items)]
-    kept = [cancel.answer.id for items, _ in failures for cancel in not_cancelled(items)]
+    uncancelled = [cancel.answer.id for items, _ in failures for cancel in not_cancelled(items)]
     causes = [error for _, error in failures]
-    said = [_said_of_lost(lost, causes)] if lost else []
-    if kept:
-        said.append(f"The transaction is committed, but {_counted(len(kept))} not cancelled: {_listed(kept)}.")
+    sentences = [_describe_lost(lost, causes)] if lost else []
+    if uncancelled:
+        sentences.append(
+            f"The transaction is committed, but {_counted(len(uncancelled))} not cancelled: {_listed(uncancelled)}."
+        )
     return PushFailed(
-        f"{' '.join([*said, *map(str, causes)])} Push them again (this is idempotent): "
+        f"{' '.join([*sentences, *map(str, causes)])} Push them again (this is idempotent): "
         "jobs.push_again(error), or `flask jobs push-again` with the log flask_jobs.recovery.",
         packages=[item.package for item in lost],
         ids=[item.answer.id for item in lost],
         causes=[*causes, *raised],
-        not_cancelled=kept,
+        not_cancelled=uncancelled,
         connections=_connections([item for items, _ in failures for item in items]),
     )
 
@@ -70,15 +72,15 @@ def _lost_of(items: Sequence[Pending]) -> list[PendingPush]:
 
 
 def not_cancelled(items: Sequence[Pending]) -> list[PendingCancel]:
-    """Return the cancellations that could not be done."""
+    """Return the cancellations that failed."""
     return [cancel for cancel in separate(items)[1] if cancel.answer.status is CancelStatus.FAILED]
 
 
 def log_for_recovery(failure: Failure) -> None:
-    """Log the failed jobs in order, with all that is needed to push or cancel them later."""
+    """Log the failed jobs in order, with everything needed to push or cancel them later."""
     items, error = failure
     at = clock.now()
-    # Many jobs are pushed in portions, and the connection may have been lost after the first one.
+    # Large pushes are split into chunks, and the connection may have been lost after the first one.
     may_be_stored = getattr(error, "stored", Stored.NO) is not Stored.NO or len(items) > PORTION
     for item in items:
         if isinstance(item, PendingCancel):
@@ -92,7 +94,7 @@ def log_for_recovery(failure: Failure) -> None:
 
 
 def is_in_log(failure: Failure) -> bool:
-    """Whether the log has all that is needed to push or cancel the jobs later."""
+    """Whether the log contains everything needed to push or cancel the jobs later."""
     return log.is_enabled(recovery, logging.ERROR) and not any(item.is_sensitive for item in _lost_of(failure[0]))
 
 
@@ -117,7 +119,7 @@ def _row_of(item: PendingPush, push: Push, place: int, *, at: float, may_be_stor
     if envelope.ties is not None:
         ties = asdict(envelope.ties)
         if envelope.partition is None:
-            del ties["partition"]  # an earlier release would not know the name
+            del ties["partition"]  # earlier releases do not know this field
         record["ties"] = ties
     if not isinstance(item.package, Push):
         record["part"] = _row_of_part(item.package, place)
@@ -125,7 +127,7 @@ def _row_of(item: PendingPush, push: Push, place: int, *, at: float, may_be_stor
 
 
 def _row_of_part(package: ChainPush | BatchPush, place: int) -> dict[str, object]:
-    """Return the place of the job in its chain or batch, and what is needed to put the whole together again."""
+    """Return the job's position in its chain or batch, and the data needed to reassemble the workflow."""
     part: dict[str, object] = {"place": place, "of": len(pushes_in(package))}
     if isinstance(package, BatchPush):
         part |= {"name": package.name, "allow_failures": package.allow_failures}
@@ -146,11 +148,11 @@ def _iso(instant: float) -> str:
     return clock.as_datetime(instant).isoformat(timespec="milliseconds")
 
 
-def _said_of_lost(lost: Sequence[PendingPush], causes: Sequence[Exception]) -> str:
-    surely = all(getattr(error, "stored", Stored.NO) is Stored.NO for error in causes)
+def _describe_lost(lost: Sequence[PendingPush], causes: Sequence[Exception]) -> str:
+    is_certain = all(getattr(error, "stored", Stored.NO) is Stored.NO for error in causes)
     pushes = [push.envelope for item in lost for push in pushes_in(item.package)]
     names = _listed([f"{envelope.name} {envelope.id}" for envelope in pushes])
-    verb = "are not" if surely else "may not be"
+    verb = "are not" if is_certain else "may not be"
     return f"The transaction is committed, but {len(pushes)} of its jobs {verb} stored: {names}."
 
 
@@ -159,8 +161,8 @@ def _counted(jobs: int) -> str:
 
 
 def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return f"{', '.join(names[:_NAMED])}{more}"
+    more = f" and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else ""
+    return f"{', '.join(names[:_MAX_LISTED])}{more}"
 
 
 def _connections(items: Iterable[Pending]) -> dict[str, str]:
@@ -172,7 +174,7 @@ _decode = json.JSONDecoder().raw_decode
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The place of a recorded job in its chain or batch, and the name and options of the whole."""
+    """A logged job's position in its chain or batch, and that workflow's name and options."""
 
     place: int
     of: int
@@ -185,8 +187,8 @@ class Part:
 class Record:
     """One job that was not stored or, if `push` is None, not cancelled.
 
-    `at` is when the record was written, or None in records of early releases. `may_be_stored`: the store did not answer
-    the push.
+    `at` is when the record was written; None in records from early releases. `may_be_stored` means that the store did
+    not reply to the push.
     """
 
     connection: str
@@ -204,7 +206,7 @@ class Record:
 
 
 def read_record(text: str) -> Record:
-    """Return the record at the beginning of the text. Raises `InvalidArgument` if it is damaged."""
+    """Parse the record at the start of the text. Raises `InvalidArgument` if it is corrupt."""
     try:
         row, _ = _decode(text)
     except (ValueError, RecursionError):
@@ -230,34 +232,34 @@ def package_of(records: Sequence[Record]) -> Package:
             "an earlier release wrote this record without the structure of its chain or batch: dispatch the workflow "
             "again."
         )
-    places = {record.part.place: record for record in records if record.part is not None}
-    if set(places) != set(range(first.part.of)):
+    parts = {record.part.place: record for record in records if record.part is not None}
+    if set(parts) != set(range(first.part.of)):
         raise InvalidArgument(
-            f"the log has {len(places)} of the {first.part.of} jobs of this chain or batch, and all are needed: "
+            f"the log has {len(parts)} of the {first.part.of} jobs of this chain or batch, and all are needed: "
             "give the rest of the log as well."
         )
     ties = first.push.envelope.ties
     assert ties is not None
-    return _chain(ties.chain, places) if ties.chain is not None else _batch(str(ties.batch), places, first.part)
+    return _chain(ties.chain, parts) if ties.chain is not None else _batch(str(ties.batch), parts, first.part)
 
 
-def _chain(id_: str, places: Mapping[int, Record]) -> ChainPush:
-    pushes = _pushes(places)
+def _chain(id_: str, parts: Mapping[int, Record]) -> ChainPush:
+    pushes = _pushes(parts)
     links = [push for push in pushes if push.envelope.ties is not None and not push.envelope.ties.is_callback]
     catch = next((push for push in pushes if push not in links), None)
     return ChainPush(id_, tuple(links), catch)
 
 
-def _batch(id_: str, places: Mapping[int, Record], part: Part) -> BatchPush:
-    roles = {place: record.part.role for place, record in places.items() if record.part is not None}
-    pushes = dict(enumerate(_pushes(places)))
+def _batch(id_: str, parts: Mapping[int, Record], part: Part) -> BatchPush:
+    roles = {place: record.part.role for place, record in parts.items() if record.part is not None}
+    pushes = dict(enumerate(_pushes(parts)))
     members = tuple(push for place, push in pushes.items() if roles[place] is None)
     callbacks = {role: pushes[place] for place, role in roles.items() if role is not None}
     return BatchPush(id_, members, part.name, callbacks, part.allow_failures)
 
 
-def _pushes(places: Mapping[int, Record]) -> list[Push]:
-    return [push for place in sorted(places) if (push := places[place].push) is not None]
+def _pushes(parts: Mapping[int, Record]) -> list[Push]:
+    return [push for place in sorted(parts) if (push := parts[place].push) is not None]
 
 
 def _record(row: Mapping[str, Any]) -> Record:
@@ -272,13 +274,13 @@ def _record(row: Mapping[str, Any]) -> Record:
     ties = None if row.get("ties") is None else _ties(row["ties"])
     envelope = Envelope(id_, _text(row["name"]), queue_name(row["queue"]), _text(row["body"]), ties=ties)
     push = Push(envelope, front=bool(row.get("front")))
-    # Counted from the commit, so that a day without the store does not delay the job by another day.
+    # Relative to the commit, so that a day-long outage does not delay the job by another day.
     if at is not None and row.get("delay"):
         push = replace(push, due=At(at + float(row["delay"])))
     if at is not None and row.get("retry_for") is not None:
         push = replace(push, retry_until=At(at + float(row["retry_for"])))
     part = None if row.get("part") is None else _part(row["part"])
-    # Records of early releases do not say whether the job may be stored.
+    # Records from early releases do not indicate whether the job may be stored.
     return Record(connection, id_, push, at, bool(row.get("may_be_stored", at is None)), part)
 
 

@@ -19,20 +19,20 @@ _CONNECT_FAILS_WITHIN = 1.0
 # A silently dropped connection fails within this many seconds. After that, the server or its pooler is not responding.
 _REPLY_FAILS_WITHIN = 11.0
 
-# A resend may wait for a connection and for the reply. The store must remember the id for at least that long.
+# A resend may wait for a connection and for the reply. The store must remember the id for at least this long.
 _MAX_RESEND_SECONDS = 30.0
 
 
 def send(
     connection: NamedConnection, push: Callable[[Sequence[Push]], list[Pushed]], pushes: Sequence[Push]
 ) -> list[Pushed]:
-    """Call `push`, and again after a lost connection. The store's memory of ids makes that idempotent."""
+    """Call `push`, and retry after a lost connection. This is idempotent because the store deduplicates by id."""
     if connection.driver.runs_inline or connection.settings.remember_ids < _MAX_RESEND_SECONDS:
         return push(pushes)
     results, was_repeated = retry_once(partial(push, pushes))
     if not was_repeated:
         return results
-    # If the store knows a new id, the first attempt has stored the job.
+    # If the store already has a newly generated id, the first attempt stored the job.
     return [
         Pushed(result.id) if each.has_new_id and result.holder is None else result
         for each, result in zip(pushes, results, strict=False)

@@ -53,7 +53,7 @@ class Dispatched:
     connection: str | None = None
 
     def __bool__(self) -> bool:
-        """False if the unique key is held, the id is that of a cancelled job, or `sync` has dropped the job."""
+        """False if the unique key is held, the id belongs to a cancelled job, or `sync` has dropped the job."""
         return self.status not in (Status.DUPLICATE, Status.CANCELLED, Status.DROPPED)
 
 
@@ -84,15 +84,15 @@ class Cancellation:
     status: CancelStatus
 
     def __bool__(self) -> bool:
-        """Whether the job is cancelled, or will be with the commit as far as is known."""
+        """Whether the job is cancelled, or is expected to be when the transaction commits."""
         return self.status in (CancelStatus.CANCELLED, CancelStatus.DEFERRED)
 
 
 @fast_dataclass
 class Options:
-    """The options of one dispatch. None leaves the choice to the job's class, then to the connection.
+    """The options of one dispatch. None falls back to the job's class, then to the connection.
 
-    `overrides` are those of `options_of_dispatch`.
+    `overrides` is the result of `options_of_dispatch`.
     """
 
     queue: str | None = None
@@ -121,7 +121,7 @@ class Batch:
         require_room: Callable[[], None],
         report_cancelled: Callable[[str], None] = lambda batch_id: None,
     ) -> None:
-        self._answer = answer
+        self._result = answer
         self._driver = driver
         self._add_jobs = add_jobs
         self._require_free_lock = require_room
@@ -130,20 +130,20 @@ class Batch:
     @property
     def id(self) -> str:
         """The batch's id."""
-        return self._answer.id
+        return self._result.id
 
     @property
     def connection(self) -> str | None:
         """The name of the batch's connection."""
-        return self._answer.connection
+        return self._result.connection
 
     @property
     def status(self) -> Status:
         """The status of the batch's dispatch."""
-        return self._answer.status
+        return self._result.status
 
     def state(self) -> StoredBatch:
-        """Return the batch's counts, all read at once.
+        """Return a snapshot of the batch's counts.
 
         Raises `BatchNotFound` if the batch waits for a commit, was discarded, or has been pruned.
         """

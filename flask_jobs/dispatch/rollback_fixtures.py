@@ -20,7 +20,7 @@ from .statement_events import queues_on
 
 
 class RollbackFixture:
-    """Those of the `bound` connections that hold a test's transaction; none outside such a fixture."""
+    """The `bound` connections that hold a test's transaction. Outside such a fixture there are none."""
 
     def __init__(self, session: Session | None, bound: Sequence[sa.Connection]) -> None:
         self._session = session
@@ -33,7 +33,7 @@ class RollbackFixture:
         return next((each for each in self._connections if driver.shares(each.engine)), None)
 
     def release_savepoint(self) -> None:
-        """End the session's transaction if it has only read. Closing the session would undo later writes with it."""
+        """End the session's transaction if it has only read. Otherwise closing the session would undo later writes."""
         if self._connections and self._session is not None and transactions.has_only_read(self._session):
             transactions.end_snapshot(self._session)
             self._session._autobegin_t()  # so that the app's next commit() or rollback() still expires its rows
@@ -46,7 +46,7 @@ class RollbackFixture:
         if not isinstance(driver, DatabaseDriver) or (connection := self.find_connection(driver)) is None:
             return False
         pushes, queues = [push for package in packages for push in pushes_in(package)], queues_on(connection)
-        connection.execution_options(**{QUEUE: ()})  # these statements are not those of any session
+        connection.execution_options(**{QUEUE: ()})  # these statements belong to no session
         try:
             if _would_block(connection, driver, pushes):
                 self.release_savepoint()
@@ -73,7 +73,7 @@ def _would_block(connection: sa.Connection, driver: DatabaseDriver, pushes: Sequ
 def _remove(driver: DatabaseDriver, ids: Sequence[str], connection: sa.Connection) -> None:
     """Remove these jobs and batches, and let the next test use their ids again."""
     with suppress(JobsError, sa.exc.SQLAlchemyError, connection.dialect.loaded_dbapi.Error):
-        connection.connection.rollback()  # the event precedes it, and the transaction may hold locks
+        connection.connection.rollback()  # the event fires before the rollback, and the transaction may hold locks
         for job_id in ids:
             driver.cancel(job_id)
         with driver.engine.begin() as own:

@@ -1,4 +1,4 @@
-"""Finds the app's SQLAlchemy sessions: Flask-SQLAlchemy's, Flask-SQLAlchemy-Lite's, or those given to `Jobs`."""
+"""Finds the app's SQLAlchemy sessions: Flask-SQLAlchemy's, Flask-SQLAlchemy-Lite's, or those passed to `Jobs`."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ if TYPE_CHECKING:
     from .session_kinds import SessionOption
 
 
-def sessions_of(app: Flask, given: SessionOption | None = None) -> Sessions:
-    """Return the given sessions of the app, or those of the extension that is initialised on it by now."""
+def sessions_of(app: Flask, session_option: SessionOption | None = None) -> Sessions:
+    """Return the sessions passed to `Jobs`, or else those of the app's SQLAlchemy extension, if it has one yet."""
     extension = app.extensions.get("sqlalchemy")
-    if given is None and extension is None:
+    if session_option is None and extension is None:
         return NoSessions()
-    # Imported here, because SQLAlchemy takes long to import, and an app with jobs in Redis may not need it.
+    # Imported here, because SQLAlchemy is slow to import, and an app with jobs in Redis may not need it.
     from . import session_kinds
 
-    return session_kinds.of_extension(extension) if given is None else session_kinds.of_option(given)
+    return session_kinds.of_extension(extension) if session_option is None else session_kinds.of_option(session_option)
 
 
 def named_session(session: object) -> Session:
-    """Return the session that a call names: the session itself, or a `scoped_session` with one."""
+    """Resolve a call's `session` argument, which is a session or a `scoped_session`."""
     from . import session_kinds
 
     return session_kinds.named_session(session)
@@ -41,7 +41,7 @@ def watch_from_first_context(
     If `find` returns none, it is called again in the next context, because extensions can be initialised in any order.
     `also` is called once, when the sessions are found.
 
-    Returns a function that stops the search. The caller must keep it, because the signal keeps only a weak reference.
+    Returns a function that stops the search. The caller must keep it, because the signal holds only a weak reference.
     """
 
     def watch(sender: Flask, **_: object) -> None:
@@ -53,7 +53,7 @@ def watch_from_first_context(
         stop()
 
     def stop() -> None:
-        # Without the sender, because blinker would otherwise look for receivers at each context.
+        # Disconnect without the sender. Otherwise blinker would still look up receivers for every context.
         appcontext_pushed.disconnect(watch)
 
     appcontext_pushed.connect(watch, app)

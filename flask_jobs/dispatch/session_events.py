@@ -1,8 +1,8 @@
-"""Keeps the commit queues of SQLAlchemy sessions up to date, by listening to events of SQLAlchemy.
+"""Keeps the commit queues of SQLAlchemy sessions up to date by listening to session events.
 
-They say which transactions and savepoints are open. `statement_events` has the listeners for statements.
+These events report which transactions and savepoints are open. The statement listeners are in `statement_events`.
 
-All listeners are functions of this module and keep only weak references, so watching keeps no session or app alive.
+All listeners are module-level functions with only weak references, so watching keeps no session or app alive.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .write_tracker import CLOSED, current_tracker, rolled_back
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
 
-# These names are set as an attribute on session classes, dialects and connections, and go away with those objects.
+# Marker attributes, set on session classes, dialects and connections so that they share those objects' lifetimes.
 _WATCHED = "_flask_jobs_watched"
 
 _BEGINS = "_flask_jobs_begins"
@@ -37,10 +37,10 @@ _extensions: list[weakref.ref[Any]] = []
 
 
 def watch(target: SessionSource) -> None:
-    """Watch the transactions of all sessions that the target creates, or of this one session. Safe to repeat.
+    """Watch the transactions of all sessions that the target creates, or of this one session. Idempotent.
 
     A transaction that is already open counts as having written, because its earlier statements are unknown. Sessions
-    from a plain function or of SQLAlchemy's own `Session` class are watched one by one, each from its first job on.
+    from a plain function or SQLAlchemy's base `Session` class are watched individually, from their first job onwards.
     """
     _listen_to_sessions()
     if isinstance(target, scoped_session):
@@ -55,15 +55,15 @@ def watch(target: SessionSource) -> None:
 
 
 def watch_extension(extension: object) -> None:
-    """Watch the sessions of any `scoped_session` that is assigned to the extension's `session`. Safe to repeat."""
+    """Watch the sessions of any `scoped_session` that is assigned to the extension's `session`. Idempotent."""
     with _installing:
         if all(each() is not extension for each in _extensions):
             _extensions[:] = [*(each for each in _extensions if each() is not None), weakref.ref(extension)]
 
 
 def watch_engine(engine: sa.Engine) -> None:
-    """Watch the statements of watched sessions on this engine. Safe to repeat; otherwise done at the first use."""
-    # On the dialect: listeners on the engine or its connections would slow down each of their steps.
+    """Watch the statements of watched sessions on this engine. Idempotent; otherwise done at the first use."""
+    # Listen on the dialect: listeners on the engine or its connections would slow down every operation.
     with _installing:
         if _WATCHED in vars(engine.dialect):
             return
@@ -74,14 +74,14 @@ def watch_engine(engine: sa.Engine) -> None:
 
 
 def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
-    """Call a bound method, while its object lives, whenever the engine is disposed."""
+    """Call a bound method whenever the engine is disposed, for as long as the method's object is alive."""
     reference = weakref.WeakMethod(method)
 
     def call(_: sa.Engine) -> None:
         if (alive := reference()) is not None:
             alive()
 
-    # The flag makes each connection look for listeners at each step. This event is sent without it.
+    # The flag makes every connection check for listeners in every operation. This event fires without it.
     had_events = "_has_events" in vars(engine)
     event.listen(engine, "engine_disposed", call)
     if not had_events:
@@ -89,8 +89,8 @@ def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
 
 
 def watch_expunge(session: Session) -> None:
-    """Count the unflushed changes that closing the session discards. Safe to repeat."""
-    _intercept(session, "expunge_all", _before_expunge_all)  # close() begins with it
+    """Count the unflushed changes that closing the session discards. Idempotent."""
+    _intercept(session, "expunge_all", _before_expunge_all)  # close() calls it first
 
 
 def track(session: Session) -> None:
@@ -102,7 +102,7 @@ def track(session: Session) -> None:
 
 
 def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:
-    """Call `before` with the arguments of a method that has no event. It returns the positional ones to pass on."""
+    """Hook a method that has no event: `before` receives its positional arguments and returns those to pass on."""
     if method in vars(session):
         return
     reference = weakref.ref(session)
@@ -115,24 +115,23 @@ def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, .
 
 
 def begin_before_savepoint(engine: object) -> None:
-    """Send BEGIN before the first savepoint on this engine, if it is one, and of SQLite. Safe to repeat.
+    """If `engine` is a SQLite engine, send BEGIN before its first savepoint. Idempotent.
 
-    Python's sqlite3 sends BEGIN before the first write only. A savepoint before that is the transaction itself, and
-    releasing the savepoint commits.
+    Python's sqlite3 sends BEGIN only before the first write. An earlier savepoint becomes the transaction itself, and
+    releasing it commits.
     """
     if not isinstance(engine, sa.Engine):
         return
     with _installing:
-        # Not `event.contains`: SQLAlchemy finds listeners by the engine's memory address, which an earlier engine may
-        # have had.
+        # Avoid `event.contains`: SQLAlchemy keys listeners by the engine's memory address, which may have been reused.
         if _BEGINS not in vars(engine.dialect):
             event.listen(engine, "do_execute", _begin_before_savepoint)
             setattr(engine.dialect, _BEGINS, True)
 
 
 def _listen_to_sessions() -> None:
-    # On Session itself and not on each factory's class: SQLAlchemy finds listeners of a class by the class's id, which
-    # the next app's class may have again. Sessions that are not watched cost a dictionary look-up.
+    # Listen on Session itself rather than on each factory's class: SQLAlchemy keys listeners by the class's id, which
+    # the next app's class may reuse. Unwatched sessions only cost a dictionary lookup.
     with _installing:
         if event.contains(Session, "after_transaction_end", _on_transaction_end):
             return
@@ -140,7 +139,7 @@ def _listen_to_sessions() -> None:
         event.listen(Session, "after_begin", _on_connection_begin)
         event.listen(Session, "before_flush", _before_flush)
         event.listen(Session, "before_commit", _before_commit)
-        # Before other listeners: even if one of them raises, the transaction has ended.
+        # Run before other listeners: the transaction has ended even if one of them raises.
         event.listen(Session, "after_commit", _on_commit, insert=True)
         event.listen(Session, "after_rollback", _on_rollback, insert=True)
         event.listen(Session, "after_transaction_end", _on_transaction_end, insert=True)
@@ -193,8 +192,8 @@ def _before_expunge_all(session: Session) -> tuple[()]:
     if queue.tracker is not None:
         queue.tracker.on_expunge(session)
     # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
-    is_at_stake = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
-    if is_at_stake and queue.is_open and not any(effect.locks for effect in queue.statements):
+    must_check = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
+    if must_check and queue.is_open and not any(effect.locks for effect in queue.statements):
         queue.hidden_writes = list(filter(statements.has_hidden_write, queue.connections.values()))
     return ()
 
@@ -214,7 +213,7 @@ def _before_bulk_save(session: Session, *args: Any) -> tuple[object, ...]:
 
 
 def _before_flush(session: Session, *_: object) -> None:
-    # Of any session, because a job may merge a row into one of its own.
+    # Applies to any session, because a job may merge a row into a session that it created.
     if (tracker := current_tracker.get()) is not None and tracker.has_detached_rows:
         tracker.on_save((*session.dirty, *session.deleted))
 
@@ -226,8 +225,8 @@ def _before_commit(session: Session) -> None:
     root, tracker = queue.frames[0], queue.tracker
     if tracker is not None:
         tracker.has_committed |= bool(queue.changed or session.new or session.deleted or session.dirty)
-        if tracker.refuse_commit is not None and (queue.needs_commit or count_changes(session)):
-            tracker.refuse_commit()
+        if tracker.reject_commit is not None and (queue.needs_commit or count_changes(session)):
+            tracker.reject_commit()
     if is_aborted(queue) and root.queued:
         queue.aborted_by = queue.error
     if queue.aborted_by is not None:
@@ -240,7 +239,7 @@ def _before_commit(session: Session) -> None:
 
 
 def is_aborted(queue: CommitQueue) -> bool:
-    """Whether the transaction is open only to be rolled back, because the app has caught an error."""
+    """Whether the transaction can only be rolled back, because of a database error that the app caught."""
     has_error = queue.is_open and queue.error is not None
     return has_error and any(map(statements.is_aborted, queue.connections.values()))
 
@@ -256,7 +255,7 @@ def _on_rollback(session: Session) -> None:
     if queue is None or not queue.frames:
         return
     if queue.tracker is not None and len(queue.frames) == 1:
-        # The job is told of the one object that a flush fails to write.
+        # Exclude the one object that a flush failed to write: the job sees that error.
         unwritten = max(0, count_changes(session) - session._flushing)
         if unwritten or queue.writes or queue.queued():
             error = queue.error or (sys.exception() if session._flushing else None)
@@ -272,7 +271,7 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
         queue.end_savepoint()
         return
     for connection in queue.hidden_writes:
-        if not is_in_transaction(connection):  # else the write may be one of the outer transaction
+        if not is_in_transaction(connection):  # otherwise the write may belong to the outer transaction
             queue.frames[0].changed[connection.engine] += 1
     if queue.tracker is not None:
         queue.tracker.open_sessions.pop(session, None)
@@ -302,8 +301,8 @@ def _listen_once(connection: sa.Connection, name: str, listener: Callable[..., N
 
 def _on_connection_commit(connection: sa.Connection) -> None:
     for queue in queues_on(connection):
-        # During the session's own commit its transaction is no longer active. If the transaction is active, other code
-        # commits a connection that the session has joined, and the session's jobs go on waiting.
+        # During the session's own commit its transaction is no longer active. If it is active, other code is committing
+        # a connection that the session has joined, and the session's jobs keep waiting.
         if queue.frames and not queue.frames[0].transaction.is_active:
             _store_or_roll_back(queue, connection)
 
@@ -312,8 +311,8 @@ def _store_or_roll_back(queue: CommitQueue, connection: sa.Connection) -> None:
     try:
         queue.store_within(connection)
     except BaseException:
-        # SQLAlchemy treats this as a COMMIT that failed, and sends no ROLLBACK. Without this one, the pool would give
-        # out the connection again with the app's uncommitted changes on it.
+        # SQLAlchemy treats this as a failed COMMIT and sends no ROLLBACK. Without one, the pool would reuse the
+        # connection with the app's uncommitted changes on it.
         connection.connection.rollback()
         raise
 

@@ -1,4 +1,4 @@
-"""The kinds of SQLAlchemy sessions that an app may have: of an extension, or given to `Jobs`."""
+"""The kinds of SQLAlchemy sessions that an app may have: from an extension, or passed to `Jobs`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from ..errors import ConfigurationError, InvalidArgument
 from .session_events import SessionSource, watch_extension
-from .sessions import HOW_TO_GIVE_ONE, Sessions
+from .sessions import SESSION_SETUP_ADVICE, Sessions
 
 
 class ScopedSessions(Sessions):
@@ -41,16 +41,16 @@ class ScopedSessions(Sessions):
     @contextmanager
     def set_aside(self) -> Iterator[None]:
         """Empty the scope for the block. A session that is created in the block is closed after it."""
-        kept = self.existing()
-        if kept is not None:
+        previous = self.existing()
+        if previous is not None:
             self._scoped.registry.clear()
         try:
             yield
         finally:
-            self._put_back(kept)
+            self._restore(previous)
 
     def engine(self) -> sa.Engine | None:
-        """Return the engine that the factory gives to sessions."""
+        """Return the engine that the factory binds sessions to."""
         factory = self._scoped.session_factory
         bind = factory.kw.get("bind") if isinstance(factory, sessionmaker) else self.current().bind
         return bind.engine if bind is not None else None
@@ -76,21 +76,21 @@ class ScopedSessions(Sessions):
         """Whether the code runs in a scope."""
         return True
 
-    def _put_back(self, kept: Session | None) -> None:
+    def _restore(self, previous: Session | None) -> None:
         try:
             self.remove()
         finally:
-            if kept is not None:
-                self._scoped.registry.set(kept)
+            if previous is not None:
+                self._scoped.registry.set(previous)
 
 
 class FactorySessions(ScopedSessions):
-    """Sessions of a `sessionmaker`. The library loads rows in a scope of its own, which the app does not see."""
+    """Sessions of a `sessionmaker`. The library loads rows in a private scope, which the app does not see."""
 
     def __init__(self, factory: sessionmaker[Session]) -> None:
         super().__init__(scoped_session(factory))
 
-    def to_wait_for(self) -> Session:
+    def for_deferral(self) -> Session:
         """Raise `InvalidArgument`, because only the app knows which of its sessions it will commit."""
         raise InvalidArgument(
             "Cannot tell which session this job should wait for. Jobs only has a sessionmaker, so pass the session: "
@@ -148,7 +148,7 @@ class FlaskSQLAlchemySessions(ScopedSessions):
         return True
 
 
-# Where Flask-SQLAlchemy-Lite keeps the sessions of an app context, by name.
+# The attributes of `g` in which Flask-SQLAlchemy-Lite stores an app context's sessions, by name.
 _LITE_SESSIONS, _LITE_ASYNC_SESSIONS = "_sqlalchemy_sessions", "_sqlalchemy_async_sessions"
 
 
@@ -175,7 +175,7 @@ class LiteSessions(Sessions):
         if self.existing() is not session:
             raise ConfigurationError(
                 "This release of Flask-SQLAlchemy-Lite stores its sessions where flask_jobs cannot find them. "
-                f"Use another release, or give a session: {HOW_TO_GIVE_ONE}"
+                f"Use another release, or give a session: {SESSION_SETUP_ADVICE}"
             )
         return session
 
@@ -186,11 +186,11 @@ class LiteSessions(Sessions):
 
     def owns(self, session: Session) -> bool:
         """Whether this is `db.session`, or the session behind `db.async_session`."""
-        twin = g.get(_LITE_ASYNC_SESSIONS, {}).get("default") if has_app_context() else None
-        return self.existing() is session or (twin is not None and twin.sync_session is session)
+        async_session = g.get(_LITE_ASYNC_SESSIONS, {}).get("default") if has_app_context() else None
+        return self.existing() is session or (async_session is not None and async_session.sync_session is session)
 
     def remove(self) -> None:
-        """Close all sessions of the app context, also named ones."""
+        """Close all sessions of the app context, including named ones."""
         sessions: Mapping[str, Session] = g.pop(_LITE_SESSIONS, {}) if has_app_context() else {}
         with ExitStack() as closing:
             for session in sessions.values():
@@ -199,15 +199,15 @@ class LiteSessions(Sessions):
     @contextmanager
     def set_aside(self) -> Iterator[None]:
         """Remove all sessions from the app context for the block. Sessions created in the block are closed after it."""
-        kept = g.pop(_LITE_SESSIONS, None) if has_app_context() else None
+        previous = g.pop(_LITE_SESSIONS, None) if has_app_context() else None
         try:
             yield
         finally:
             try:
                 self.remove()
             finally:
-                if kept is not None:
-                    setattr(g, _LITE_SESSIONS, kept)
+                if previous is not None:
+                    setattr(g, _LITE_SESSIONS, previous)
 
     def engine(self) -> sa.Engine | None:
         """Return the current app's engine "default". Needs an app context."""
@@ -222,7 +222,7 @@ class LiteSessions(Sessions):
         return tuple(self.binds().values())
 
     def bound_connections(self) -> list[sa.Connection]:
-        """Return the connections that the sessions are bound to, or those of `db.test_isolation()`."""
+        """Return the connections that the sessions are bound to, or the ones that `db.test_isolation()` uses."""
         options = self._extension.sessionmaker.kw
         # `test_isolation()` sets this option, and patches each engine to return one connection.
         patched = [each for each in self.engines() if "join_transaction_mode" in options and "connect" in vars(each)]
@@ -255,7 +255,7 @@ def of_extension(extension: Any) -> Sessions:
 
 
 def of_option(session: SessionOption) -> Sessions:
-    """Return the sessions that were given to `Jobs`."""
+    """Return the sessions that were passed to `Jobs`."""
     if isinstance(session, scoped_session):
         return ScopedSessions(session)
     if isinstance(session, sessionmaker):
@@ -266,7 +266,7 @@ def of_option(session: SessionOption) -> Sessions:
 
 
 def named_session(session: object) -> Session:
-    """Return the session that a call names: the session itself, or a `scoped_session` with one."""
+    """Resolve a call's `session` argument, which is a session or a `scoped_session`."""
     if isinstance(session, scoped_session):
         session = session()
     if isinstance(session, Session):

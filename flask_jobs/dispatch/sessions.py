@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from .session_events import SessionSource
 
-HOW_TO_GIVE_ONE = (
+SESSION_SETUP_ADVICE = (
     "Initialise Flask-SQLAlchemy or Flask-SQLAlchemy-Lite on the app, or pass a session: "
     "Jobs(session=scoped_session(...)). You can also pass one per dispatch: dispatch(job, session=session)."
 )
@@ -34,10 +34,10 @@ class Sessions(ABC):
         """Return the session of the context, or None if there is none. Works without an app context."""
 
     def owns(self, session: Session) -> bool:
-        """Whether the app reaches this session as its own in the current context."""
+        """Whether this is the app's session in the current context."""
         return self.existing() is session
 
-    def to_wait_for(self) -> Session:
+    def for_deferral(self) -> Session:
         """Return the session whose next commit a job waits for if the context has no session yet."""
         return self.current()
 
@@ -47,7 +47,7 @@ class Sessions(ABC):
 
     @abstractmethod
     def set_aside(self) -> AbstractContextManager[None]:
-        """Within the block the context has no session. After the block it has its present one again, unchanged."""
+        """Hide the context's session within the block, and restore it unchanged afterwards."""
 
     @abstractmethod
     def engine(self) -> sa.Engine | None:
@@ -83,12 +83,12 @@ class Sessions(ABC):
                 session.expire(row, unchanged)
 
     def end_snapshot(self) -> None:
-        """Let the session of the context see later commits, by ending its transaction if that has only read."""
+        """End the session's transaction if it has only read, so that the session sees later commits."""
         if (session := self.existing()) is not None:
             end_snapshot(session)
 
     def watch(self) -> None:
-        """Watch all transactions of these sessions. Needs an app context. Safe to repeat."""
+        """Watch all transactions of these sessions. Needs an app context. Idempotent."""
         from . import session_events
 
         for factory in self.factories():
@@ -97,7 +97,7 @@ class Sessions(ABC):
             session_events.watch_engine(engine)
 
     def on_dispose(self, method: Callable[[], None]) -> None:
-        """Call a bound method, while its object lives, whenever an engine is disposed. Needs an app context."""
+        """Call a bound method whenever an engine is disposed, while its object is alive. Needs an app context."""
         from . import session_events
 
         for engine in self.engines():
@@ -108,8 +108,8 @@ class NoSessions(Sessions):
     """An app without known sessions. Only a job that needs a session raises an error."""
 
     def current(self) -> Session:
-        """Raise `ConfigurationError`, which says how to name a session."""
-        raise ConfigurationError(f"No SQLAlchemy session was found for this app. {HOW_TO_GIVE_ONE}")
+        """Raise `ConfigurationError`, explaining how to configure a session."""
+        raise ConfigurationError(f"No SQLAlchemy session was found for this app. {SESSION_SETUP_ADVICE}")
 
     def existing(self) -> None:
         """Return None."""

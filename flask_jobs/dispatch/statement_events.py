@@ -39,7 +39,7 @@ def on_execute(
     if not queues:
         return
     if len(queues) > 1:
-        # A statement does not name its session. It counts for all that have joined the connection in this context.
+        # A statement does not identify its session, so it counts for all that joined the connection in this context.
         queues = [queue for queue in queues if queue.context == context_id()] or queues
     effect, options = statements.effect_of(statement, context), context.execution_options
     for queue in queues:
@@ -49,8 +49,8 @@ def on_execute(
         if queue.frames[0].transaction.is_active:
             queue.statements.add(effect)
         if effect.writes:
-            if queue.tracker is not None and queue.tracker.refuse_commit is not None:
-                begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT at once
+            if queue.tracker is not None and queue.tracker.reject_commit is not None:
+                begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
             _count_write(queue, context, statement)
         elif options.get("stream_results") or options.get("yield_per"):
             queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
@@ -73,7 +73,7 @@ def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) 
 
 
 def on_error(failure: ExceptionContext) -> None:
-    """Stop counting a write that failed, and notice if the database has rolled back the earlier ones."""
+    """Stop counting a write that failed, and detect whether the database has rolled back the earlier ones."""
     connection, context = failure.connection, failure.execution_context
     if connection is None:
         return
@@ -86,7 +86,7 @@ def on_error(failure: ExceptionContext) -> None:
             continue
         if queue.last_write is not None and queue.last_write[1] is context:
             queue.last_write = None
-        # The job is told of the statement that failed, but not of the other rows in a bulk write.
+        # The job sees the error of the failed statement, but not the loss of the other rows in a bulk write.
         statement = failure.statement or ""
         is_single = statements.effect_of(statement, context).writes and not statements.is_bulk(statement, context)
         if is_single and frame.changed[connection.engine]:
@@ -96,7 +96,7 @@ def on_error(failure: ExceptionContext) -> None:
 
 
 def _lose_writes(queue: CommitQueue, connection: sa.Connection, error: BaseException | None) -> None:
-    """Record a rollback that SQLAlchemy does not know of."""
+    """Record a rollback that SQLAlchemy is unaware of."""
     if not sum(frame.changed.pop(connection.engine, 0) for frame in queue.frames):
         return
     if queue.queued():

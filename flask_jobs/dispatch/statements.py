@@ -16,7 +16,7 @@ from sqlalchemy.sql.visitors import iterate
 class Effect(NamedTuple):
     """What a statement does.
 
-    `defers`: later jobs wait for the commit. `pins`: a commit would end a lock or setting. `locks`: it locks rows.
+    `defers`: later jobs wait for the commit. `pins`: a commit would release a lock or setting. `locks`: it locks rows.
     """
 
     defers: bool = False
@@ -47,7 +47,7 @@ _LOCKING = re.compile(
     re.IGNORECASE,
 )
 
-# A write begins a common table expression, or follows one or EXPLAIN. SELECT … INTO creates a table.
+# A write starts a common table expression, or follows one or EXPLAIN. SELECT … INTO creates a table.
 _WRITING = re.compile(
     r"\bINTO\b(?!\s*@)|(?:[()]|\b(?:EXPLAIN|ANALYZE|VERBOSE)\b)\s*(?:INSERT|UPDATE|DELETE)\s+(?!\()", re.IGNORECASE
 )
@@ -58,7 +58,7 @@ _SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
 
 _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE"})
 
-# Errors with which InnoDB rolls back the transaction: a snapshot conflict, a full lock table, a deadlock.
+# Errors on which InnoDB rolls back the transaction: a snapshot conflict, a full lock table, a deadlock.
 _MYSQL_ROLLBACKS, _MYSQL_LOCK_TIMEOUT = (1020, 1206, 1213), 1205
 
 _POSTGRESQL_IN_ERROR = 3
@@ -75,7 +75,7 @@ def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
 
 
 def _may_change_state(statement: str) -> bool:
-    """Whether the statement calls a function for its effect, such as choosing a tenant or taking an advisory lock."""
+    """Whether the statement calls a function with side effects, such as setting a tenant or an advisory lock."""
     is_bare_call = "(" in statement and "FROM" not in statement and "from" not in statement.lower()
     return is_bare_call or "set_config" in statement or "_xact_lock" in statement
 
@@ -84,7 +84,7 @@ def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:
     # Only a common table expression can hide an INSERT, UPDATE or DELETE in a SELECT.
     if statement.startswith(("WITH", "(WITH")) and any(isinstance(part, UpdateBase) for part in iterate(select)):
         return WRITE
-    # SQLite compiles FOR UPDATE to nothing, but code that asks for it is going to write.
+    # SQLite compiles FOR UPDATE to nothing, but code that uses it is about to write.
     is_locking = select._for_update_arg is not None or (" FOR " in statement and _LOCKING.search(statement))
     return LOCK if is_locking else READ
 
@@ -100,7 +100,7 @@ def _effect_of(text: str) -> Effect:
 
 
 def first_word(statement: str) -> str:
-    """Return the keyword that a statement begins with, in capitals."""
+    """Return the statement's first keyword, in upper case."""
     found = _FIRST_WORD.match(statement)
     return " ".join(found[1].upper().split()) if found else ""
 
@@ -122,14 +122,14 @@ def commits_itself(statement: str, connection: sa.Connection) -> bool:
     word, dialect = first_word(statement), connection.dialect.name
     if word in ("COMMIT", "END") or autocommits(connection):
         return True
-    if dialect == "sqlite":  # sqlite3 begins a transaction for these four words only
+    if dialect == "sqlite":  # sqlite3 begins a transaction only for these four keywords
         raw: Any = connection.connection.dbapi_connection
         return word not in ("INSERT", "UPDATE", "DELETE", "REPLACE") and not getattr(raw, "in_transaction", True)
     return word in _MYSQL_DDL and dialect in ("mysql", "mariadb")
 
 
 def autocommits(connection: sa.Connection) -> bool:
-    """Ask the DBAPI connection, because `connect_args` and event listeners can turn autocommit on too."""
+    """Check the DBAPI connection, because `connect_args` and event listeners can also turn autocommit on."""
     raw: Any = connection.connection.dbapi_connection
     is_on = raw.get_autocommit() if hasattr(raw, "get_autocommit") else getattr(raw, "autocommit", None) is True
     if connection.dialect.name == "sqlite":  # many apps turn off sqlite3's own BEGIN and emit it in a listener
@@ -138,7 +138,7 @@ def autocommits(connection: sa.Connection) -> bool:
 
 
 def has_rolled_back(connection: sa.Connection, error: BaseException) -> bool:
-    """Whether the database answered this error by rolling back, so that the next statement begins a new transaction."""
+    """Whether the database rolled back on this error, so that the next statement begins a new transaction."""
     raw: Any = connection.connection.dbapi_connection
     if connection.dialect.name == "sqlite":
         return not getattr(raw, "in_transaction", True)
@@ -150,7 +150,7 @@ def has_rolled_back(connection: sa.Connection, error: BaseException) -> bool:
 
 
 def has_hidden_write(connection: sa.Connection) -> bool:
-    """Ask PostgreSQL whether a transaction of plain reads has written after all, in a function that it called."""
+    """Query PostgreSQL for whether a transaction of plain reads has written through a function that it called."""
     if connection.dialect.name != "postgresql" or connection.closed or connection.invalidated or is_aborted(connection):
         return False
     with suppress(sa.exc.DBAPIError):  # the connection is lost, or the server lacks the function
@@ -159,7 +159,7 @@ def has_hidden_write(connection: sa.Connection) -> bool:
 
 
 def is_aborted(connection: sa.Connection) -> bool:
-    """Whether PostgreSQL would answer COMMIT with a rollback, for which its drivers raise no error."""
+    """Whether PostgreSQL would turn a COMMIT into a rollback, for which its drivers raise no error."""
     if connection.closed or connection.invalidated:
         return False
     info = getattr(connection.connection.dbapi_connection, "info", None)
@@ -167,7 +167,7 @@ def is_aborted(connection: sa.Connection) -> bool:
 
 
 def is_open(context: ExecutionContext | None) -> bool:
-    """Whether the cursor of a streamed query is open. On SQLite, the test consumes one of its rows."""
+    """Whether the cursor of a streamed query is open. On SQLite, this check consumes one of its rows."""
     cursor: Any = None if context is None else context.cursor
     if isinstance(cursor, sqlite3.Cursor):
         try:

@@ -1,17 +1,17 @@
-"""Lets jobs wait for the app's transaction: asks the commit queue of its session, and adds jobs to that.
+"""Defers jobs until the app's transaction commits, by inspecting and adding to the session's commit queue.
 
 Each watched session has a `CommitQueue` in its ``info``, which `session_events` keeps up to date. When the transaction
 ends, its jobs
 
 - are stored within the transaction, just before its COMMIT, if their driver can use the transaction's connection;
-- else are stored after the COMMIT, when the session is free again;
+- are otherwise stored after the COMMIT, when the session is free again;
 - or are discarded, if the transaction was rolled back, or ended without the commit that its changes needed.
 
 The session's own outermost transaction counts. A session may join a transaction that began on its connection, as in the
 usual fixture of a test suite. The session's commit then stores its jobs, in the outer transaction if the driver can use
 that connection, else outside it. A two-phase transaction stores the jobs before it is prepared.
 
-This module does not import SQLAlchemy, which takes long, and which an app with jobs in Redis may not need.
+This module does not import SQLAlchemy, which is slow to import, and which an app with jobs in Redis may not need.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ _deferring: ContextVar[tuple[object, ...]] = ContextVar("flask_jobs.deferring", 
 
 
 def is_commit_ahead(session: Session | None, handler: CommitHandler[Item]) -> bool:
-    """Whether there is a commit that jobs of the handler could wait for: of an open transaction, or a later one."""
+    """Whether the handler's jobs could wait for a commit, either of an open transaction or of a later one."""
     return (session is not None and session.in_transaction()) or handler in _deferring.get()
 
 
 def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bool | None, default: bool) -> bool:
-    """Whether a job waits for the session's commit. `call` is the call's `after_commit`, `default` that of the job.
+    """Whether a job waits for the session's commit. `call` is the call's `after_commit`, `default` the job's.
 
     `call=True` waits for any open transaction, `default=True` only for one that has written. A transaction that was
     rolled back, but which the session has not left yet, is not waited for.
@@ -68,13 +68,13 @@ def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item],
     if not session.in_transaction():
         session_events.watch(session)
         session.begin()
-    of_any_item = cast("CommitHandler[object]", handler)  # the handler only ever gets its own items back
+    untyped_handler = cast("CommitHandler[object]", handler)  # the handler only ever gets its own items back
     queue = _queue_of(session)
     if not queue.has_jobs:
         session_events.watch_expunge(session)
         if has_request_context():
             after_this_request(partial(_check_response, queue))
-    added = [QueuedItem(of_any_item, item, bool(call) or handler in _deferring.get()) for item in items]
+    added = [QueuedItem(untyped_handler, item, bool(call) or handler in _deferring.get()) for item in items]
     queue.add(added)
     for connection in queue.connections.values():
         session_events.listen_to_commit(connection, added)
@@ -113,7 +113,7 @@ def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[It
 
 @contextmanager
 def deferring(handler: CommitHandler[Item]) -> Iterator[None]:
-    """Within this block, each job of the handler waits for the next commit, unless its call says otherwise."""
+    """Within this block, defer each of the handler's jobs until the next commit, unless its call overrides this."""
     token = _deferring.set((*_deferring.get(), handler))
     try:
         yield
@@ -130,7 +130,7 @@ def has_written(session: Session) -> bool:
 
 
 def has_uncommitted_work(session: Session) -> bool:
-    """Whether the transaction is known to have changed rows, or has jobs that asked to wait for its commit."""
+    """Whether the transaction is known to have changed rows, or has jobs that explicitly wait for its commit."""
     if not session.in_transaction():
         return False
     queue = _queue_of(session)
@@ -160,13 +160,13 @@ def is_pinned(session: Session) -> bool:
     if transaction is None:
         return False
     queue = _queue_of(session)
-    is_atomic = queue.tracker is not None and queue.tracker.refuse_commit is not None
+    is_atomic = queue.tracker is not None and queue.tracker.reject_commit is not None
     is_explicit = transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction()
     return is_atomic or is_explicit or queue.began_unwatched or bool(queue.streams) or _holds_state(session, queue)
 
 
 def _holds_state(session: Session, queue: CommitQueue) -> bool:
-    """Whether the transaction holds a lock or setting, or the app has asked for its connection to configure it."""
+    """Whether the transaction holds a lock or setting, or the app has obtained its connection to configure it."""
     for engine, connection in queue.connections.items():
         defaults = {QUEUE, *engine.get_execution_options(), *getattr(session, "execution_options", ())}
         if not queue.statements or not defaults.issuperset(connection.get_execution_options()):
@@ -175,7 +175,7 @@ def _holds_state(session: Session, queue: CommitQueue) -> bool:
 
 
 def holds_server_state(session: Session) -> bool:
-    """Whether a commit would end row locks or transaction settings of the app. SQLite has neither."""
+    """Whether a commit would release the app's row locks or transaction settings. SQLite has neither."""
     queue = _queue_of(session)
     return _holds_state(session, queue) and any(engine.dialect.name != "sqlite" for engine in queue.connections)
 
@@ -191,7 +191,7 @@ def roll_back_if_aborted(session: Session) -> None:
 
 
 def has_only_read(session: Session) -> bool:
-    """Whether the session has a transaction that can end in any way without loss."""
+    """Whether the session has a transaction that can be committed or rolled back without losing anything."""
     if not session.in_transaction() or not session.is_active or is_pinned(session):
         return False
     return not has_uncommitted_work(session) and not _queue_of(session).queued()
@@ -201,11 +201,11 @@ def commit(session: Session) -> None:
     """Commit, and ignore a lost connection if the transaction has only read."""
     from sqlalchemy.exc import DBAPIError
 
-    is_expendable = has_only_read(session)
+    is_read_only = has_only_read(session)
     try:
         session.commit()
     except DBAPIError as error:
-        if not (is_expendable and error.connection_invalidated):
+        if not (is_read_only and error.connection_invalidated):
             raise
         session.rollback()
 

@@ -1,4 +1,4 @@
-"""Dispatches chains and batches, finds batches again, and adds members to them."""
+"""Dispatches chains and batches, looks up batches, and adds members to them."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from ..job import Job, require_job
 from . import results
 from .builder import NamedConnection
 from .dispatcher import Dispatcher
-from .pusher import PendingPush, new_answer, run_if_inline
+from .pusher import PendingPush, new_result, run_if_inline
 from .resending import send
 from .results import Dispatched, Options, Status
 
 
 class WorkflowDispatcher:
-    """Dispatches the chains and batches of one app, through the `Dispatcher` of its single jobs.
+    """Dispatches one app's chains and batches through its `Dispatcher`.
 
     `events` returns the events of a connection, by its name.
     """
@@ -31,8 +31,8 @@ class WorkflowDispatcher:
         self._builder = dispatcher.builder
 
     def chain(self, jobs: Sequence[Job], catch: Job | None, options: Options) -> Dispatched:
-        """Push a chain, at once or with the commit of the current transaction."""
-        jobs = _listed(jobs, "A chain")
+        """Push a chain, immediately or when the current transaction commits."""
+        jobs = _as_list(jobs, "A chain")
         connection = self._connection_for([*jobs, catch], options)
         if not isinstance(connection.driver, RunsChains):
             raise CapabilityMissing(
@@ -41,7 +41,7 @@ class WorkflowDispatcher:
         if not jobs:
             return Dispatched(id_ := new_id(), Status.RAN, chain=id_)
         chain = self._builder.build_chain(jobs, catch, connection, options)
-        answer = new_answer(connection, chain)
+        answer = new_result(connection, chain)
         pending = PendingPush(connection, chain, answer, _has_sensitive([*jobs, catch]), jobs[0].after_commit)
         self._dispatcher.push_or_defer([pending], options)
         return answer
@@ -55,18 +55,18 @@ class WorkflowDispatcher:
         name: str,
         allow_failures: bool,
     ) -> results.Batch:
-        """Push a batch, at once or with the commit of the current transaction."""
+        """Push a batch, immediately or when the current transaction commits."""
         if not isinstance(name, str) or not name.isprintable():
             raise InvalidArgument(f"The name of a batch must be a single line of text, not {name!r}.")
         if not isinstance(allow_failures, bool):
             raise InvalidArgument(f"allow_failures must be True or False, not {allow_failures!r}.")
-        jobs = _listed(jobs, "A batch")
+        jobs = _as_list(jobs, "A batch")
         connection = self._connection_for([*jobs, *callbacks.values()], options)
         driver = _require_batches(connection)
         batch = self._builder.build_batch(
             jobs, callbacks, connection, options, name=name, allow_failures=allow_failures
         )
-        answer = new_answer(connection, batch)
+        answer = new_result(connection, batch)
         is_sensitive = _has_sensitive([*jobs, *callbacks.values()])
         pending = PendingPush(connection, batch, answer, is_sensitive, jobs[0].after_commit if jobs else None)
         self._dispatcher.push_or_defer([pending], options)
@@ -86,31 +86,31 @@ class WorkflowDispatcher:
         return self._batch(named, _require_batches(named), Dispatched(batch_id, Status.PUSHED, connection=connection))
 
     def add_to_batch(self, batch_id: str, jobs: Iterable[Job], options: Options) -> int:
-        """Push more members into a batch at once, and return how many were stored."""
+        """Push more members into a batch immediately, and return how many were stored."""
         connection = self._builder.connection_for(None, options, batch_id)
         members = self._builder.build_members(jobs, batch_id, connection, options)
         package = BatchPush(batch_id, members)
-        pending = PendingPush(connection, package, new_answer(connection, package))
+        pending = PendingPush(connection, package, new_result(connection, package))
         current = running.get(None)
         by = None if current is None else current.reservation.envelope.id
 
         def add(pushes: Sequence[Push]) -> list[Pushed]:
-            if (answers := _require_batches(connection).add_to_batch(batch_id, pushes, by=by)) is not None:
-                return answers
+            if (pushed := _require_batches(connection).add_to_batch(batch_id, pushes, by=by)) is not None:
+                return pushed
             raise InvalidArgument(f"Nothing can be added to the batch {batch_id}: it has finished, or does not exist.")
 
         pusher = self._dispatcher.pusher
-        pusher.record_answers(pending, members, send(connection, add, members))
+        pusher.record_results(pending, members, send(connection, add, members))
         pusher.report_stored([pending], Status.PUSHED)
         run_if_inline([pending])
         return len(pending.stored)
 
     def _connection_for(self, jobs: Iterable[Job | None], options: Options) -> NamedConnection:
-        """Return the connection that the call names, else that of the first job. `builder` refuses any other."""
-        given = [job for job in jobs if job is not None]
-        for job in given:
+        """Return the connection that the call names, else the first job's. The builder rejects any other."""
+        actual = [job for job in jobs if job is not None]
+        for job in actual:
             require_job(job)
-        return self._builder.connection_for(given[0] if given else None, options, [type(job) for job in given])
+        return self._builder.connection_for(actual[0] if actual else None, options, [type(job) for job in actual])
 
     def _batch(self, connection: NamedConnection, driver: RunsBatches, answer: Dispatched) -> results.Batch:
         def add(batch_id: str, jobs: Iterable[Job]) -> int:
@@ -133,7 +133,7 @@ def _has_sensitive(jobs: Iterable[Job | None]) -> bool:
     return any(job.sensitive for job in jobs if job is not None)
 
 
-def _listed(jobs: Iterable[Job], what: str) -> list[Job]:
+def _as_list(jobs: Iterable[Job], what: str) -> list[Job]:
     if not isinstance(jobs, Iterable):
         raise InvalidArgument(f"{what} takes a list of jobs, not an object of type {type(jobs).__name__}.")
     return list(jobs)

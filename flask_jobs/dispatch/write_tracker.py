@@ -1,7 +1,7 @@
 """Tracks whether the changes that a job makes through the app's session can still be committed.
 
 A job may use several transactions, and has a new session in each app context that it pushes. `session_events` reports
-every transaction that ends without a commit, whatever ended it.
+every transaction that ends without a commit, whatever the cause.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 current_tracker: ContextVar[WriteTracker | None] = ContextVar("flask_jobs.write_tracker", default=None)
 """The tracker of the running attempt."""
 
-# A job may detach millions of rows to save memory, so those it has dropped are forgotten from this number on.
+# A job may detach millions of rows to save memory, so garbage-collected rows are pruned above this count.
 _MIN_DETACHED = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """Changes or jobs that cannot be committed. `error` is the cause of a rollback, and `is_rollback` the app's own."""
+    """Changes or jobs that cannot be committed. `error` caused a rollback; `is_rollback` means that the app did it."""
 
     cause: str
     advice: str
@@ -68,35 +68,36 @@ _USE_A_SAVEPOINT = "Put statements that may fail, or that you may want to undo, 
 
 
 def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
-    """Describe a rollback. Errors of the database quote parameters, so only their class is named."""
+    """Describe a rollback. Database errors quote parameters, so only their class is included."""
     cause = "the transaction was rolled back" + ("" if error is None else f" after {type(error).__name__}")
     return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
 
 
 class AppSessions(Protocol):
-    """What the tracker needs of `Sessions`."""
+    """The part of `Sessions` that the tracker uses."""
 
     def existing(self) -> Session | None:
         """Return the session of the context, or None if there is none."""
 
     def owns(self, session: Session) -> bool:
-        """Whether the app reaches this session as its own in the current context."""
+        """Whether this is the app's session in the current context."""
 
 
 class WriteTracker:
-    """Collects the losses of one attempt. `sessions` are the app's.
+    """Collects the changes and jobs that one attempt has lost in the app's `sessions`.
 
-    `open_sessions` have a transaction. `has_committed`: the job has committed changes since `reset`. `is_strict`: a
-    loss fails the job, and is worth a query to detect. `refuse_commit` is set while an atomic job runs, and raises
-    unless the commit is the library's. `deleted_rows` are those that a resumed job has had to do without.
-    `updated_tables` had an explicit UPDATE, with which the job may have saved its changes to detached rows.
-    `is_used`: a session has had a transaction.
+    - `open_sessions`: the sessions with an open transaction. `is_used`: any session has had a transaction.
+    - `has_committed`: the job has committed changes since `reset`.
+    - `is_strict`: a loss fails the job, so detecting it is worth a query.
+    - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
+    - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed.
+    - `updated_tables`: tables with an explicit UPDATE, which may have saved the job's changes to detached rows.
     """
 
     is_used = False
     is_strict = False
     has_committed = False
-    refuse_commit: Callable[[], None] | None = None
+    reject_commit: Callable[[], None] | None = None
 
     def __init__(self, sessions: AppSessions) -> None:
         self.sessions = sessions
@@ -117,7 +118,7 @@ class WriteTracker:
         return True
 
     def add(self, loss: Loss) -> None:
-        """Record a loss, unless one of its kind is known."""
+        """Record a loss, unless one of the same kind is already recorded."""
         self._losses.setdefault((loss.cause, loss.is_rollback), loss)
 
     @property
@@ -134,12 +135,12 @@ class WriteTracker:
             self._prune_at = max(_MIN_DETACHED, 2 * len(self._detached))
         self._detached.update((state.key, state) for state in session.identity_map.all_states())
         self._detached.update((state, state) for state in map(_state_of, session.new))
-        self._changed_rows += session.dirty  # an object that is gone cannot tell whether its values have changed
+        self._changed_rows += session.dirty  # keep them alive, to check later whether their values changed
         if session.deleted:
             self.add(CLOSED)
 
     def on_merge(self, row: object) -> None:
-        """Notice that a placeholder for a deleted row is being merged, which would insert the row again."""
+        """Detect the merge of a deleted row's placeholder, which would insert the row again."""
         if any(row is deleted for deleted in self.deleted_rows.values()):
             self.add(_DELETED)
         elif self._detached and (state := _state_of(row)).key is None:
@@ -151,7 +152,7 @@ class WriteTracker:
             self._detached.pop(state.key or state, None)
 
     def find_losses(self, committed: Session | None) -> list[Loss]:
-        """Return all losses since `reset`, counting what is left out when only this session is committed."""
+        """Return all losses since `reset`, including what would be lost if only this session is committed."""
         losses = list(self._losses.values())
         others = ((session, queue) for session, queue in self.open_sessions.items() if session is not committed)
         if any(queue.needs_commit or count_changes(session) for session, queue in others):
@@ -167,7 +168,7 @@ class WriteTracker:
         return losses
 
     def find_unintended_loss(self) -> Loss | None:
-        """Return why work of a job that has returned is missing, other than by its own `rollback()`."""
+        """After the job has returned, return any loss that its own `rollback()` did not cause."""
         session = self.sessions.existing()
         if session in self.open_sessions:
             queue = self.open_sessions[session]
@@ -204,7 +205,7 @@ def _is_alive(state: InstanceState[Any]) -> bool:
 
 
 def _is_unsaved(state: InstanceState[Any]) -> bool:
-    """Whether an object outside any session has changes. One that is gone counts if it was assigned to."""
+    """Whether a detached object has changes. A garbage-collected one counts if it was assigned to."""
     if state.session_id is not None or not (state.modified or state.key is None):
         return False
     return state.key is None or not _is_alive(state) or any(each.history.has_changes() for each in state.attrs)

@@ -1,10 +1,10 @@
 """The driver interface: what a job store does for dispatchers and workers.
 
 A driver stores envelopes, reserves due jobs for workers and settles reservations, each step atomically. It never runs a
-job, never decides about a retry and never reads a body. Time is the store's own clock, unless a connection asks for the
+job, never decides about a retry and never reads a body. It uses the store's clock, unless the connection selects the
 local one.
 
-Every driver implements `Driver`. Each class after `Driver` is a capability, which a driver claims by inheriting from
+Every driver implements `Driver`. Each class after `Driver` is a capability, which a driver declares by inheriting from
 that class. The contract suite (`flask_jobs.testing.contract`) has a test class for each capability; a driver that
 passes the suite can be trusted with jobs.
 """

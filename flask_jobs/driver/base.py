@@ -12,7 +12,7 @@ from .pushes import Push, Pushed
 from .stored import Sizes
 
 PORTION = 1_000
-"""The maximum number of jobs in one atomic step of `push` or a bulk operation, even with a higher `limit`."""
+"""The chunk size: the maximum number of jobs per atomic step of `push` or a bulk operation, whatever `limit` is."""
 
 UNFINISHED_RECORD = 7 * 86_400.0
 """Seconds from the first claim or the latest checkpoint until a record is due for deletion."""
@@ -27,40 +27,40 @@ class Driver(ABC):
     """Stores envelopes, reserves them for workers, and settles them. Safe to call from several threads."""
 
     runs_inline: ClassVar[bool] = False
-    """Whether pushed jobs run at once in the pushing process, so that no worker is needed (see `RunsInline`)."""
+    """Whether jobs run immediately in the process that pushes them, without a worker (see `RunsInline`)."""
 
     durable: ClassVar[bool] = True
     """Whether stored jobs outlive the process. Such jobs must be signed."""
 
     @abstractmethod
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs, deduplicated by id, and return when they are stored.
+        """Store the jobs, deduplicated by id, and block until they are stored.
 
-        Jobs are stored in chunks of `PORTION`, each chunk atomically (on SQL one transaction holds all of them). An id
-        that was used within the connection's `remember_ids` is not stored again, even if that job has ended. Such a job
-        may still be reported as stored, unless the push `is_named`.
+        Jobs are stored in atomic chunks of `PORTION` (SQL stores use one transaction for all chunks). An id that was
+        used within the connection's `remember_ids` period is not stored again, even if that job has ended. Such a
+        duplicate may still be reported as stored, unless the push sets `is_named`.
         """
 
     @abstractmethod
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Reserve due jobs in one atomic step, by the priority of their queues. Never blocks.
+        """Reserve due jobs in one atomic step, in queue priority order. Never blocks.
 
-        The caller chooses a new `token` for each pop, and can `recover` the jobs of a lost reply with that token. A pop
-        first reclaims jobs whose leases have expired, in bounded chunks. A job that was popped alone keeps the attempt
-        counted. Jobs that were popped together get the attempt back, count one interruption, and are only popped alone
-        from then on.
+        The caller passes a new `token` to each pop, and can use it to `recover` the jobs if the reply is lost. A pop
+        first reclaims jobs with expired leases, in bounded chunks. For a job that was popped alone, the attempt stays
+        counted. Jobs that were popped together have the attempt refunded, count one interruption, and are popped one at
+        a time from then on.
         """
 
     @abstractmethod
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Settle reservations, each atomically, and report the stale settlements.
+        """Apply each settlement (ack, release or fail) atomically, and report the stale ones.
 
-        What follows from a settlement (the next job of a chain, a callback of a batch) is stored in the same step. A
-        settlement that was applied before is reported as applied again, and nothing follows from it a second time.
+        Follow-up jobs (the next job of a chain, a batch callback) are stored in the same step. Settling is idempotent:
+        a repeated settlement is reported as applied, and stores no further follow-up jobs.
         """
 
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
-        """Settle, then pop; in one round trip or one transaction where the store can."""
+        """Settle, then pop. Uses one round trip or transaction if the store supports it."""
         settled = self.settle(settlements)
         return Exchange(settled, self.pop(queues, token, room))
 
@@ -73,10 +73,10 @@ class Driver(ABC):
 
     @abstractmethod
     def held(self, token: str) -> list[Reservation]:
-        """Return the reservations that the pop with this token still holds, in the order of the pop or last renewal.
+        """Return the reservations still held under this token, in the order of the pop or last renewal.
 
-        Each reservation is the one that the pop gave, with the store's current time as `now`. A reservation with an
-        expired lease is included until another pop reclaims the job. Changes nothing.
+        They are the reservations that the pop returned, with `now` set to the store's current time. One with an expired
+        lease is included until another pop reclaims the job. Read-only.
         """
 
     @abstractmethod
@@ -88,12 +88,12 @@ class Driver(ABC):
         """Count the queue's jobs by their state. A job whose lease has expired is ready (see `State`)."""
 
     def prepare(self) -> None:
-        """Get the store ready for a worker or an operator: tables, modes, checks. Safe to repeat."""
+        """Prepare the store for a worker or an operator: create tables, set modes and run checks. Idempotent."""
 
     def problems(self) -> list[str]:
         """Return a message for each problem with the store, including how to fix it.
 
-        Changes nothing. `flask jobs check` and `flask jobs status` show the messages.
+        Read-only. `flask jobs check` and `flask jobs status` show the messages.
         """
         return []
 

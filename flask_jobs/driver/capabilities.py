@@ -17,7 +17,7 @@ from .stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, Store
 if TYPE_CHECKING:
     import sqlalchemy as sa
 
-_DELETED_AT_ONCE, _DELETE_EVERY = 100, 60.0
+_DELETE_CHUNK_SIZE, _DELETE_INTERVAL = 100, 60.0
 
 
 class Renewable(Driver):
@@ -28,9 +28,9 @@ class Renewable(Driver):
 
     @abstractmethod
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend the live leases by `retry_after` from now, and return the reservations whose lease is lost.
+        """Extend live leases to `retry_after` seconds from now, and return the reservations that lost their lease.
 
-        A lost lease is never revived. The leases expire in the order in which the reservations are given here.
+        A lost lease is never revived. The renewed leases expire in the order of `reservations`.
         """
 
 
@@ -41,17 +41,17 @@ class RunsInline(Driver):
 
     @abstractmethod
     def run(self, ids: Sequence[str]) -> Collection[str] | None:
-        """Run those of these jobs that are stored here, and what follows from them; then raise their first error.
+        """Run the listed jobs that this driver holds, and their follow-up jobs; then raise the first error, if any.
 
-        Returns the ids of the jobs that were released and are dropped, because there is no queue to return them to.
+        Returns the ids of released jobs, which are dropped because there is no queue to return them to.
         """
 
 
 class HoldsKeys(Driver):
-    """Holds unique keys: a job is not stored while another job holds its key.
+    """Enforces unique keys: a job is not stored while another job holds its key.
 
-    The push that stores a job takes the key, and the step that ends the job releases it. A push that finds the key held
-    stores nothing and names the holder.
+    The push that stores a job acquires the key, and the step that ends the job releases it. If the key is already held,
+    the push stores nothing and returns the holder's id.
     """
 
     @abstractmethod
@@ -59,7 +59,7 @@ class HoldsKeys(Driver):
         """Return the id of the job that holds the key with this digest, or None."""
 
     def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
-        """Like `holder`, while the app's transaction is open on a connection that the driver shares and may use."""
+        """Like `holder`, but called during the app's transaction. The driver may query through `connection`."""
         return self.holder(digest)
 
     @abstractmethod
@@ -67,15 +67,15 @@ class HoldsKeys(Driver):
         """Permanently release a running job's unique key; false if the reservation is no longer valid."""
 
     def duplicate_dropped(self, push: Push, holder: str) -> None:
-        """Note that a dispatch has dropped this job because `holder` has its key. Does nothing by default."""
+        """Called when a dispatch drops this job because `holder` holds its unique key. Does nothing by default."""
 
 
 class RunsChains(Driver):
-    """Runs chains: stores all jobs of a chain, and pushes each one in the step that ends the job before it."""
+    """Runs chains: stores all jobs of a chain, and pushes each one in the step that completes its predecessor."""
 
     @abstractmethod
     def push_chain(self, chain: ChainPush) -> Pushed:
-        """Store the chain and push its first job, in one step. If that job is not stored, nothing is."""
+        """Atomically store the chain and push its first job. If that job is not stored, neither is the chain."""
 
     @abstractmethod
     def chain(self, chain_id: str) -> StoredChain | None:
@@ -87,19 +87,19 @@ class RunsBatches(Driver):
 
     @abstractmethod
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
-        """Store the batch and push its members, in order. A batch whose id is stored already is not stored again.
+        """Store the batch and push its members, in order. A batch with an existing id is not stored again.
 
-        A member whose unique key is held counts as skipped. Where members are pushed in chunks, no callback runs before
+        A member whose unique key is held counts as skipped. If members are pushed in chunks, no callback runs before
         the last chunk is stored.
         """
 
     @abstractmethod
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
-        """Push more members; None if there is no such batch or it has finished.
+        """Push more members. Returns None if the batch does not exist or has finished.
 
-        Where members are pushed in chunks, the batch does not finish between two chunks. `by` is the running job that
-        adds the members, if there is one. If that job or its worker ends before the last chunk, the batch stops waiting
-        for the missing chunks.
+        If members are pushed in chunks, the batch does not finish between chunks. `by` is the running job that adds the
+        members, if any. If that job ends or its worker exits before the last chunk, the batch stops waiting for the
+        missing chunks.
         """
 
     @abstractmethod
@@ -118,19 +118,19 @@ class RunsBatches(Driver):
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
         """Delete up to `limit` batches that finished at least `older_than` seconds ago and that no job refers to.
 
-        A batch stays while one of its callbacks is stored, or a failed member has neither been retried successfully nor
+        A batch is kept while a callback is stored, or a failed member has neither been retried successfully nor
         forgotten.
         """
 
 
 class RunsPartitions(Driver):
-    """Runs the jobs of a partition (see `envelope.Partition`) one at a time, in the order in which they were pushed.
+    """Runs the jobs of a partition (see `envelope.Partition`) one at a time, in push order.
 
-    Only the first job of a partition is in its queue. The others wait in a state of their own, in which no pop sees
-    them. The step that ends the first job puts the next one into the queue, behind the jobs that are due already, so
-    that the partitions of a queue take turns. A job that is released, or whose lease expires, stays first. After a
-    failure the next job runs, unless the partition `stops`: then the others wait until the failed job is forgotten, or
-    retried as the first again. Any other retried job joins at the end.
+    Only the first job of a partition is in its queue. The others are in a separate waiting state, invisible to pops.
+    The step that ends the first job enqueues the next one behind the jobs that are already due, so a queue's partitions
+    are served round-robin. A job that is released, or whose lease expires, stays first. After a failure the next job
+    runs, unless the partition sets `stops`: then the others wait until the failed job is forgotten or retried, which
+    puts it first again. Any other retried job goes to the end of its partition.
     """
 
 
@@ -139,11 +139,11 @@ class TracksProgress(Driver):
 
     @abstractmethod
     def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
-        """Store the latest progress beside the job; false if the reservation is no longer valid."""
+        """Store the job's latest progress; false if the reservation is no longer valid."""
 
 
 class Inspectable(Driver):
-    """Lists stored jobs, and cancels single ones."""
+    """Lists stored jobs and cancels individual ones."""
 
     @abstractmethod
     def queues(self) -> list[str]:
@@ -168,7 +168,7 @@ class Inspectable(Driver):
         """Remove a job that is not reserved, or whose lease has expired, and return whether it was removed."""
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as that of a cancelled or cleared job. False if the driver cannot tell."""
+        """Whether the id is known to belong to a cancelled or cleared job. False if the driver does not track this."""
         return False
 
     def cancel_many(self, job_ids: Sequence[str]) -> list[bool]:
@@ -181,7 +181,7 @@ class Clearable(Driver):
 
     @abstractmethod
     def clear(self, queue: str, *, limit: int = PORTION) -> int:
-        """Remove up to `limit` jobs that are not reserved, and return how many. 0 means that none is left."""
+        """Remove up to `limit` unreserved jobs, and return how many were removed. 0 means that none remain."""
 
 
 class Pausable(Driver):
@@ -189,7 +189,7 @@ class Pausable(Driver):
 
     @abstractmethod
     def pause(self, queue: str, *, seconds: float | None = None) -> None:
-        """Reserve no job of the queue for `seconds`, or until `resume`."""
+        """Pause the queue for `seconds`, or until `resume` is called."""
 
     @abstractmethod
     def resume(self, queue: str) -> bool:
@@ -209,15 +209,15 @@ class StoresFailedJobs(Driver):
     _delete_next_at = 0.0
 
     def delete_old_failed(self) -> None:
-        """Delete some of the failed jobs that are older than `keep_failed`. Every `pop` calls this first.
+        """Delete one chunk of the failed jobs that are older than `keep_failed`. Every `pop` calls this first.
 
         Runs once a minute, or on every call while there is a backlog.
         """
         if self.keep_failed is None or clock.monotonic() < self._delete_next_at:
             return
-        deleted = self.flush(older_than=self.keep_failed, limit=_DELETED_AT_ONCE)
-        if deleted < _DELETED_AT_ONCE:
-            self._delete_next_at = clock.monotonic() + _DELETE_EVERY
+        deleted = self.flush(older_than=self.keep_failed, limit=_DELETE_CHUNK_SIZE)
+        if deleted < _DELETE_CHUNK_SIZE:
+            self._delete_next_at = clock.monotonic() + _DELETE_INTERVAL
 
     @abstractmethod
     def failed(
@@ -235,11 +235,11 @@ class StoresFailedJobs(Driver):
 
     @abstractmethod
     def retry(self, job_id: str, new_id: str) -> bool:
-        """Return the failed job to its queue under `new_id`, with all counters at 0, in one step.
+        """Atomically requeue the failed job under `new_id`, with its counters reset. False if it does not exist.
 
-        The body stays as it is. The deadline is as far away as it was at dispatch. The new job names the old one, stays
-        in its chain and batch, and takes its unique key again. False if there is no such failed job. Raises `KeyHeld`
-        if another job holds the key now.
+        The body is unchanged, and the job has as much time until its deadline as it had at dispatch. The new job has
+        the old id in `retried_from`, stays in its chain and batch, and reacquires its unique key. Raises `KeyHeld` if
+        another job now holds the key.
         """
 
     @abstractmethod
@@ -252,14 +252,14 @@ class StoresFailedJobs(Driver):
         name: str | None = None,
         limit: int = PORTION,
     ) -> list[tuple[str, str]]:
-        """Retry the oldest failed jobs with a `position` of at most `upto`, up to `limit` of them, in one step.
+        """Atomically retry up to `limit` failed jobs, oldest first, whose `position` is at most `upto`.
 
-        Returns old and new ids. An empty list means that only jobs are left whose unique key is held.
+        Returns (old id, new id) pairs. An empty list means that any remaining jobs are blocked by a held unique key.
         """
 
     @abstractmethod
     def newest_failed(self) -> int:
-        """Return the `position` of the newest failed job, or 0. A retry of all failed jobs ends there."""
+        """Return the `position` of the newest failed job, or 0. It is the upper bound when retrying all failed jobs."""
 
     @abstractmethod
     def forget(self, job_id: str) -> bool:
@@ -267,19 +267,19 @@ class StoresFailedJobs(Driver):
 
     @abstractmethod
     def flush(self, *, older_than: float | None = None, queue: str | None = None, limit: int = PORTION) -> int:
-        """Delete up to `limit` failed jobs, those that failed at least `older_than` seconds ago; returns how many.
+        """Delete up to `limit` jobs that failed at least `older_than` seconds ago, and return how many were deleted.
 
-        With `older_than`, even 0, jobs that stop a partition are kept and do not count towards `limit`. Unlike
-        `forget`, deleting a member of a batch also discards the batch's `then` callback, in the same step.
+        If `older_than` is set, even to 0, jobs that block a partition are kept and do not count towards `limit`. Unlike
+        `forget`, deleting a batch member also discards the batch's `then` callback, in the same step.
         """
 
     def flush_job(self, job_id: str) -> bool:
-        """Delete one failed job as `flush` does, and return whether it existed. Override this with `RunsBatches`."""
+        """Delete one failed job as `flush` does, and return whether it existed. Batch drivers must override this."""
         return self.forget(job_id)
 
     @abstractmethod
     def note_hook(self, job_id: str, hook: Hook) -> None:
-        """Record what happened to the job's `failed()` method."""
+        """Record the outcome of the job's `failed()` method."""
 
 
 class Transactional(Driver):
@@ -288,7 +288,7 @@ class Transactional(Driver):
     has_one_writer: bool = False
     """Whether only one transaction can write at a time (SQLite).
 
-    While the application's transaction has written, the driver then takes no step on a connection of its own.
+    If so, the driver must not use a separate connection while the application's transaction has uncommitted writes.
     """
 
     @abstractmethod
@@ -303,9 +303,9 @@ class Transactional(Driver):
         """
 
     def committed(self, packages: Sequence[Package]) -> None:
-        """Wake workers for these jobs, if the driver has to, now that the application's transaction is committed.
+        """Called by the session after the application's commit, to wake workers for these jobs if necessary.
 
-        Does not raise. The session reports the commit. Does nothing by default.
+        Must not raise. Does nothing by default.
         """
 
 
@@ -313,7 +313,7 @@ class CancelsWithin(Transactional, Inspectable):
     """Cancels jobs within a transaction of the application."""
 
     def cancellation_committed(self, job: StoredJob) -> None:
-        """Advance the partition of a job that `cancel_within` removed, now that this is committed. Does not raise."""
+        """Advance the partition of a job that `cancel_within` removed. Called after the commit; must not raise."""
 
     @abstractmethod
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
@@ -321,19 +321,19 @@ class CancelsWithin(Transactional, Inspectable):
 
 
 class KeepsLocks(Driver):
-    """Has a store for locks, rate limits and counts beside its jobs."""
+    """Provides a `Store` for locks, rate limits and counters."""
 
     @property
     @abstractmethod
     def store(self) -> Store:
-        """The store. A lock that belongs to a reservation of this driver lasts as long as the reservation's lease.
+        """The lock store. A lock held by one of this driver's reservations lasts as long as the reservation's lease.
 
-        The step that cancels, clears or fails a job also gives back the turns that the job has booked with rate limits.
+        The step that cancels, clears or fails a job also releases the rate limit turns that the job has booked.
         """
 
 
 class KeepsNotes(Driver):
-    """Keeps notes: small documents that supervisors, commands and dashboards write for each other."""
+    """Stores notes: small, expiring documents that supervisors, commands and dashboards use to share state."""
 
     @abstractmethod
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
@@ -349,7 +349,7 @@ class KeepsNotes(Driver):
     ) -> list[StoredNote]:
         """Return a page of unexpired notes of this kind, newest first.
 
-        `since` leaves out all with an earlier `at`. `before` has `at` and `key` of the last note on the previous page.
+        `since` excludes notes with an earlier `at`. `before` is the (`at`, `key`) of the previous page's last note.
         """
 
     def newest_notes(self, limits: Mapping[str, int]) -> Mapping[str, list[StoredNote]]:
@@ -365,41 +365,41 @@ class KeepsNotes(Driver):
 
     @abstractmethod
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
-        """Delete the notes with these keys, and return how many there were."""
+        """Delete the notes with these keys, and return how many were deleted."""
 
 
 class KeepsSchedules(KeepsNotes):
-    """Keeps schedules in notes, and pushes the job of a tick in the step that writes the next tick."""
+    """Stores schedule state in notes, and atomically pushes a due run's job while advancing to the next run."""
 
     @abstractmethod
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Take up to `PORTION` steps in order, each atomically.
+        """Apply up to `PORTION` steps in order, each atomically.
 
-        A step's result is False, and nothing is written, if the note's text is not the expected one. Otherwise it is
-        that of the push, or True for a step without one.
+        If the note's text is not the expected one, the step writes nothing and its result is False. Otherwise the
+        result is the `Pushed`, or True for a step without a push.
         """
 
 
 class KeepsRecords(Driver):
-    """Keeps a record for each job that uses `keep_result`, `atomic`, steps or cursors.
+    """Stores a record for each job that uses `keep_result`, `atomic`, steps or cursors.
 
     `retry` and `retry_many` move a job's record to the new id in the same atomic step.
     """
 
     @abstractmethod
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Give the job's record a new stamp and return it, so that earlier holders can no longer write.
+        """Give the job's record a new stamp (a fencing token) and return it, so that earlier holders cannot write.
 
-        Lock the record first, then check the reservation: a stale one changes nothing and returns None. A job without a
-        record takes over that of `retried_from`. Failing that, `create` stores `StoredRecord.new`, due in
-        `UNFINISHED_RECORD` seconds; without `create` the call returns None.
+        Lock the record first, then check the reservation: if it is stale, change nothing and return None. A job without
+        a record inherits the record of `retried_from`. Failing that, `create` stores `StoredRecord.new`, due for
+        deletion in `UNFINISHED_RECORD` seconds; without `create` the call returns None.
         """
 
     @abstractmethod
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
-        """Replace the text and the stamp, as durably as a settlement, and make the record due in `seconds`.
+        """Replace the text and the stamp, as durably as a settlement. The record is due for deletion in `seconds`.
 
-        Returns the new record, or None if the stored one is gone or has another stamp.
+        Returns the new record, or None if the stored one is missing or has a different stamp.
         """
 
     @abstractmethod
@@ -408,7 +408,7 @@ class KeepsRecords(Driver):
 
     @abstractmethod
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
-        """Return a page of the records of a chain or batch by `first_id`; `after` is the last of the previous page."""
+        """Return a page of a chain's or batch's records, ordered by `first_id` and starting after `after`."""
 
     @abstractmethod
     def move_record(self, old_id: str, new_id: str) -> None:
@@ -416,7 +416,7 @@ class KeepsRecords(Driver):
 
     @abstractmethod
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete or postpone up to `limit` due records, and return how many. 0 means that none is left.
+        """Delete or postpone up to `limit` records due for deletion, and return how many. 0 means that none remain.
 
         A record is postponed by `POSTPONE_RECORD`, keeping its stamp, while its job is stored or has failed, its chain
         exists, or its batch has pending or failed members or callbacks.
@@ -441,7 +441,7 @@ class WritesRecordsWithin(KeepsRecords):
 
 
 class KeepsTables(Driver):
-    """Keeps jobs in tables, which `prepare` creates."""
+    """Stores jobs in database tables, which `prepare` creates."""
 
     def create_tables(self) -> None:
         """Create the tables, or upgrade those of an earlier release. Raises if that fails.
@@ -452,4 +452,4 @@ class KeepsTables(Driver):
 
     @abstractmethod
     def create_sql(self) -> str:
-        """Return the statements that create the tables, for a review or for a database administrator to run."""
+        """Return the DDL that creates the tables, for review or for a database administrator to run."""

@@ -1,4 +1,4 @@
-"""The cause of a failure: what failed jobs have in common that one change of the code would repair."""
+"""Fingerprints failures, so that failed jobs that one code change would fix can be grouped."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from .envelope import ErrorRecord
 
 _FRAME = re.compile(r'^[ |]*File "(?P<file>[^"\n]*)", line \d+, in (?P<function>.*)$', re.MULTILINE)
 
-# Files that do not belong to the application: Python, installed packages and this one.
+# Files outside the application: the standard library, installed packages and flask_jobs.
 _FOREIGN = re.compile(r"^<|/lib/python3|/site-packages/|/dist-packages/|/flask_jobs/")
 
-# What stands between the traceback of an error and that of the error that it caused.
+# The separator between the tracebacks of chained exceptions.
 _NEXT_ERROR = re.compile(r"^(?:The above exception was the direct cause|During handling of the above)", re.MULTILINE)
 
 
 def cause_of(name: str, error: ErrorRecord) -> str:
-    """Return the same 16 characters for failures with the same job name, type of error and place in the code.
+    """Return a 16-character fingerprint of the job name, the error type and the location in the code.
 
-    The message does not count, because it may contain numbers, nor does the line, because each release moves it.
+    Ignores the message, which may contain numbers, and the line number, which changes between releases.
     """
     return hashlib.sha256("\0".join([name, error.type, place_of(error)]).encode("utf-8", "replace")).hexdigest()[:16]
 
 
 def place_of(error: ErrorRecord) -> str:
-    """Return the innermost place in the application's code, such as ``payments.py, charge``; empty if there is none.
+    """Return the innermost location in application code, such as ``payments.py, charge``, or an empty string.
 
-    The folder is left out, because it may have another name after each deploy.
+    The directory is omitted, because its name may change with each deploy.
     """
     last = _NEXT_ERROR.split(error.traceback)[-1]
-    own = [frame for frame in _FRAME.finditer(last) if not _FOREIGN.search(frame["file"])]
-    return f"{own[-1]['file'].rpartition('/')[2]}, {own[-1]['function']}" if own else ""
+    app_frames = [frame for frame in _FRAME.finditer(last) if not _FOREIGN.search(frame["file"])]
+    return f"{app_frames[-1]['file'].rpartition('/')[2]}, {app_frames[-1]['function']}" if app_frames else ""

@@ -1,6 +1,6 @@
 """Values that the dispatcher, the driver and the worker pass to each other.
 
-Instants are epoch seconds by the store's clock, durations are seconds.
+Timestamps are epoch seconds on the store's clock. Durations are in seconds.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ T = TypeVar("T")
 
 @dataclass_transform(frozen_default=True)
 def fast_dataclass(cls: type[T]) -> type[T]:
-    """Make a dataclass with slots that the type checker treats as frozen; equal and hashed by its fields.
+    """Create a slotted, hashable dataclass that type checkers treat as frozen.
 
-    Nothing prevents a change at run time: `frozen=True` would make each new object take five times as long, and several
-    are created for each job.
+    Immutability is not enforced at run time: `frozen=True` would make instantiation five times slower, and several
+    instances are created per job.
     """
     make: Callable[[type[T]], type[T]] = dataclass(slots=True, unsafe_hash=True)
     return make(cls)
@@ -26,14 +26,14 @@ def fast_dataclass(cls: type[T]) -> type[T]:
 
 @fast_dataclass
 class After:
-    """A delay: this many seconds after the store's current time."""
+    """A delay in seconds, relative to the store's current time."""
 
     seconds: float
 
 
 @fast_dataclass
 class At:
-    """An instant, in epoch seconds."""
+    """An absolute time, in epoch seconds."""
 
     instant: float
 
@@ -44,7 +44,7 @@ NOW = After(0.0)
 
 
 def instant(when: When, now: float) -> float:
-    """Return the instant that `when` means if the store's current time is `now`."""
+    """Resolve `when` to a timestamp, given the store's current time."""
     match when:
         case After(seconds):
             return now + seconds
@@ -56,8 +56,8 @@ def instant(when: When, now: float) -> float:
 class Key:
     """A unique key, held by one job at a time.
 
-    Stores compare `digest`; `said` is for display. The job holds the key until the job has ended, or with
-    `until_processing` until its body starts, and never longer than `seconds`.
+    Stores compare `digest`; `said` is the display text. The job holds the key until it ends or, with
+    `until_processing`, until its body starts, but for at most `seconds`.
     """
 
     digest: str
@@ -68,10 +68,10 @@ class Key:
 
 @fast_dataclass
 class Partition:
-    """The partition of a job: its jobs run one at a time, in the order of their dispatch.
+    """A job's partition: a group of jobs that run one at a time, in dispatch order.
 
-    Stores compare `number`, which is made from the queue and the key (see `partition_of`); `said` is for display. With
-    `stops` the other jobs also wait while this one is stored as a failed job.
+    Stores compare `number`, which is derived from the queue and the key (see `partition_of`); `said` is the display
+    text. With `stops`, a permanent failure of this job blocks the others while it is stored as a failed job.
     """
 
     queue: str
@@ -82,10 +82,10 @@ class Partition:
 
 @fast_dataclass
 class Ties:
-    """What else changes when the job ends: its unique key, its chain and its place there (from 1), its batch.
+    """A job's relations, which the store updates when the job ends: unique key, chain, batch and partition.
 
-    `is_callback`: the job is not part of the chain or batch itself, but runs when one of those jobs has ended. The end
-    also lets the next job of the `partition` run.
+    `link` is the job's 1-based position in its chain. `is_callback` marks a callback of the chain or batch, as opposed
+    to a member. When the job ends, the next job of its `partition` can run.
     """
 
     key: Key | None = None
@@ -100,8 +100,8 @@ class Ties:
 class Envelope:
     """A stored job: its signed body, and the fields that a store must be able to read.
 
-    The body is never re-encoded or re-signed. `retried_from` is the id of the failed job that this one repeats. `ties`
-    is None for a single job without a unique key and a partition, which costs nothing then.
+    The body is never re-encoded or re-signed. `retried_from` is the id of the failed job that this one retries. `ties`
+    is None for a standalone job with no unique key or partition, so such jobs have no overhead.
     """
 
     id: str
@@ -129,7 +129,7 @@ class Envelope:
 
 @fast_dataclass
 class Counters:
-    """How often a job has started its body, raised an error, been released, and been interrupted."""
+    """How many times a job has started its body, raised an error, been released, and been interrupted."""
 
     attempts: int = 0
     errors: int = 0
@@ -147,7 +147,7 @@ class Counters:
 
 
 class Event(Enum):
-    """The kinds of entries in a job's history: everything that keeps an attempt from succeeding."""
+    """The kinds of entries in a job's history: the reasons why an attempt did not succeed."""
 
     RELEASED = "released"
     ERROR = "error"
@@ -164,8 +164,8 @@ class Event(Enum):
 class Entry:
     """One entry of a job's history: what happened, when, in which attempt, why, and until when the job was delayed.
 
-    `traceback` is that of the error. A history keeps it for the latest error only. `seconds` is how long the attempt
-    ran; None if it had not started, or if an earlier release has written the entry.
+    A history keeps the `traceback` of the latest error only. `seconds` is how long the attempt ran; None if it had not
+    started, or if an earlier release wrote the entry.
     """
 
     event: Event
@@ -189,11 +189,11 @@ class ErrorRecord:
 
 @fast_dataclass
 class Reservation:
-    """One job, given to one worker for the length of a lease.
+    """A job reserved by one worker for the duration of a lease.
 
-    `counters.attempts` includes this attempt. Only the driver that wrote the `receipt` can read it; a settlement with
-    an outdated receipt is refused. `now` is the store's clock when the job was reserved. `due` is the instant for which
-    the job was delayed, if it waited in that state.
+    `counters.attempts` includes this attempt. The `receipt` is opaque to everything but the driver that issued it; a
+    settlement with an outdated receipt is rejected. `now` is the store's time at the reservation. `due` is when the
+    job's delay ended, if it was delayed.
     """
 
     envelope: Envelope
@@ -207,7 +207,7 @@ class Reservation:
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, from 1."""
+        """The number of this attempt, starting at 1."""
         return self.counters.attempts
 
     @property
@@ -218,7 +218,7 @@ class Reservation:
 
 @fast_dataclass
 class Ack:
-    """Settlement: the job has ended and leaves the store. `skipped`: it ended without doing its work."""
+    """Settlement: the job has ended and is removed from the store. `skipped` means that it did not do its work."""
 
     reservation: Reservation
     skipped: bool = False
@@ -249,12 +249,11 @@ Settlement = Ack | Release | Fail
 
 @fast_dataclass
 class Room:
-    """Prefetch limit of one pop: at most `limit` jobs, and no more once they fill `box` seconds of expected run time.
+    """The prefetch limit of one pop: at most `limit` jobs, until their expected run times add up to `box` seconds.
 
-    So no prefetched job waits longer than `box` for the jobs before it, if all of them take as long as expected.
-
-    `means` holds the mean run time of the jobs of each name, in seconds. A job is only popped alone if its name is not
-    in `means`, if it had an earlier attempt, or if it was interrupted: its run time is unknown.
+    If the estimates hold, no prefetched job therefore waits longer than `box` for the jobs ahead of it. `means` maps
+    job names to mean run times, in seconds. A job with an unknown run time is always popped alone: one whose name is
+    not in `means`, that had an earlier attempt, or that was interrupted.
     """
 
     limit: int = 1
@@ -262,19 +261,19 @@ class Room:
     means: Mapping[str, float] = field(default_factory=dict)
 
     def expected(self, name: str, counters: Counters) -> float:
-        """Return the expected run time of a waiting job, in seconds; `counters` are those before this attempt."""
+        """Return a waiting job's expected run time in seconds. `counters` must not include this attempt."""
         if counters.attempts or counters.interruptions:
             return float("inf")
         return self.means.get(name, float("inf"))
 
     def fits(self, expected: float, *, taken: int, used: float) -> bool:
-        """Whether a job fits beside `taken` other jobs that fill `used` seconds. The first job always fits."""
+        """Whether a job fits after `taken` jobs with a total run time of `used` seconds. The first job always fits."""
         return taken == 0 or (taken < self.limit and used < self.box and expected <= self.box)
 
 
 @fast_dataclass
 class Popped:
-    """The result of a pop. `next_due` is when the next delayed job or lease falls due, if no job was due now."""
+    """The result of a pop. If no job was due, `next_due` is when the next delay ends or lease expires."""
 
     reservations: tuple[Reservation, ...]
     now: float
@@ -284,7 +283,7 @@ class Popped:
 
 @fast_dataclass
 class Reclaimed:
-    """A job whose lease had expired and which this pop reclaimed. `charged`: its attempt stays counted."""
+    """A job with an expired lease that this pop reclaimed. `charged` means that its attempt was not refunded."""
 
     envelope: Envelope
     attempt: int
@@ -293,10 +292,10 @@ class Reclaimed:
 
 @fast_dataclass
 class Followed:
-    """A job that was stored in the step that ended another job: the next one of a chain, or a callback.
+    """A follow-up job, stored in the step that ended another job: the next job of a chain, or a callback.
 
-    If another job holds its unique key, `holder` is the id of that job. The new job was dropped then, and its chain
-    with it.
+    If another job holds its unique key, `holder` is that job's id, and the follow-up job was dropped along with its
+    chain.
     """
 
     envelope: Envelope
@@ -305,7 +304,7 @@ class Followed:
 
 @fast_dataclass
 class Settled:
-    """The result of `settle`: the stale settlements, and the jobs that followed from the others."""
+    """The result of `settle`: the stale settlements, and the follow-up jobs of the applied ones."""
 
     stale: tuple[Settlement, ...] = ()
     followed: tuple[Followed, ...] = ()
@@ -313,7 +312,7 @@ class Settled:
 
 @fast_dataclass
 class Exchange:
-    """The result of `exchange`: those of a `settle` and a `pop`."""
+    """The result of `exchange`: the combined results of `settle` and `pop`."""
 
     settled: Settled
     popped: Popped
@@ -334,7 +333,7 @@ class Progress:
 
 
 class Hook(Enum):
-    """What happened to a failed job's `failed()` method."""
+    """The outcome of a failed job's `failed()` method."""
 
     PENDING = "pending"
     RAN = "ran"

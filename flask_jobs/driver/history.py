@@ -1,4 +1,4 @@
-"""Builds a job's history and the record of its failure, in bounded size and in text that every store accepts."""
+"""Builds a job's history and failure record, bounded in size and encoded so that every store accepts them."""
 
 from __future__ import annotations
 
@@ -13,42 +13,42 @@ from .._internal.redaction import redact, redact_error
 from .envelope import Entry, ErrorRecord, Event
 
 ENTRIES = 20
-"""How many of the latest entries a history keeps."""
+"""The maximum number of entries in a history. The oldest are dropped."""
 
 CHARACTERS = 64_000
-"""How many characters of a message or traceback are kept. A mark gives the number of the others."""
+"""The maximum length of a message or traceback. Longer text is truncated, with a count of the omitted characters."""
 
 LATEST_TRACEBACK = 8_000
-"""How many characters of its latest traceback a job keeps while it waits for its next attempt. Each pop reads them."""
+"""The maximum length of the traceback that a job keeps between attempts. It is short because every pop reads it."""
 
 CAUSES = 20
-"""How many causes of an error are kept."""
+"""The maximum number of chained causes stored with an error."""
 
 _EVENTS = {event.value for event in Event}
 
 _FAILURES = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
 
-# Between the reason of an entry and its traceback. Earlier releases accept no further element in an entry. They read
-# the traceback as part of the reason, keep it, and show this character as a blank.
+# Separates an entry's reason from its traceback. Earlier releases reject entries with extra elements, but they treat
+# the traceback as part of the reason, preserve it, and display this character as a blank.
 _SEPARATOR = "\x1e"
 
-# How long the attempt ran follows the reason, as words that earlier releases show with it.
+# The run time is appended to the reason as readable text, because earlier releases display it as part of the reason.
 _RUN_TIME = re.compile(r"\x1fafter ([0-9]+[.][0-9]{3}) s\Z")
 
 
 def extended(history: Sequence[Entry], *entries: Entry) -> tuple[Entry, ...]:
-    """Return the history with these entries added, without the oldest ones above `ENTRIES`.
+    """Return the history with these entries appended, trimmed to the latest `ENTRIES`.
 
     Only the latest failure keeps its traceback.
     """
     kept = [*history, *entries][-ENTRIES:]
-    latest = max((place for place, entry in enumerate(kept) if entry.event in _FAILURES), default=0)
+    latest = max((index for index, entry in enumerate(kept) if entry.event in _FAILURES), default=0)
     kept[:latest] = [replace(entry, traceback="") if entry.traceback else entry for entry in kept[:latest]]
     return tuple(kept)
 
 
 def dump(history: Sequence[Entry]) -> str | None:
-    """Return the history as text for a store; None for an empty one."""
+    """Serialize the history for storage. Returns None if it is empty."""
     if not history:
         return None
     return json.dumps([[e.event.value, e.at, e.attempt, _reason_text(e), e.until] for e in history])
@@ -61,7 +61,7 @@ def _reason_text(entry: Entry) -> str:
 
 
 def load(text: str | None) -> tuple[Entry, ...]:
-    """Read the history from a store's text. An unreadable text gives an empty history: the job must still run.
+    """Parse a stored history. Invalid text yields an empty history, because the job must still run.
 
     Events and trailing elements added by a later release are skipped.
     """
@@ -85,7 +85,7 @@ def _entry(event: str, at: float, attempt: int, reason: str, until: float | None
 
 
 def storable(text: str) -> str:
-    """Return the text with characters that no store accepts written as escapes, cut after `CHARACTERS` with a mark."""
+    """Escape characters that stores reject, and truncate the text to `CHARACTERS` with a marker."""
     clean = text.replace("\x00", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
     if len(clean) <= CHARACTERS:
         return clean
@@ -103,7 +103,7 @@ def latest_failure(history: Sequence[Entry]) -> str | None:
 
 
 def latest_traceback(error: BaseException) -> str:
-    """Return the traceback for the history of a job that is tried again. A long one loses its middle."""
+    """Return the traceback for the history of a job that will be retried. A long one is truncated in the middle."""
     if not needs_traceback(error):
         return ""
     text = storable(_traceback(error)).rstrip("\n")
@@ -139,15 +139,15 @@ def _traceback(error: BaseException) -> str:
     error = redact_error(error)
     # Formatting calls str() of every cause.
     frames = application_frames(error.__traceback__) or error.__traceback__
-    whole = _call_or(lambda: "".join(traceback.format_exception(type(error), error, frames, limit=60)), "")
-    return whole or "".join(traceback.format_tb(frames, limit=60))
+    formatted = _call_or(lambda: "".join(traceback.format_exception(type(error), error, frames, limit=60)), "")
+    return formatted or "".join(traceback.format_tb(frames, limit=60))
 
 
 def _call_or(method: Callable[[], str], default: str) -> str:
     """Call a method of the error, which may raise anything. Returns `default` if it does."""
     try:
         return method()
-    except BaseException:  # SystemExit as well, which would end the worker
+    except BaseException:  # including SystemExit, which would stop the worker
         return default
 
 

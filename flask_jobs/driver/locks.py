@@ -1,10 +1,10 @@
-"""The store interface: locks, rate limits and counts that running jobs share.
+"""The lock store interface: locks, rate limits and counters shared by running jobs.
 
-Each operation is one atomic step by the store's own clock (the local one, where a connection asks for it). Its cost is
-bounded, however many keys there are. Each operation also removes a few expired entries. If the store is unavailable, an
-operation raises `ConnectionLost` or `StoreRefused`.
+Each operation is atomic and uses the store's clock (or the local one, if the connection selects it). Its cost is
+bounded, regardless of the number of keys. Each operation also removes a few expired entries. If the store is
+unavailable, an operation raises `ConnectionLost` or `StoreRefused`.
 
-A key is any non-empty string, compared exactly. Locks, limits and counts have separate keys.
+A key is any non-empty string, compared exactly. Locks, limits and counters have separate namespaces.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from .envelope import Reservation
 from .rate_limits import Quota
 
 READABLE = 100
-"""The longest key that is stored as it is, in characters. A longer key, or one with spaces or non-ASCII, is hashed."""
+"""The maximum length of a key that is stored verbatim. Longer keys, and those with spaces or non-ASCII, are hashed."""
 
-_AS_IT_IS = re.compile(rf"[!-\"$-~][!-~]{{0,{READABLE - 1}}}")
+_VERBATIM_KEY = re.compile(rf"[!-\"$-~][!-~]{{0,{READABLE - 1}}}")
 
 
 def stored_key(key: str) -> str:
-    """Return what a store saves for the key: the same text for the same key, and different texts for different keys."""
+    """Return the key's stored form, which is deterministic and distinct for distinct keys."""
     if not isinstance(key, str) or not key:
         raise InvalidArgument(f"A key must be a non-empty string, not {key!r}.")
-    if _AS_IT_IS.fullmatch(key):
+    if _VERBATIM_KEY.fullmatch(key):
         return key
     return f"#{hashlib.sha256(key.encode('utf-8', 'surrogatepass')).hexdigest()}"
 
@@ -49,7 +49,7 @@ class Holder:
 
     @property
     def id(self) -> str:
-        """The text that identifies the holder; two reservations of one job are two holders."""
+        """The holder's identifier. Two reservations of one job are different holders."""
         return stored_key(f"{self.job_id}/{self.receipt}")
 
 
@@ -60,7 +60,7 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Result of `acquire`: a reservation of this job holds the lock, which expires at `until` (store's clock)."""
+    """Result of `acquire`: the job `job_id` holds the lock, which expires at `until` (store's clock)."""
 
     job_id: str
     until: float
@@ -68,7 +68,7 @@ class Taken:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """One start that a rate limit has counted."""
+    """One job start counted against a rate limit, in the time slice `number`."""
 
     quota: Quota
     number: int
@@ -83,7 +83,7 @@ class Granted:
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """Result of `book`: the job may start at this instant, in `wait` seconds.
+    """Result of `book`: the job may start at the timestamp `at`, which is in `wait` seconds.
 
     `blocker` is the index of the rate limit that makes the job wait.
     """
@@ -103,13 +103,13 @@ class Tally:
 
 
 class Store(ABC):
-    """Shared locks, rate limits and counts. Safe to call from several threads and processes."""
+    """Shared locks, rate limits and counters. Safe to call from several threads and processes."""
 
     @abstractmethod
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Take one of the lock's `places`, or return the holder whose lock ends first.
+        """Acquire one of the lock's slots (there are `places`), or return the holder whose slot expires first.
 
-        A holder without a reservation gets the lock for `seconds`. A holder that has the lock already keeps it.
+        A holder without a reservation gets the lock for `seconds`. A holder that already has the lock keeps it.
         """
 
     @abstractmethod
@@ -118,16 +118,16 @@ class Store(ABC):
 
     @abstractmethod
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's own place and no other, and return whether it existed."""
+        """Release only this holder's slot, and return whether it had one."""
 
     @abstractmethod
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Ask several rate limits for one start, and count the start with each of them only if all allow it.
+        """Request one job start from several rate limits, and count it against them only if all of them allow it.
 
-        No two quotas may have the same key. If the start is not allowed now, the owner (a job's id) books the earliest
-        turn that all limits allow, under `name`. Asking before that turn returns the same turn. Asking within that turn
-        is granted. Asking later is a new request. Without `ahead` nothing is booked. The starts that are granted and
-        booked together never exceed a quota.
+        The quotas must have distinct keys. If the job cannot start now, the owner (a job id) books the earliest turn
+        (time slot) that all limits allow, under `name`. A repeated call returns the same turn until it begins, is
+        granted during the turn, and is a new request after it. If `ahead` is false, nothing is booked. Granted and
+        booked starts together never exceed a quota.
         """
 
     @abstractmethod
@@ -152,9 +152,9 @@ class Store(ABC):
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A place of a lock that is held, until this instant (store's clock) unless the holder extends it.
+    """A held slot (`place`) of a lock. It expires at `until` (store's clock) unless the holder extends it.
 
-    `key` and `holder` are texts as the store has them (see `stored_key`). The places of a key are numbered from 0.
+    `key` and `holder` are in stored form (see `stored_key`). A key's slots are numbered from 0.
     """
 
     key: str
@@ -168,7 +168,7 @@ class Hold:
 class BookedTurn:
     """The turn that a rate-limited job is waiting for. It expires at `until` (store's clock).
 
-    `key` is that of the limit's quota, as the store has it.
+    `key` is the quota's key, in stored form.
     """
 
     key: str
@@ -177,15 +177,15 @@ class BookedTurn:
 
 
 class InspectableStore(Store):
-    """A store that lists who holds its locks and who waits for its limits."""
+    """A store that can list its lock holders and the jobs waiting for its rate limits."""
 
     @abstractmethod
     def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
-        """Return a page of the held places, by key and place; `after` has both of the last one on the previous page."""
+        """Return a page of held slots, ordered by (`key`, `place`); `after` is the last pair on the previous page."""
 
     @abstractmethod
     def free(self, hold: Hold) -> bool:
-        """Release the place on behalf of its holder; false if it is no longer held."""
+        """Release the slot on behalf of its holder; false if it is no longer held."""
 
     @abstractmethod
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:

@@ -19,9 +19,9 @@ LONGEST_NOTE = 65_536
 class Note:
     """A small document for other processes, such as the state of a supervisor. Its `key` is unique within its `kind`.
 
-    `at` is the instant that the note is about, and orders the notes of a kind. The note expires `seconds` after that.
-    `kind` and `key` are 1 to 150 ASCII characters without spaces, and `text` is ASCII, as `json.dumps` writes it. Any
-    other value raises `InvalidArgument`.
+    `at` is the note's timestamp, by which notes of one kind are ordered. The note expires `seconds` after `at`. `kind`
+    and `key` are 1 to 150 ASCII characters without spaces, and `text` is ASCII, as `json.dumps` writes it. Any other
+    value raises `InvalidArgument`.
     """
 
     kind: str
@@ -46,10 +46,10 @@ class Note:
 
 @fast_dataclass
 class ScheduleStep:
-    """The next state of a schedule, as a note, and the job of the tick that this ends. Both are stored, or neither.
+    """A schedule's next state, as a note, and the job for the run that is due. Both are stored, or neither.
 
-    `before` is the text that the note must have now; None: there must be no note. If another job holds the unique key
-    of the job, the note gets the text `if_held` instead.
+    `before` is the note's expected current text, or None if the note must not exist. If another job holds the job's
+    unique key, the note gets the text `if_held` instead.
     """
 
     note: Note

@@ -27,7 +27,7 @@ class MeasuresQueues(Inspectable):
 
     @abstractmethod
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the jobs of each state as `size` does, but only to about `upto`, and find the oldest due job."""
+        """Count jobs by state as `size` does, stopping at about `upto`, and measure the age of the oldest due job."""
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
         """Like `levels`, for several queues. Uses one round trip if the store supports it."""
@@ -57,13 +57,13 @@ class ListsInOrder(Inspectable):
     ) -> list[tuple[str, StoredJob]]:
         """Return a page of the jobs of one queue or all queues, as (cursor, job) pairs.
 
-        The next page begins `after` the last cursor. A cursor is an opaque string. It stays valid when the job moves
-        on; an invalid cursor raises `InvalidArgument`.
+        Pass the last cursor as `after` to get the next page. A cursor is an opaque string that stays valid when its job
+        changes state or ends; an invalid cursor raises `InvalidArgument`.
 
-        Running jobs come first, then those that are ready, delayed, and waiting for their partitions. Ready jobs have
-        the order in which workers take them, but those whose delay or lease has ended come last. Delayed jobs have the
-        order of their due times. With several queues, jobs of the same kind are sorted by queue. `backwards` gives the
-        reverse order, for one queue only.
+        Running jobs come first, then ready jobs, delayed jobs, and jobs waiting in partitions. Ready jobs are in the
+        order in which workers fetch them, except that those whose delay or lease has expired come last. Delayed jobs
+        are ordered by due time. With several queues, jobs in the same state are sorted by queue. `backwards` reverses
+        the order, and requires `queue`.
         """
 
     @staticmethod
@@ -76,11 +76,11 @@ class ListsInOrder(Inspectable):
 
 
 class RemembersEnds(Inspectable):
-    """Remembers when jobs ended, as long as their ids count as used."""
+    """Remembers when jobs ended, for as long as their ids are kept for deduplication."""
 
     @abstractmethod
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job with this id ended, in any way; None if the id is unknown or not remembered any more."""
+        """Return when the job ended, whatever the outcome; None if the id is unknown or no longer remembered."""
 
 
 class ReportsJobStates(Driver):
@@ -98,7 +98,7 @@ class FindsStoppedPartitions(Driver):
     def stopped_partitions(self) -> list[StoppedPartition]:
         """Return the stopped partitions that have waiting jobs, in any order.
 
-        The cost may grow with the number of jobs that wait in partitions, but not with that of other or failed jobs.
+        The cost may grow with the number of jobs that wait in partitions, but not with other or failed jobs.
         """
 
     @abstractmethod
@@ -107,15 +107,15 @@ class FindsStoppedPartitions(Driver):
 
 
 class Promotable(Driver):
-    """Lets delayed jobs run at once."""
+    """Promotes delayed jobs, so that they are due immediately."""
 
     @abstractmethod
     def promote(self, job_id: str) -> bool:
-        """Make a delayed job due now. False if the job is not there, is due already, or is reserved."""
+        """Make a delayed job due now. False if the job does not exist, is already due, or is reserved."""
 
 
 class RetriesInPlace(StoresFailedJobs):
-    """Retries a failed job with edited arguments, keeping its place in its partition."""
+    """Retries a failed job with edited arguments, keeping its position in its partition."""
 
     @abstractmethod
     def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
@@ -137,11 +137,11 @@ class SpreadsRetries(StoresFailedJobs):
         delay: float = 0.0,
         every: float = 0.0,
     ) -> list[tuple[str, str]]:
-        """Retry as `StoresFailedJobs` does. The first job is due in `delay` seconds, each further one `every` later."""
+        """Retry as `StoresFailedJobs` does. The first job is due in `delay` seconds, the rest `every` seconds apart."""
 
 
 class GroupsFailedJobs(StoresFailedJobs):
-    """Groups failed jobs by their cause, which `causes.cause_of` gives.
+    """Groups failed jobs by their cause, as computed by `causes.cause_of`.
 
     A failed job is assigned its cause later, by `group_failed`, to keep recording a failure cheap.
     """
@@ -150,7 +150,7 @@ class GroupsFailedJobs(StoresFailedJobs):
     def group_failed(self, *, limit: int = PORTION) -> int:
         """Assign causes to up to `limit` failed jobs that have none, the oldest first, and return how many.
 
-        May do less in one call. 0 means that none is left.
+        A call may process fewer even if more remain. 0 means that none remain.
         """
 
     @abstractmethod

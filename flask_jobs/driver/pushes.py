@@ -11,12 +11,11 @@ from .envelope import NOW, Envelope, When, fast_dataclass
 
 @fast_dataclass
 class Push:
-    """A single envelope on its way into a store.
+    """A request to store one envelope.
 
-    `front` puts the job at the head of its queue. `retry_until` is the job's deadline. `deferred` says that the job
-    waited for a commit. `has_new_id` says that the id was created for this push, so the store need not look for an
-    earlier job with that id. `is_named` says that the caller has chosen the id, and reads in the answer whether it was
-    new.
+    `front` puts the job at the head of its queue. `retry_until` is the job's deadline. `deferred` means that the job
+    waited for a commit. `has_new_id` means that the id was generated for this push, so the store can skip the duplicate
+    check. `is_named` means that the caller chose the id, and relies on the result to tell whether it was new.
     """
 
     envelope: Envelope
@@ -29,7 +28,7 @@ class Push:
 
 
 class Role(Enum):
-    """What a job of a chain or batch is stored for."""
+    """The role of a job in a chain or batch."""
 
     LINK = "link"
     CATCH = "catch"
@@ -39,9 +38,9 @@ class Role(Enum):
 
 @fast_dataclass
 class ChainPush:
-    """A chain: jobs that run one after the other. Each is pushed when the job before it succeeds, the first at once.
+    """A chain: jobs that run sequentially. The first is pushed immediately, each other when its predecessor succeeds.
 
-    `catch` runs once if a job of the chain fails. The `ties` of each job name the chain and the job's place in it.
+    `catch` runs once if a job of the chain fails. Each job's `ties` hold the chain's id and the job's position.
     """
 
     id: str
@@ -51,7 +50,7 @@ class ChainPush:
 
 @fast_dataclass
 class BatchPush:
-    """A batch: jobs that run in any order and are counted together. The `ties` of each member name the batch.
+    """A batch: jobs that run in any order and are tracked as a group. Each member's `ties` hold the batch's id.
 
     Each of the `callbacks` runs once: `then` when all members are done, `catch` at the first failure, `finally` when no
     member is left. Without `allow_failures` the first failure cancels the batch.
@@ -82,7 +81,7 @@ class Pushed:
 
 
 def pushes_in(package: Package) -> Sequence[Push]:
-    """Return all jobs of a package, whether they are pushed at once or later."""
+    """Return all jobs of a package, whether they are pushed immediately or later."""
     match package:
         case Push():
             return [package]

@@ -1,11 +1,11 @@
-"""Rate limit arithmetic: when may the next job start? `Store.book` uses it in every store. No I/O except `Read`.
+"""Computes when a rate-limited job may start. Every store's `Store.book` uses it. It does no I/O except `Read`.
 
-Time is divided into slices, numbered from the epoch. A quota says how many jobs may start within a number of
+Time is divided into slices, numbered from the epoch. A quota limits how many jobs may start within a number of
 consecutive slices: a fixed window is one long slice, a rolling window is eleven short ones. A turn is one slice of each
-quota. Booking a turn counts a start in those slices, so the counts are all that must be stored.
+quota. Booking a turn counts a start in those slices, so only the counts must be stored.
 
-The counts alone guarantee that no quota is exceeded. The `frontier` and the `last` slice, which a store keeps beside
-the counts, only say where to begin the search. They keep a search short, however many turns are booked.
+The counts alone guarantee that no quota is exceeded. The `frontier` and the `last` slice, which a store saves with the
+counts, are only hints for where to begin. They keep the search short, however many turns are booked.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 SEEN_AT_ONCE = 100
-"""How many slices of a quota one search reads. If none has room, the search continues after the last booked slice."""
+"""How many slices of a quota one search reads. If all are full, the search continues after the last booked slice."""
 
 HOPS = 50
-"""How many steps a search over several quotas takes before it continues after the last booked slice of all."""
+"""The maximum number of iterations of a search over several quotas. It then skips past the last booked slice."""
 
 Read = Callable[[int, int], Mapping[int, int]]
-"""Returns the number of starts in each slice, from a first to a last one. Slices without a start may be missing."""
+"""Returns the number of starts per slice in an inclusive range. Empty slices may be omitted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,9 +34,9 @@ class Quota:
     span: int = 1
 
     def slice_at(self, instant: float) -> int:
-        """Return the number of the slice that contains the instant."""
+        """Return the number of the slice that contains the timestamp."""
         number = math.floor(instant / self.length)
-        # The quotient may have been rounded over the edge.
+        # Floating-point rounding may have moved the quotient across a slice boundary.
         if self.begin(number + 1) <= instant:
             return number + 1
         return number - 1 if self.begin(number) > instant else number
@@ -51,40 +51,40 @@ class Quota:
 
 
 class Line:
-    """The starts counted for one quota, as far as they have been read.
+    """The start counts of one quota, loaded on demand.
 
-    No slice between the present one and the `frontier` has room, and no slice after `last` has a start.
+    All slices from the current one up to the `frontier` are full, and all slices after `last` are empty.
     """
 
     def __init__(self, quota: Quota, now: float, read: Read, *, frontier: int | None = None, last: int | None = None):
-        present = quota.slice_at(now)
+        current = quota.slice_at(now)
         self.quota = quota
-        self.frontier = present if frontier is None else max(present, frontier)
-        self.last = present - quota.span if last is None else last
+        self.frontier = current if frontier is None else max(current, frontier)
+        self.last = current - quota.span if last is None else last
         self._read = read
-        self._seen: range = range(0)
+        self._loaded: range = range(0)
         self._taken: Mapping[int, int] = {}
 
     def next_room(self, instant: float) -> float:
-        """Return the first instant from this one on at which the quota has room, as far as a short search finds it."""
-        wanted = self.quota.slice_at(instant)
-        first = max(wanted, self.frontier)
-        is_whole = first == self.frontier
+        """Return the first time at or after `instant` at which a bounded search finds capacity in the quota."""
+        requested = self.quota.slice_at(instant)
+        first = max(requested, self.frontier)
+        starts_at_frontier = first == self.frontier
         for number in range(first, first + SEEN_AT_ONCE):
             if self._has_room(number):
-                if is_whole:
+                if starts_at_frontier:
                     self.frontier = number
-                return instant if number == wanted else self.quota.begin(number)
-        if is_whole:
+                return instant if number == requested else self.quota.begin(number)
+        if starts_at_frontier:
             self.frontier = first + SEEN_AT_ONCE
-        return self.quota.begin(self.behind_all(wanted))
+        return self.quota.begin(self.behind_all(requested))
 
     def behind_all(self, number: int) -> int:
-        """Return a slice, not before this one, that certainly has room: no start is counted near it."""
+        """Return a slice at or after `number` that is sure to have capacity, because no start is within its span."""
         return max(number, self.last + self.quota.span)
 
     def take(self, instant: float) -> int:
-        """Count one more start in the slice of this instant, and return the slice's number."""
+        """Count one more start in the slice that contains `instant`, and return the slice's number."""
         number = self.quota.slice_at(instant)
         self.last = max(self.last, number)
         return number
@@ -92,14 +92,14 @@ class Line:
     def _has_room(self, number: int) -> bool:
         span = self.quota.span
         first, last = number - span + 1, number + span - 1
-        if first not in self._seen or last not in self._seen:
-            self._look(first, last)
-        taken = [self._taken.get(place, 0) for place in range(first, last + 1)]
+        if first not in self._loaded or last not in self._loaded:
+            self._load(first, last)
+        taken = [self._taken.get(index, 0) for index in range(first, last + 1)]
         return all(sum(taken[at : at + span]) < self.quota.amount for at in range(span))
 
-    def _look(self, first: int, last: int) -> None:
-        self._seen = range(first, last + SEEN_AT_ONCE)
-        self._taken = self._read(self._seen[0], self._seen[-1])
+    def _load(self, first: int, last: int) -> None:
+        self._loaded = range(first, last + SEEN_AT_ONCE)
+        self._taken = self._read(self._loaded[0], self._loaded[-1])
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,30 +111,30 @@ class Found:
 
 
 def reopens(quota: Quota, number: int) -> int:
-    """Return the first slice that may have room again after a start in slice `number` is given back."""
+    """Return the first slice that may have capacity again after a start in slice `number` is refunded."""
     return number - quota.span + 1
 
 
 def earliest(now: float, lines: Sequence[Line]) -> Found:
-    """Return the earliest instant at which all quotas have room: the present, if they have room now."""
+    """Return the earliest time, from `now` on, at which all quotas have capacity."""
     at, blocker = now, None
     for _ in range(HOPS):
         before = at
-        for place, line in enumerate(lines):
+        for index, line in enumerate(lines):
             room = line.next_room(at)
             if room > at:
-                at, blocker = room, place
+                at, blocker = room, index
         if at == before:
             return Found(at, blocker)
-    for place, line in enumerate(lines):
+    for index, line in enumerate(lines):
         room = line.quota.begin(line.behind_all(line.quota.slice_at(at)))
         if room > at:
-            at, blocker = room, place
+            at, blocker = room, index
     return Found(at, blocker)
 
 
 def is_now(quotas: Sequence[Quota], slices: Sequence[int], now: float) -> bool:
-    """Whether a turn with these slices is the present one."""
+    """Whether the turn with these slices is the current one."""
     return all(quota.slice_at(now) == number for quota, number in zip(quotas, slices, strict=True))
 
 

@@ -9,7 +9,7 @@ from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Progress
 
 
 class State(Enum):
-    """Where a stored job is: ready to run, delayed, reserved by a worker, or waiting behind a job of its partition.
+    """A stored job's state: ready to run, delayed, reserved by a worker, or waiting behind a job of its partition.
 
     A job whose lease has expired is ready again, because the next pop takes it.
     """
@@ -24,7 +24,7 @@ class State(Enum):
 class Sizes:
     """How many jobs of a queue are ready, delayed, reserved, and waiting behind others of their partitions.
 
-    `in_broker` of the ready ones still wait in the connection's message broker.
+    `in_broker` is how many of the ready jobs are still in the connection's message broker.
     """
 
     ready: int = 0
@@ -38,7 +38,7 @@ class Sizes:
 class PlaceInLine:
     """A waiting job's position in its partition, starting at 2, and the id of the first job.
 
-    `has_failed`: the first job has failed, and stops the partition until it is retried or forgotten.
+    `has_failed` means that the first job has failed, and blocks the partition until it is retried or forgotten.
     """
 
     first: str
@@ -61,8 +61,7 @@ class StoppedPartition:
 class Levels:
     """A queue's size and latency.
 
-    `oldest` is how many seconds its oldest due job has been due, as far as the order of the queue shows that; 0 if no
-    job is due.
+    `oldest` is how many seconds the oldest due job has been waiting, judging by the queue's order; 0 if no job is due.
     """
 
     sizes: Sizes
@@ -73,7 +72,7 @@ class Levels:
 class StoredJob:
     """A job in its queue, or reserved by a worker. A ready job with `leased_until` has an expired lease.
 
-    `line` says where a waiting job stands in its partition, if the driver was asked for this job alone.
+    `line` is a waiting job's position in its partition. It is only set when a single job is looked up.
     """
 
     envelope: Envelope
@@ -117,9 +116,9 @@ class FailedJob:
 
 @dataclass(frozen=True, slots=True)
 class FailureCause:
-    """The failed jobs that have one cause: see `causes.cause_of`, whose result is the `key`.
+    """A group of failed jobs with the same cause. `key` is the result of `causes.cause_of`.
 
-    `name` is that of the jobs. Except for `first_at`, the other fields describe the latest failure.
+    `name` is the job name. Except for `first_at`, the other fields describe the latest failure.
     """
 
     key: str
@@ -133,9 +132,9 @@ class FailureCause:
 
 @dataclass(frozen=True, slots=True)
 class StoredChain:
-    """A chain that has not ended. `link` (from 1) is the place of the job `job_id`, which waits, runs or has failed.
+    """An unfinished chain. `job_id` is its current (waiting, running or failed) job, at the 1-based position `link`.
 
-    `waiting` are the jobs after that one. `catch` is the job that runs if one fails; None once it was pushed.
+    `waiting` holds the later jobs. `catch` is the job that runs on failure; None once it has been pushed.
     """
 
     id: str
@@ -172,7 +171,7 @@ class StoredBatch:
 
 @dataclass(frozen=True, slots=True)
 class StoredNote:
-    """A note as it was read (see `pushes.Note`). `age` is the seconds since `at`, by the store's clock."""
+    """A stored note (see `notes.Note`). `age` is the number of seconds since `at`, on the store's clock."""
 
     kind: str
     key: str

@@ -1,4 +1,4 @@
-"""Checks of names, ids and durations, done before anything is sent."""
+"""Validates names, ids and durations before anything is sent to a store."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ _DURATION_UNITS = {
     **dict.fromkeys(("w", "week", "weeks"), 604_800),
 }
 
-# Ten thousand years: beyond it, no store and no datetime can hold the instant.
-_LONGEST = 10_000 * 365 * 86_400.0
+# Ten thousand years. Neither stores nor `datetime` can represent later times.
+_MAX_SECONDS = 10_000 * 365 * 86_400.0
 
 
 def queue_name(name: object) -> str:
@@ -59,12 +59,12 @@ def _checked_queues(names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def is_queue_name(name: object) -> TypeGuard[str]:
-    """Whether a queue may have this name."""
+    """Whether this is a valid queue name."""
     return isinstance(name, str) and _QUEUE.fullmatch(name) is not None
 
 
 def queue_names(text: str) -> list[str]:
-    """Return the queues of a comma-separated list, in order and without repetition."""
+    """Parse a comma-separated list of queues, preserving order and removing duplicates."""
     return list(dict.fromkeys(queue_name(part.strip()) for part in text.split(",")))
 
 
@@ -78,7 +78,7 @@ def job_name(name: object) -> str:
 
 
 def stable_text(value: object, *, what: str) -> str:
-    """Return the value as text. Refuses an object whose text contains its address, which no other process has."""
+    """Return the value as a string. Rejects objects with the default repr, whose address differs between processes."""
     if type(value).__str__ is object.__str__ and type(value).__repr__ is object.__repr__:
         raise InvalidArgument(
             f"{what} needs a key with the same text in every process, such as order.id, not an object of type "
@@ -88,7 +88,7 @@ def stable_text(value: object, *, what: str) -> str:
 
 
 def require_called(name: object, decorator: str) -> None:
-    """Raise `InvalidArgument` if the decorator was written without a name: the class or function came in its place."""
+    """Raise `InvalidArgument` if the decorator was used without a name, and so received the class or function."""
     if isinstance(name, type) or inspect.isroutine(name):
         raise InvalidArgument(
             f"{decorator} above {name.__qualname__} needs the name to store it under: write "
@@ -99,7 +99,7 @@ def require_called(name: object, decorator: str) -> None:
 def is_reload(known: Any, new: Any) -> bool:
     """Whether `new` is the class or function `known`, defined again when its module was reloaded."""
     name = getattr(new, "__qualname__", "<lambda>")
-    if name.rpartition(".")[2] in {"_", "<lambda>"}:  # many functions have this name, so the name says nothing
+    if name.rpartition(".")[2] in {"_", "<lambda>"}:  # many unrelated functions share these names
         return known is new or getattr(known, "__code__", known) == getattr(new, "__code__", new)
     return (known.__module__, getattr(known, "__qualname__", "")) == (new.__module__, name)
 
@@ -123,7 +123,7 @@ def seconds(value: object, *, what: str) -> float:
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise InvalidArgument(f"{what} must be a number of seconds or a timedelta, not {type(value).__name__}.")
-    if not 0 <= value <= _LONGEST:  # false for NaN as well
+    if not 0 <= value <= _MAX_SECONDS:  # false for NaN as well
         raise InvalidArgument(f"{what} must be a finite number of seconds, 0 or more.")
     return float(value)
 
@@ -140,7 +140,7 @@ def parse_duration(text: str) -> float | None:
 
 
 def when(value: object, *, what: str) -> When:
-    """Return a delay (by the store's clock) or an instant. A datetime without a time zone raises `InvalidArgument`."""
+    """Return a delay (on the store's clock) or an absolute time. A naive datetime raises `InvalidArgument`."""
     if not isinstance(value, dt.datetime):
         return After(seconds(value, what=what))
     if value.utcoffset() is None:
@@ -152,7 +152,7 @@ def when(value: object, *, what: str) -> When:
 
 
 def count(value: object, *, what: str) -> int:
-    """Return a whole number of 0 or more, or raise `InvalidArgument`."""
+    """Return a non-negative integer, or raise `InvalidArgument`."""
     if isinstance(value, bool) or not isinstance(value, int) or value < 0:
         raise InvalidArgument(f"{what} must be a whole number of 0 or more, not {value!r}.")
     return value
@@ -165,7 +165,7 @@ def known_fields(cls: type, values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def did_you_mean(word: object, known: Iterable[str], *, kind: str = "") -> str:
-    """Return a question for the end of an error message, if one of the known words is similar to this one; else ""."""
+    """Return a "Did you mean" suffix for an error message, or an empty string if no known word is similar."""
     near = get_close_matches(str(word), [*known], n=1)
     return f" Did you mean {kind}{near[0]!r}?" if near else ""
 

@@ -1,6 +1,6 @@
 """Runs one attempt of a job.
 
-In the order in which an attempt passes them:
+An attempt passes through these in order:
 
 - `runner.JobRunner` runs a reserved job and decides how to settle it.
 - `executor.Executor` opens an app context, rebuilds the job, and removes the job's sessions afterwards.

@@ -1,4 +1,4 @@
-"""Tells the supervisor how attempts have ended. Its records, figures and lists of finished jobs come from that."""
+"""Reports attempt outcomes to the supervisor, which builds its records, statistics and job lists from them."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from ..driver.notes import LONGEST_NOTE
 from .executor import Attempt, AttemptAndSettlement
 
 DONE, SKIPPED, FAILED, RETRIED, RELEASED = OUTCOMES = ("done", "skipped", "failed", "retried", "released")
-"""How attempts end. The job itself has ended after the first three. After an error it is tried again (`retried`)."""
+"""The outcomes of an attempt. The first three end the job; `retried` means that it runs again after an error."""
 
 _ERRORS = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
 
-# Both processes have the same user, and the numbers of this format are the same in all versions of Python.
+# marshal is safe because both processes run as the same user. This format is the same in all Python versions.
 _FORMAT = 4
 
 
 class EndedAttempt(NamedTuple):
     """An attempt that the store has settled.
 
-    `due` and `started` are instants of the store's clock; `due` is 0 if it is unknown. The attempt ran for `seconds`.
-    `cause` is that of a job that has failed for good. `body` is empty unless the connection keeps the fields of jobs.
+    `due` and `started` are timestamps on the store's clock; `due` is 0 if unknown. The attempt ran for `seconds`.
+    `cause` is set for a permanent failure. `body` is empty unless the connection keeps job arguments.
     """
 
     id: str
@@ -41,16 +41,16 @@ class EndedAttempt(NamedTuple):
     body: str = ""
 
 
-# As `EndedAttempt._make` does, in half of the time.
+# Equivalent to `EndedAttempt._make`, but twice as fast.
 _as_attempt = partial(tuple.__new__, EndedAttempt)
 
 _FIELD_COUNT = len(EndedAttempt._fields)
 
 
 class AttemptLog:
-    """Sends ended attempts as messages, one for each settled portion. Threads may share it.
+    """Sends finished attempts as messages, one per group of settlements. Thread-safe.
 
-    `send` says whether there was room for the message. It must not wait. Attempts without room are only counted.
+    `send` must not block, and returns whether the message fit. Attempts that do not fit are only counted.
     """
 
     def __init__(self, send: Callable[[bytes], bool], *, keep_fields: bool = False) -> None:
@@ -60,7 +60,7 @@ class AttemptLog:
         self._lost = 0
 
     def add(self, ended: Iterable[AttemptAndSettlement], settled: Settled) -> None:
-        """Send those attempts that the store has settled."""
+        """Send the attempts that the store has settled."""
         if settled.stale:
             stale = {settlement.reservation.receipt for settlement in settled.stale}
             ended = [one for one in ended if one[1].reservation.receipt not in stale]
@@ -68,7 +68,7 @@ class AttemptLog:
         if not rows:
             return
         with self._lock:
-            # If there is no room, drop the bodies rather than the attempts.
+            # If the message does not fit, drop the bodies rather than the attempts.
             if self._send_rows(rows) or (self._keep_fields and self._send_rows([(*row[:-1], "") for row in rows])):
                 self._lost = 0
             else:
@@ -79,7 +79,7 @@ class AttemptLog:
 
 
 def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
-    """Return the attempts of a message, and the number of earlier ones for which there was no room."""
+    """Return the number of earlier attempts that were dropped for lack of space, and the message's attempts."""
     lost, rows, *_ = marshal.loads(message)
     if max(map(len, rows), default=0) > _FIELD_COUNT:  # sent by a worker of a later release
         rows = [row[:_FIELD_COUNT] for row in rows]
@@ -87,7 +87,7 @@ def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
 
 
 def count_done(message: bytes) -> int:
-    """Return how many jobs of a message were done."""
+    """Return how many jobs in a message succeeded."""
     return sum(row[3] == DONE for row in marshal.loads(message)[1])
 
 

@@ -15,12 +15,12 @@ from typing import Any
 
 from ..control import JobTimeout
 
-# Names of the folders in which installed packages lie.
+# Directories that contain installed packages.
 _PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 
 
 def await_result(result: object, limit: float) -> object:
-    """Return what a method has returned, after awaiting it if it is awaitable."""
+    """Return a method's result, awaiting it first if it is awaitable."""
     if inspect.isawaitable(result):
         return _run_awaitable(result, limit=0 if math.isinf(limit) else limit)
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
@@ -29,13 +29,13 @@ def await_result(result: object, limit: float) -> object:
 
 
 def close_coroutine(result: object) -> None:
-    """Close a coroutine that will not be awaited, so that Python does not warn of it."""
+    """Close a coroutine that will not be awaited, so that Python does not warn about it."""
     if inspect.iscoroutine(result):
         result.close()
 
 
 def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> object:
-    """Run the awaitable on an event loop, cancel it after `limit` seconds (0: no limit), and end tasks that it left.
+    """Run the awaitable on an event loop, cancel it after `limit` seconds (0: no limit), and cancel leftover tasks.
 
     Within `shared_event_loop` that loop is used, otherwise a new one. The awaitable sees the caller's context
     variables; the caller does not see what it sets in them. After a cancellation this raises `JobTimeout`, even if the
@@ -63,8 +63,7 @@ def shared_event_loop() -> Iterator[None]:
 class _SharedLoop:
     """An event loop for many jobs. Connections that async clients open on it stay usable for the next job.
 
-    The loop is made for the first coroutine. If a job is interrupted, the loop is closed and the next job has a new
-    one.
+    The loop is created for the first coroutine. If a job is interrupted, it is closed and the next job gets a new one.
     """
 
     def __init__(self) -> None:
@@ -72,14 +71,14 @@ class _SharedLoop:
         self._is_clean = True
 
     def run(self, body: Coroutine[Any, Any, object]) -> object:
-        """Run the coroutine, and end the tasks that it leaves running."""
+        """Run the coroutine, and cancel the tasks that it leaves running."""
         runner, wakeup_fd = self._open(), _signal_wakeup_fd()
         self._is_clean = False
         try:
             # Leaving the block waits for functions that the job runs in threads.
             with ThreadPoolExecutor(thread_name_prefix="asyncio") as threads:
                 runner.get_loop().set_default_executor(threads)
-                return runner.run(self._run_and_end_tasks(body), context=copy_context())
+                return runner.run(self._run_and_clean_up(body), context=copy_context())
         finally:
             # Closing the loop also removes signal handlers that the job has added to the loop.
             if not self._is_clean or _signal_wakeup_fd() != wakeup_fd:
@@ -92,16 +91,16 @@ class _SharedLoop:
             runner.close()
 
     def _open(self) -> asyncio.Runner:
-        # A job can find the loop as its thread's current one, and close it.
+        # A job can get the thread's current loop and close it.
         if self._runner is None or self._runner.get_loop().is_closed():
             self._runner = asyncio.Runner()
         return self._runner
 
-    async def _run_and_end_tasks(self, body: Coroutine[Any, Any, object]) -> object:
+    async def _run_and_clean_up(self, body: Coroutine[Any, Any, object]) -> object:
         try:
             return await body
         finally:
-            await _end_tasks()
+            await _cancel_leftover_tasks()
             self._is_clean = True
 
 
@@ -112,21 +111,21 @@ class _ThreadState(threading.local):
 _thread = _ThreadState()
 
 
-async def _end_tasks() -> None:
+async def _cancel_leftover_tasks() -> None:
     """Cancel the tasks that a job has left running, and wait for them.
 
-    Tasks of installed packages go on: they serve the connections of a client, which the next job needs.
+    Tasks of installed packages keep running: they serve the connections of a client, which the next job needs.
     """
-    await asyncio.sleep(0)  # generators that were dropped begin to close, each in a task
+    await asyncio.sleep(0)  # lets dropped generators start closing, each in a task
     this = asyncio.current_task()
-    while left := [task for task in asyncio.all_tasks() if task is not this and not _is_of_package(task)]:
-        for task in left:
+    while leftover := [task for task in asyncio.all_tasks() if task is not this and not _is_third_party(task)]:
+        for task in leftover:
             if _file_of(task) is not None:
                 task.cancel()
-        await asyncio.wait(left)
+        await asyncio.wait(leftover)
 
 
-def _is_of_package(task: asyncio.Task[Any]) -> bool:
+def _is_third_party(task: asyncio.Task[Any]) -> bool:
     file = _file_of(task)
     return file is not None and any(folder in file for folder in _PACKAGE_FOLDERS)
 

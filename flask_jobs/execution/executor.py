@@ -35,12 +35,12 @@ from . import policy, sentry
 from .coroutines import await_result
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
 from .pipeline import GRACE, AppRuntime, AttemptRecord, JobRun, Timer, WorkerRuntime
-from .skipping import row_is_gone
+from .skipping import missing_row_reason
 
 logger = logging.getLogger(__name__)
 
 AttemptCall = Callable[[], BaseException | None]
-"""Makes an attempt, and returns the error that ended it."""
+"""Runs an attempt, and returns the error that ended it."""
 
 HookLimit = Callable[[Job], float]
 
@@ -65,7 +65,7 @@ class AttemptScope:
 
 
 class Executor:
-    """Runs attempts, each in an app context and a `contextvars.Context` of its own."""
+    """Runs attempts, each in its own app context and `contextvars.Context`."""
 
     def __init__(self, *, loader: JobLoader, scope: AttemptScope, app: AppRuntime, events: JobEvents) -> None:
         self.holds_sqlite_lock = scope.holds_sqlite_lock
@@ -80,13 +80,13 @@ class Executor:
     ) -> Attempt:
         """Run the job once and return what happened. The app context is closed before this returns.
 
-        Errors of the job are not raised but returned, `SystemExit` and `KeyboardInterrupt` included. A caller on a
-        terminal may raise them again. A `KeyboardInterrupt` while the worker stops counts as an interruption.
+        The job's errors are returned rather than raised, including `SystemExit` and `KeyboardInterrupt`. An interactive
+        caller may re-raise them. A `KeyboardInterrupt` while the worker is stopping counts as an interruption.
 
         `report` stores the job's progress. `now` is the store's time.
         """
         began, defaults = clock.monotonic(), worker.defaults
-        # By position: keywords in a call of a class cost a dictionary for each job.
+        # Positional arguments, because keywords in a constructor call allocate a dictionary for each job.
         run = JobRun(reservation, worker, self._app, report)
         attempt: AttemptCall = partial(self._attempt, run, defaults, now)
         if self._scope.run_in_span is not None:
@@ -95,7 +95,7 @@ class Executor:
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         try:
             Context().run(call_in_app, reservation, attempt, run.run_cleanups)
-        except BaseException as error:  # an error while making the app context fails this attempt as well
+        except BaseException as error:  # an error while creating the app context also fails the attempt
             if run.outcome is not None:  # the attempt had ended: this is a KeyboardInterrupt during the teardown
                 raise
             run.end(Raised(error))
@@ -108,7 +108,7 @@ class Executor:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
         reservation = run.reservation
         run.writes = self._app.track_writes()
-        # First, because a job that has finished may have deleted its rows or used its last attempt.
+        # Check the record first, because a finished job may have deleted its rows or used its last attempt.
         if self._app.record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
             run.end(outcome)
             return getattr(outcome, "error", None)
@@ -160,18 +160,18 @@ class Executor:
     ) -> Hook:
         """Rebuild the job in a fresh context, call its `failed(error)`, and return how the call ended. Never raises.
 
-        `limit` is called right before the hook and returns its time limit in seconds (0: no limit). `driver` is asked
-        for the job's checkpoints if one of its rows is gone.
+        `limit` is called right before the hook and returns its time limit in seconds (0: no limit). `driver` is queried
+        for the job's checkpoints if one of its rows was deleted.
         """
-        answer = [Hook.RAISED]
+        result = [Hook.RAISED]
 
         def call() -> None:
-            answer[0] = self._call_failed(reservation, error, timer, limit, driver)
+            result[0] = self._call_failed(reservation, error, timer, limit, driver)
 
         scope = sentry.new_scope(reservation, self._loader.find_redactor)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         _log_errors(Context().run, "failed() of a job", reservation, call_in_app, reservation, call)
-        return answer[0]
+        return result[0]
 
     def _call_failed(
         self, reservation: Reservation, error: BaseException, timer: Timer, limit: HookLimit, driver: Driver
@@ -180,7 +180,7 @@ class Executor:
         self._start_redacting(envelope)
         try:
             job = self._rebuild(envelope, partial(self._app.resumption.has_checkpoint, driver, reservation))
-        except Exception:  # without the job there is no hook to call; the signal `job_failed` is sent all the same
+        except Exception:  # without the job there is no hook to call; `job_failed` is still sent
             message = "Job %s (%s) cannot be rebuilt; its failed() is not called."
             log.exception(logger, message, envelope.id, envelope.name, fields=fields)
             return Hook.NONE
@@ -189,7 +189,7 @@ class Executor:
         try:
             seconds = limit(job)
             timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value,arg-type]
-        except BaseException as raised:  # an error of the hook must not change the stored failure or end the worker
+        except BaseException as raised:  # a hook's error must not change the stored failure or stop the worker
             message = "failed() of job %s (%s) raised."
             log.write(logger, logging.ERROR, message, envelope.id, envelope.name, fields=fields, error=raised)
             return Hook.RAISED
@@ -201,7 +201,7 @@ class Executor:
         call: Callable[[], BaseException | None],
         run_cleanups: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Make the call in a fresh app context, remove its sessions, and run the cleanups of middleware.
+        """Run `call` in a fresh app context, remove its sessions, and run the middleware's cleanups.
 
         `call` returns the error that teardown functions receive. `run_cleanups` returns whether there were any.
         """
@@ -223,9 +223,9 @@ class Executor:
 class Attempt:
     """What happened in one attempt.
 
-    `job` is None if it could not be rebuilt. `seconds` is the time of the whole attempt, rebuilding included. `undo`
-    cancels what the job has booked for a later attempt. `started_at` is by the store's clock, 0 if unknown.
-    `redactor` must be current wherever the outcome's error is turned into text.
+    `job` is None if it could not be rebuilt. `seconds` is the attempt's duration, including rebuilding. `undo` cancels
+    the job's bookings for a later attempt. `started_at` is on the store's clock, 0 if unknown. `redactor` must be
+    active wherever the outcome's error is converted to text.
     """
 
     outcome: Outcome
@@ -239,7 +239,7 @@ class Attempt:
     sentry_scope: sentry.SentryScope | None = None
 
     def run_undo(self) -> None:
-        """Cancel the job's bookings, because it will not be released. Never raises: bookings expire by themselves."""
+        """Cancel the job's bookings, because it will not be released. Never raises, since bookings expire anyway."""
         for call in self.undo:
             try:
                 call()
@@ -249,7 +249,7 @@ class Attempt:
 
 
 AttemptAndSettlement = tuple[Attempt, Settlement]
-"""An attempt that has ended, and what the store is told about its job."""
+"""A finished attempt and its settlement."""
 
 
 def _outlasts_lease(timeout: float, lease: float, reservation: Reservation) -> ConfigurationError | None:
@@ -271,7 +271,7 @@ def outcome_of_rebuilding(error: BaseException) -> Outcome:
         case NewerVersion() | MalformedEnvelope(has_unknown_key=True):
             return NewerThanWorker(error)
         case ModelNotFound(quietly=True):
-            return Skipped(row_is_gone(error))
+            return Skipped(missing_row_reason(error))
         case MalformedEnvelope() | UnrebuildableJob() | ModelNotFound():
             return Unretryable(error)
         case JobInterrupted():
@@ -281,7 +281,7 @@ def outcome_of_rebuilding(error: BaseException) -> Outcome:
 
 
 def _log_errors(call: Callable[..., object], what: str, reservation: Reservation, *args: object) -> None:
-    """Make the call and log what it raises. Only a `KeyboardInterrupt` is raised again."""
+    """Call `call` and log any error. Only a `KeyboardInterrupt` is re-raised."""
     try:
         call(*args)
     except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""Calls the `failed()` methods of jobs that have failed for good."""
+"""Calls the `failed()` methods of permanently failed jobs."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class FailedHooks:
                 self._call_stored(job_id)
             except (ConnectionLost, StoreRefused):
                 raise
-            except Exception:  # an unreadable record must not keep the worker from its jobs and the other hooks
+            except Exception:  # an unreadable record must not block other jobs and hooks
                 log.exception(logger, "Could not call failed() of job %s; continuing without it.", job_id)
             finally:
                 self._scoreboard.idle()
@@ -83,7 +83,7 @@ class FailedHooks:
             log.write(logger, logging.WARNING, message, error)
 
     def _call_stored(self, job_id: str) -> None:
-        """Call `failed()` of a stored failed job, unless that has happened."""
+        """Call `failed()` of a stored failed job, unless it was already called."""
         if not isinstance(self._driver, StoresFailedJobs):
             return
         failed = self._driver.find_failed(job_id)
@@ -142,7 +142,7 @@ _SUPERVISOR_ERRORS = (JobStopped, JobTimeout, WorkerDied, MaxAttemptsExceeded)
 
 
 def _error_of(failed: FailedJob) -> BaseException:
-    """Rebuild the stored error. For a class that is not known here, `MaxAttemptsExceeded` names the class."""
+    """Rebuild the stored error. An unknown class becomes a `MaxAttemptsExceeded` that names the class."""
     name = failed.error.type.rpartition(".")[2]
     known: dict[str, type[BaseException]] = {error.__name__: error for error in _SUPERVISOR_ERRORS}
     if name in known:

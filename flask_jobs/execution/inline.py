@@ -27,29 +27,29 @@ _NO_TIMEOUT = WorkerDefaults(timeout=None)
 def run_inline(
     reservation: Reservation, *, driver: Driver, executor: Executor, events: JobEvents, fallback_timer: Timer
 ) -> tuple[Settled, Exception | None]:
-    """Run and settle the job now. Returns the store's answer, and the error for the caller to raise if the job failed.
+    """Run and settle the job now. Returns the store's result and, if the job failed, the error to raise.
 
     The first error fails the job, because there is no worker to retry it. A timeout is returned as `TimeoutError`, so
     that ``except Exception`` in the caller catches it. `fallback_timer` is used where signals cannot interrupt a job.
     """
-    limiting: AbstractContextManager[Timer] = SignalTimer() if can_use_signals() else nullcontext(fallback_timer)
-    with limiting as timer:
+    timer_context: AbstractContextManager[Timer] = SignalTimer() if can_use_signals() else nullcontext(fallback_timer)
+    with timer_context as timer:
         worker = InlineWorker(driver, executor, events, timer=timer, has_queue=False)
         attempt = worker.runner.attempt(HeldJob(reservation))
         attempt.run_undo()
         finished = worker.runner.decide(HeldJob(reservation), _without_retry(attempt))
-        answer = worker.settle(finished)
+        settled = worker.settle(finished)
     if isinstance(attempt.outcome, Interrupted):
         # The worker that runs the calling job is stopping, so the calling job is interrupted as well.
         raise JobInterrupted(attempt.outcome.reason)
     if isinstance(attempt.outcome, TimedOut):
-        return answer, _timeout_error(reservation, attempt.outcome)
+        return settled, _timeout_error(reservation, attempt.outcome)
     if not isinstance(finished.settlement, Fail):
-        return answer, None
+        return settled, None
     error = policy.final_error(attempt.outcome, finished.settlement.error)
     if not isinstance(error, Exception):  # such as a SystemExit that the job raised
         raise error
-    return answer, error
+    return settled, error
 
 
 class InlineWorker:
@@ -74,10 +74,10 @@ class InlineWorker:
         self._reporter = OutcomeReporter(events, hooks.call, has_queue=has_queue)
 
     def settle(self, finished: FinishedJob) -> Settled:
-        """Settle the job, report it, and return the store's answer."""
-        answer = self._driver.settle([finished.settlement])
-        self._reporter.report_all([(finished.attempt, finished.settlement)], answer)
-        return answer
+        """Settle the job, report it, and return the store's result."""
+        settled = self._driver.settle([finished.settlement])
+        self._reporter.report_all([(finished.attempt, finished.settlement)], settled)
+        return settled
 
 
 def _without_retry(attempt: Attempt) -> Attempt:
@@ -87,7 +87,7 @@ def _without_retry(attempt: Attempt) -> Attempt:
 
 
 def _timeout_error(reservation: Reservation, outcome: TimedOut) -> TimeoutError:
-    # The limit of the calling job may have stopped this one. `outcome.error` says whose limit it was.
+    # The calling job's limit may have stopped this one. `outcome.error` identifies which limit it was.
     own = f" (time limit {outcome.limit:g} s)" if outcome.limit else ""
     error = TimeoutError(f"{reservation.envelope.name}{own} was stopped: {outcome.error}")
     error.__cause__ = outcome.error

@@ -1,4 +1,4 @@
-"""What can happen in one attempt. The executor returns an outcome, and `policy.decide` turns it into a settlement."""
+"""The possible outcomes of an attempt. The executor returns one, and `policy.decide` turns it into a settlement."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Skipped:
 
 @fast_dataclass
 class Released:
-    """The job is to be put back into its queue.
+    """The job is released back to its queue.
 
     `started`: the body had started, and the worker was not stopping. `spends`: the release costs an attempt even if the
     body had not started.
@@ -69,7 +69,7 @@ class Died:
 
 @fast_dataclass
 class Unretryable:
-    """The job failed, and another attempt cannot help: undecodable, a row is gone, or the job called `fail()`."""
+    """The job failed and a retry cannot help: it is undecodable, a row was deleted, or it called `fail()`."""
 
     error: BaseException
 

@@ -1,4 +1,4 @@
-"""Calls a job's middleware and body within the time limit, and notes how the attempt ended."""
+"""Calls a job's middleware and body within the time limit, and records how the attempt ended."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
-from .skipping import Resumer, SkipRules, row_is_gone
+from .skipping import Resumer, SkipRules, missing_row_reason
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -41,7 +41,7 @@ logger = logging.getLogger(__name__)
 # only for one that blocks the loop or ignores the cancellation.
 GRACE = 1.0
 
-# `current_job.stopping` turns true when this share of the time limit is left, or this many seconds if they are fewer.
+# `current_job.stopping` turns true when this fraction of the time limit or these seconds remain, whichever is less.
 _STOPPING_SHARE, _STOPPING_SECONDS = 0.1, 5.0
 
 
@@ -49,7 +49,7 @@ class Timer(Protocol):
     """Calls a body and raises `JobTimeout` or `JobInterrupted` only within it."""
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
+        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
 
 
 def untimed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
@@ -58,7 +58,7 @@ def untimed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None
 
 
 def never() -> bool:
-    """Say that the worker is not stopping: the default of `is_stopping`."""
+    """Return False. The default for `is_stopping`."""
     return False
 
 
@@ -71,7 +71,7 @@ class AttemptRecord(Steps, Protocol):
     def is_half_done(self) -> bool: ...
     def start(self) -> Outcome | None: ...
     def call_body(self, body: Callable[[], object]) -> object: ...
-    def refuse_running_step(self) -> None: ...
+    def reject_running_step(self) -> None: ...
     def body_returned(self, value: object) -> None: ...
     def conclude(self, outcome: Outcome) -> Outcome: ...
     def has_finished_despite(self, outcome: Outcome) -> bool: ...
@@ -147,7 +147,7 @@ class JobRun:
         options, limit, scoreboard = self.options, self.options.timeout, self._worker.scoreboard
         error: BaseException | None = None
         try:
-            if scoreboard.is_supervised:  # if this process dies, its supervisor decides what becomes of the job
+            if scoreboard.is_supervised:  # if this process dies, its supervisor settles the job
                 if callable(options.backoff):
                     self._call_backoff(options)
                 scoreboard.timer_started(limit, self.options.json_text)
@@ -158,14 +158,14 @@ class JobRun:
         except BaseException as raised:  # SystemExit and control flow are outcomes as well
             error = raised
         scoreboard.timer_stopped()
-        # A middleware may swallow a timeout or an interruption. The attempt was interrupted all the same.
+        # Middleware may swallow a timeout or an interruption, but the attempt was still interrupted.
         if self._interruption is not None and not isinstance(error, JobTimeout | JobInterrupted):
             error = self._interruption
         if error is None and self.checkpoints is not None and self.checkpoints.is_half_done:
-            error = self._body_error  # nor does swallowing an error complete the job's work
+            error = self._body_error  # swallowing an error does not complete the job's work
         outcome = self._outcome_of_return() if error is None else self._outcome_of(error)
         if isinstance(outcome, Skipped) and not self.has_started:
-            outcome = self._refuse_skip_after_checkpoint(outcome)
+            outcome = self._reject_skip_after_checkpoint(outcome)
         if self.writes is not None and self.writes.is_used:
             outcome = self._end_transactions(self.writes, outcome)
         self.end(outcome if self.checkpoints is None else self.checkpoints.conclude(outcome))
@@ -176,7 +176,7 @@ class JobRun:
     def end(self, outcome: Outcome) -> None:
         """Set the outcome of the attempt."""
         self.outcome = outcome
-        # Tell the supervisor at once that the job must not run again: what follows may fail or end the process.
+        # Tell the supervisor now that the job must not run again: later code may fail or exit the process.
         match outcome:
             case Done():
                 self._worker.scoreboard.job_done()
@@ -184,7 +184,7 @@ class JobRun:
                 self._worker.scoreboard.job_done(skipped=True)
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
         return self.skip_rules.has_checkpoint(surely=surely)
 
     def has_yielded(self) -> bool:
@@ -192,7 +192,7 @@ class JobRun:
         return self.skip_rules.has_yielded()
 
     def reload_rows(self) -> None:
-        """Read the job's rows again, and expire all others. A row that is gone ends the job as at its start."""
+        """Reload the job's rows, and expire all others. A deleted row ends the job, as it would at the start."""
         reload, context = partial(self._app.reload_rows, self.reservation.envelope), self._outer_context
         if context is not None and self.writes is not None:
             find_session = self.writes.sessions.existing
@@ -202,14 +202,14 @@ class JobRun:
             reload()
         except ModelNotFound as error:
             if not self.has_checkpoint():
-                raise DiscardJob(row_is_gone(error)) if error.quietly else FailJob(error) from error
+                raise DiscardJob(missing_row_reason(error)) if error.quietly else FailJob(error) from error
 
     @contextlib.contextmanager
     def waiting_for_store(self) -> Iterator[Callable[[float], None]]:
-        """Yield a `sleep` for after the time limit, which only a forced shutdown interrupts.
+        """Yield a `sleep` function for use after the time limit. Only a forced shutdown interrupts it.
 
-        The supervisor then treats the worker like one that waits to settle a job. After an error it goes on doing so:
-        killing the worker for its expired lease would refund the attempt.
+        The supervisor then treats the worker as waiting to settle a job. This continues after an error, because killing
+        the worker for its expired lease would refund the attempt.
         """
 
         def sleep(seconds: float) -> None:
@@ -244,7 +244,7 @@ class JobRun:
         return clock.monotonic() > self._deadline - margin
 
     def scheduled_for(self) -> dt.datetime:
-        """Return the tick that the job was made for, or when it was dispatched if no schedule has made it."""
+        """Return the job's scheduled time, or its dispatch time if it was not dispatched by a schedule."""
         tick = tick_of(self.reservation.envelope)
         if tick is not None:
             return dt.datetime.fromtimestamp(tick.at, time_zone(tick.zone))
@@ -256,10 +256,10 @@ class JobRun:
         return None if ties is None else self._app.find_batch(ties.batch)
 
     def run_cleanups(self) -> bool:
-        """Call the cleanups that middleware has added, the last first; return whether there were any.
+        """Call the middleware's cleanups in reverse order, and return whether there were any.
 
         Runs after the job's sessions are removed, because their open transactions may lock the store that a cleanup
-        writes to. An `Exception` of a cleanup is logged.
+        writes to. An `Exception` in a cleanup is logged.
         """
         has_cleanups = bool(self.cleanups)
         while self.cleanups:
@@ -273,7 +273,7 @@ class JobRun:
         return has_cleanups
 
     def undo_calls(self) -> tuple[Callable[[], object], ...]:
-        """Return what must be called unless the job is released."""
+        """Return the functions to call if the job is not released."""
         if self.has_started or not _may_have_booked(self.reservation):
             return tuple(self.undo)
         # An earlier attempt may have booked a slot of a rate limit, and this one ended before it could use the slot.
@@ -336,7 +336,7 @@ class JobRun:
     async def _await_steps(self, body: Awaitable[object]) -> object:
         value = await body
         if self.checkpoints is not None:
-            self.checkpoints.refuse_running_step()
+            self.checkpoints.reject_running_step()
         return value
 
     def _release_unique_key(self) -> None:
@@ -346,11 +346,11 @@ class JobRun:
             return
         if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
             raise JobInterrupted("its lease passed to another worker before its body started")
-        # The job's rows were loaded while it held the key, so a change since then has no job of its own.
+        # The job's rows were loaded while it held the key, so changes since then did not dispatch another job.
         self.reload_rows()
 
     def _call_backoff(self, options: JobOptions) -> None:
-        """Replace the job's `backoff()` by its answer. The call may hang, so the job's time limit applies."""
+        """Replace the job's `backoff()` with its return value. The call may hang, so the job's time limit applies."""
 
         def call() -> None:
             self.options = options.with_backoff_for(self.reservation.attempt)
@@ -361,7 +361,7 @@ class JobRun:
         self._worker.timer(options.timeout, call)
 
     def _call_backoff_again(self, options: JobOptions) -> None:
-        """Call `backoff()` after a failure: the answer may have changed, and the job's models can still be loaded."""
+        """Call `backoff()` after a failure: its value may have changed, and the job's models can still be loaded."""
         if not callable(options.backoff):
             return
         try:
@@ -375,12 +375,12 @@ class JobRun:
         finally:
             self._worker.scoreboard.timer_stopped()
 
-    def _refuse_skip_after_checkpoint(self, skipped: Skipped) -> Outcome:
+    def _reject_skip_after_checkpoint(self, skipped: Skipped) -> Outcome:
         try:
-            objection = self.skip_rules.find_objection(self._innermost)
+            skip_error = self.skip_rules.find_skip_error(self._innermost)
         except JobInterrupted as error:
             return Interrupted(str(error))
-        return skipped if objection is None else self.open_checkpoints().start() or Unretryable(objection)
+        return skipped if skip_error is None else self.open_checkpoints().start() or Unretryable(skip_error)
 
     def _end_transactions(self, writes: WriteTracker, outcome: Outcome) -> Outcome:
         """Report what the job has left uncommitted, and store jobs that wait for a commit they do not need."""
@@ -408,7 +408,7 @@ class JobRun:
         match error:
             case ReleaseJob():
                 spends = self.services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
-                # A job that releases itself because the worker stops pays no attempt, like one that is interrupted.
+                # A job that releases itself because the worker is stopping uses no attempt, like an interrupted one.
                 has_run = self.has_started and not self._worker.is_stopping()
                 return Released(error.delay, redact(error.reason), has_run, spends)
             case DiscardJob():
@@ -426,7 +426,7 @@ class JobRun:
             case KeyboardInterrupt() if self._worker.is_stopping():
                 return Interrupted("KeyboardInterrupt while the worker stops")
             case BaseExceptionGroup(exceptions=[only]) if _is_control(only):
-                # A task group raises the control flow of one of its tasks within a group.
+                # A task group wraps a task's control flow exception in an exception group.
                 return self._outcome_of(only)
             case AttributeError(name=str(field), obj=Job() as job) if job is self.job:
                 if advice := advice_on_missing_field(type(job), self.reservation.envelope.name, field):

@@ -1,8 +1,8 @@
 """Decides how to settle a job after an attempt, from the reservation, the outcome, the job's options and the time.
 
-The store counts an attempt when the job is popped, so that a crash cannot hide the attempt. A settlement takes the
-attempt back if the body did not start, if a stopping worker interrupted the body, or if this worker's code cannot
-rebuild the job.
+The store counts an attempt when the job is popped, so that a crash cannot hide the attempt. A settlement refunds the
+attempt if the body did not start, if a stopping worker interrupted the body, or if this worker's code cannot rebuild
+the job.
 """
 
 from __future__ import annotations
@@ -51,17 +51,17 @@ LONGEST_DELAY = 600.0
 """Longest default delay between two attempts, in seconds."""
 
 UNKNOWN_JOB_DELAYS = (1.0, 5.0, 30.0, 90.0)
-"""Delays in seconds before an unknown job is tried again, until it fails. They give a rolling deploy time to finish."""
+"""Retry delays in seconds for an unknown job, after which it fails. They give a rolling deploy time to finish."""
 
 NEWER_VERSION_DELAYS = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0, 600.0)
-"""The same delays for a job that was stored by newer code than this worker's, or signed with a newer key."""
+"""Retry delays for a job that was stored by newer code than this worker's, or signed with a newer key."""
 
 YIELDED = "yielded at a checkpoint"
 """The reason in the history of a job that has yielded."""
 
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
-# After so many doublings the delay is above LONGEST_DELAY. More of them would only make huge numbers.
+# This many doublings exceed LONGEST_DELAY. Capping the exponent avoids huge numbers.
 _DOUBLINGS = 6
 
 
@@ -76,7 +76,7 @@ def decide(
 ) -> Settlement:
     """Decide how to settle the job after this outcome.
 
-    `now` is the store's time, `jitter` a number from 0 to 1. The attempt has run for `seconds`, if that is known.
+    `now` is the store's time, `jitter` a number from 0 to 1. `seconds` is the attempt's duration, if known.
     """
     match outcome:
         case Done():
@@ -147,7 +147,7 @@ def has_started_before(reservation: Reservation) -> bool:
     counters, entries = reservation.counters, reservation.history
     next_attempts = [*(entry.attempt for entry in entries[1:]), reservation.attempt]
     spent = [after > entry.attempt for entry, after in zip(entries, next_attempts, strict=False) if _is_blocked(entry)]
-    # The history may be cut short. The releases that it has lost are taken to be like those that it has kept.
+    # The history may be truncated. Assume that the dropped releases were like the remaining ones.
     by_releases = counters.releases if spent and all(spent) else min(sum(spent), counters.releases)
     return bool(counters.errors or counters.interruptions) or reservation.attempt - 1 > by_releases
 
@@ -186,7 +186,7 @@ def final_error(outcome: Outcome, record: ErrorRecord) -> BaseException:
 
 
 def _attempt_limit(reservation: Reservation, options: JobOptions) -> int:
-    """How often the body may start; 0 means no limit. A deadline replaces the default limit, not one set by the job."""
+    """The maximum number of attempts; 0 means no limit. A deadline replaces the default, but not an explicit limit."""
     if reservation.retry_until is not None and not options.sets_attempts:
         return 0
     return options.max_attempts
@@ -203,7 +203,7 @@ def default_backoff(attempt: int, jitter: float) -> float:
 
 @dataclass(frozen=True, slots=True)
 class _Case:
-    """The facts of one decision, and the settlements built from them."""
+    """The inputs of one decision, with methods that build settlements from them."""
 
     reservation: Reservation
     options: JobOptions
@@ -251,7 +251,7 @@ def _after_error(case: _Case, error: BaseException, event: Event, reason: str) -
 
 
 def _has_died_before(reservation: Reservation) -> bool:
-    """Whether a worker or its host has died while it had this job."""
+    """Whether a worker or its host has died while holding this job."""
     return any(entry.event in (Event.WORKER_DIED, Event.LEASE_EXPIRED) for entry in reservation.history)
 
 
@@ -312,7 +312,7 @@ def _leave_to_other_worker(case: _Case, error: BaseException, event: Event, dela
 
 
 def _releases_for(event: Event, reservation: Reservation) -> int:
-    """How often the job was released for this event since a worker could last rebuild it."""
+    """How many times the job was released for this event since a worker last rebuilt it."""
     count = 0
     for entry in reversed(reservation.history):
         if entry.event not in _NOT_REBUILT:

@@ -1,4 +1,4 @@
-"""Reports how attempts ended: calls `failed()`, sends signals and writes log lines, once the store has answered."""
+"""Reports how attempts ended: calls `failed()`, sends signals and writes log lines, once the store has replied."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from .executor import Attempt, AttemptAndSettlement
 from .outcome import Interrupted, Skipped, TimedOut
 
 LEASE_PASSED = "its lease had passed to another worker"
-"""Why the store refused a settlement."""
+"""Why the store rejected a settlement."""
 
 CallFailed = Callable[[Attempt, Fail, BaseException], None]
-"""Calls the `failed()` method of a job that has failed for good."""
+"""Calls the `failed()` method of a permanently failed job."""
 
 
 class OutcomeReporter:
@@ -32,7 +32,7 @@ class OutcomeReporter:
         self._has_queue = has_queue
 
     def report_all(self, ended: Sequence[AttemptAndSettlement], settled: Settled) -> None:
-        """Report the settlements that the store has answered, and the jobs that follow in chains and batches."""
+        """Report the settlements that the store has processed, and the follow-up jobs of chains and batches."""
         stale = {settlement.reservation.receipt for settlement in settled.stale}
         if not stale and not has_success_listeners():
             ended = [(attempt, settlement) for attempt, settlement in ended if not isinstance(settlement, Ack)]
@@ -80,7 +80,7 @@ class OutcomeReporter:
                 )
             case Fail():
                 error = policy.final_error(attempt.outcome, settlement.error)
-                scope = attempt.sentry_scope or sentry.new_scope(reservation)  # a dead worker leaves none
+                scope = attempt.sentry_scope or sentry.new_scope(reservation)  # a dead worker's attempt has no scope
                 with scope.reporting(error, is_decoded=attempt.job is not None) if scope else nullcontext():
                     self._call_failed(attempt, settlement, error)
                     self._events.failed(reservation, job=attempt.job, error=error)

@@ -35,9 +35,9 @@ _WRITE_INTERVAL = 0.5
 class JobRunner:
     """Runs the jobs of one worker.
 
-    `defaults` replace options that a job does not set. `timer` enforces time limits. `is_stopping` says whether the
-    worker is stopping. `scoreboard` shows the supervisor how far each attempt is. `jitter` gives numbers from 0 to 1.
-    `announced_stops` contains the ids of the jobs for which the supervisor has seen a stop request.
+    `defaults` apply to options that a job does not set. `timer` enforces time limits. `is_stopping` returns whether the
+    worker is stopping. `scoreboard` reports each attempt's phase to the supervisor. `jitter` returns numbers from 0 to
+    1. `announced_stops` contains the ids of the jobs for which the supervisor has seen a stop request.
     """
 
     def __init__(
@@ -138,7 +138,7 @@ def _raising(worker: WorkerRuntime, error: BaseException) -> WorkerRuntime:
 
 @dataclass(slots=True)
 class FinishedJob:
-    """A job that has run, and the settlement that the store does not have yet."""
+    """A job that has run, with its settlement, which has not been sent to the store yet."""
 
     held_job: HeldJob
     attempt: Attempt
@@ -153,9 +153,9 @@ class FinishedJob:
 class HeldJob:
     """A reservation that this worker holds, and its lease.
 
-    `lease_ends` and `received` are instants on the monotonic clock of this host. `renewed_until` gives the end of the
-    lease when another process renews it. `position` is the job's index in its pop. The worker renews the lease only
-    while `is_held` is true.
+    `lease_ends` and `received` are times on this host's monotonic clock. `renewed_until` returns the lease's expiry if
+    another process renews it. `position` is the job's index in its pop. The worker renews the lease only while
+    `is_held` is true.
     """
 
     __slots__ = ("_renewed_until", "is_held", "lease_ends", "position", "received", "reservation")
@@ -177,7 +177,7 @@ class HeldJob:
 
     @property
     def has_expired(self) -> bool:
-        """Whether the lease is over, so that another worker may hold the job."""
+        """Whether the lease has expired, so that another worker may hold the job."""
         return clock.monotonic() >= self.lease_ends and self.lease_left <= 0
 
     @property
@@ -187,7 +187,7 @@ class HeldJob:
         return ends - clock.monotonic()
 
     def store_time(self) -> float:
-        """Return the store's present time: its time at the reservation, plus the seconds since."""
+        """Estimate the store's current time: its time at the reservation, plus the seconds elapsed since."""
         return self.reservation.now + (clock.monotonic() - self.received)
 
 
@@ -195,7 +195,7 @@ class ProgressWriter:
     """Writes the latest progress of one attempt to the store, at most twice a second.
 
     A timer writes progress that comes too soon after the last write, so the stored progress is at most half a second
-    old. If the store fails, the progress is lost and the job goes on.
+    old. If the store fails, the progress is lost and the job continues.
 
     While the job `holds_sqlite_lock`, a write would wait for the job itself. The timer then retries until it succeeds.
     """

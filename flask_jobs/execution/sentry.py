@@ -17,7 +17,7 @@ _DATA_KEYS = ("breadcrumbs", "contexts", "extra", "logentry", "message", "reques
 
 _MAX_DEPTH = 10
 
-# Seconds that a failure waits for room in the SDK's queue.
+# Seconds that a failure report waits for space in the SDK's queue.
 _FLUSH_TIMEOUT = 1.0
 
 FindRedactor = Callable[[Envelope], Redactor | None]
@@ -44,7 +44,7 @@ def _find_sdk() -> Any:
 
 
 class SentryScope:
-    """The isolation scope of one attempt. It is entered again to report the outcome, after the store has answered."""
+    """The isolation scope of one attempt. It is entered again to report the outcome, after the store has replied."""
 
     def __init__(self, sdk: Any, reservation: Reservation, find_redactor: FindRedactor) -> None:
         self._sdk = sdk

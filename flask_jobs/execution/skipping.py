@@ -1,4 +1,4 @@
-"""Decides whether a job may end without running. One that is half done may not."""
+"""Decides whether a job may be skipped. A partially completed job may not."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from . import policy
 
 
 class Resumer(Protocol):
-    """Recognizes and rebuilds jobs that are half done."""
+    """Detects and rebuilds partially completed jobs."""
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
 
     def decode(self, envelope: Envelope) -> Job:
         """Rebuild the job, with placeholders for rows that have been deleted."""
 
 
 class SkipRules:
-    """What earlier attempts mean for this one. The methods raise `JobInterrupted` if the record is unavailable."""
+    """Skip decisions based on earlier attempts. The methods raise `JobInterrupted` if the record is unavailable."""
 
     def __init__(self, reservation: Reservation, driver: Driver, resumer: Resumer) -> None:
         self._reservation = reservation
@@ -33,7 +33,7 @@ class SkipRules:
         self._has_checkpoint: dict[bool, bool] = {}
 
     def find_reason(self, expires_at: object, now: float) -> str | None:
-        """Say why the job is skipped before it is rebuilt: it has expired, or its batch was cancelled."""
+        """Return why the job is skipped before it is rebuilt (it expired, or its batch was cancelled), or None."""
         if isinstance(expires_at, int | float) and now > expires_at and self._is_new() and not self.has_checkpoint():
             return "it expired before it started"
         ties = self._reservation.envelope.ties
@@ -43,7 +43,7 @@ class SkipRules:
         is_cancelled = batch is not None and batch.cancelled_at is not None and not self.has_checkpoint()
         return f"its batch {ties.batch} was cancelled" if is_cancelled else None
 
-    def find_objection(self, middleware: str) -> CheckpointError | None:
+    def find_skip_error(self, middleware: str) -> CheckpointError | None:
         """Return the error with which the job fails instead of being skipped by this middleware, or None."""
         if not self.has_checkpoint():
             return None
@@ -58,7 +58,7 @@ class SkipRules:
         )
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step."""
+        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
         is_first_delivery = not self._reservation.history and self._reservation.envelope.retried_from is None
         if not is_first_delivery and surely not in self._has_checkpoint:
             try:
@@ -78,6 +78,6 @@ class SkipRules:
         return self._reservation.envelope.retried_from is None and not policy.has_started_before(self._reservation)
 
 
-def row_is_gone(error: ModelNotFound) -> str:
+def missing_row_reason(error: ModelNotFound) -> str:
     """Return the reason for skipping a job with `delete_when_missing`."""
     return f"a referenced row no longer exists: {redact(str(error))}"

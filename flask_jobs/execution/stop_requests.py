@@ -1,7 +1,7 @@
 """Requests to stop a job. A request is a note that applies to every attempt, until the job has ended.
 
 Supervisors poll for requests and interrupt running jobs. A worker looks one up only before it releases a job and
-before it starts a job again, so a job that succeeds at once costs no query.
+before it starts a job again, so a job that succeeds on its first attempt costs no query.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ..driver.notes import Note
 from ..driver.stored import StoredJob, StoredNote
 from ..errors import SchemaMissing, StoreRefused
 
-# The kind of the remote control commands, so that one poll reads both.
+# The same note kind as remote control commands, so that one poll reads both.
 NOTE_KIND, KEY_PREFIX = "orders", "stop/"
 
 _RETENTION = 30 * 86_400.0

@@ -28,15 +28,14 @@ from .pipeline import Timer
 
 logger = logging.getLogger(__name__)
 
-# Seconds until a timeout is raised again in a body that still runs, because its code or a finalizer swallowed the
-# error.
+# Seconds until a timeout is raised again if the body keeps running, because it or a finalizer swallowed the error.
 REPEAT_AFTER = 5.0
 
-# Seconds until the next try if the alarm interrupts code outside the body.
-_TRY_AGAIN_AFTER = 0.001
+# Seconds until the alarm is retried if it interrupted code outside the body.
+_RETRY_DELAY = 0.001
 
-# Longest timer that the kernel accepts, in seconds. If it goes off before the time limit, it is set again.
-_LONGEST_TIMER = 1e9
+# The longest timer that the kernel accepts, in seconds. If it fires before the time limit, it is set again.
+_MAX_TIMER_SECONDS = 1e9
 
 # Timers count in microseconds, the monotonic clock in nanoseconds.
 _TOLERANCE = 0.001
@@ -55,28 +54,28 @@ def can_use_signals() -> bool:
 
 
 def stopped(by: str) -> JobStopped:
-    """Return the error of a job that this operator has stopped."""
+    """Return the error for a job stopped by this operator."""
     return JobStopped(f"The job was stopped by {by}.")
 
 
-def _by_none() -> str | None:
+def _not_stopped() -> str | None:
     return None
 
 
 class JobTimer(ABC):
     """A `Timer` that interrupts a job at its limit, or when `interrupt` is called. Use it as a context manager.
 
-    `stopped_by` returns who has asked to stop the running job, or None. It is asked at the start of a body, and then
-    by `SignalTimer` at each SIGALRM, and by `ThreadTimer` at each tick. `on_interrupt` is called just before an error
-    is raised in the body.
+    `stopped_by` returns who requested to stop the running job, or None. It is checked when a body starts, and then at
+    each SIGALRM (`SignalTimer`) or tick (`ThreadTimer`). `on_interrupt` is called just before an error is raised in the
+    body.
     """
 
-    stopped_by: Callable[[], str | None] = staticmethod(_by_none)
+    stopped_by: Callable[[], str | None] = staticmethod(_not_stopped)
     on_interrupt: Callable[[], None] = staticmethod(lambda: None)
 
     @abstractmethod
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
+        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
 
     @property
     @abstractmethod
@@ -98,17 +97,17 @@ class JobTimer(ABC):
 
 
 class SignalTimer(JobTimer):
-    """Interrupts a job in the main thread, by SIGALRM.
+    """Interrupts a job in the main thread, using SIGALRM.
 
-    `__enter__` installs the signal handler, and `__exit__` restores the earlier one. In other threads no signal can
+    `__enter__` installs the signal handler, and `__exit__` restores the previous one. In other threads no signal can
     interrupt a job: the timer then logs one warning, at the first job with a limit.
 
     A signal handler can run between any two instructions. This handler raises only if the body is on the stack. It
-    never raises in `__call__` itself, or in a finalizer or another signal handler that runs there. So its error always
-    comes out of the body.
+    never raises in `__call__` itself, or in a finalizer or another signal handler that runs there, so its error always
+    propagates from the body.
 
-    Timers can be nested: a job may run another job inline. There is one alarm clock per process, so it is set for the
-    timer that is due first, and the inner timer passes alarms on to the outer one.
+    Timers can be nested, because a job may run another job inline. A process has only one interval timer, so it is set
+    for the timer that is due first, and the inner timer forwards alarms to the outer one.
     """
 
     def __init__(self) -> None:
@@ -157,10 +156,10 @@ class SignalTimer(JobTimer):
         """Interrupt the running body, and every later one at its start. Signal handlers may call this."""
         self._is_interrupted = True
         if self._is_open:
-            self._set_alarm(_TRY_AGAIN_AFTER)
+            self._set_alarm(_RETRY_DELAY)
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
+        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
         if not self._is_installed:
             self._warn(limit)
             body()
@@ -179,23 +178,23 @@ class SignalTimer(JobTimer):
             _inside(body)
         except (JobTimeout, JobInterrupted):
             raise
-        except BaseException as error:  # an error that the job raises while it is interrupted must not hide that
+        except BaseException as error:  # an error that the job raises must not hide the interruption
             if self._raised is None:
                 raise
             raise self._raised from error
         finally:
-            # From here on the handler raises nothing, even if an alarm has gone off already.
+            # From here on the handler does not raise, even if an alarm has already fired.
             self._is_open = False
             if self._earlier_alarm is not None:
                 self._restore_alarm(self._earlier_alarm, began)
 
     def _set_alarm(self, delay: float) -> None:
-        if self._inner is not None and self._inner._is_open:  # it owns the alarm clock and passes our alarms on
+        if self._inner is not None and self._inner._is_open:  # it owns the interval timer and forwards our alarms
             self._inner._set_alarm(delay)
             return
         if self._outer is not None:
             delay = min(delay, self._outer._seconds_left())
-        before = signal.setitimer(signal.ITIMER_REAL, min(delay, _LONGEST_TIMER), REPEAT_AFTER)
+        before = signal.setitimer(signal.ITIMER_REAL, min(delay, _MAX_TIMER_SECONDS), REPEAT_AFTER)
         if self._earlier_alarm is None:
             self._earlier_alarm = before
 
@@ -205,20 +204,20 @@ class SignalTimer(JobTimer):
         if self._is_open and self._raised is not None:
             own = REPEAT_AFTER
         elif self._is_open and self._is_interrupted:
-            own = _TRY_AGAIN_AFTER
+            own = _RETRY_DELAY
         elif self._is_open and self._limit:
-            own = max(_TRY_AGAIN_AFTER, self._due_at - clock.monotonic())
+            own = max(_RETRY_DELAY, self._due_at - clock.monotonic())
         return own if self._outer is None else min(own, self._outer._seconds_left())
 
     def _restore_alarm(self, earlier: tuple[float, float], began: float) -> None:
-        """Stop the alarm clock, or set it again for an earlier user, such as a test runner."""
+        """Stop the interval timer, or restore it for its previous owner, such as a test runner."""
         delay, interval = earlier
         if self._outer is not None and (seconds := self._outer._seconds_left()) < math.inf:
-            signal.setitimer(signal.ITIMER_REAL, min(seconds, _LONGEST_TIMER), REPEAT_AFTER)
+            signal.setitimer(signal.ITIMER_REAL, min(seconds, _MAX_TIMER_SECONDS), REPEAT_AFTER)
             return
         if delay:
             self._has_earlier_alarm = True
-            delay = max(_TRY_AGAIN_AFTER, delay - (clock.monotonic() - began))
+            delay = max(_RETRY_DELAY, delay - (clock.monotonic() - began))
         signal.setitimer(signal.ITIMER_REAL, delay, interval)
 
     def _on_alarm(self, number: int, frame: FrameType | None) -> None:
@@ -232,7 +231,7 @@ class SignalTimer(JobTimer):
             self.on_interrupt()
             raise error
         else:
-            self._set_alarm(_TRY_AGAIN_AFTER)
+            self._set_alarm(_RETRY_DELAY)
 
     def _error_due(self) -> JobTimeout | JobInterrupted | None:
         if self._is_interrupted:
@@ -244,7 +243,7 @@ class SignalTimer(JobTimer):
         return None
 
     def _call_earlier_handler(self, number: int, frame: FrameType | None) -> None:
-        """Call the earlier handler if the alarm is for an earlier user. Ignore a late alarm of our own."""
+        """Call the previous handler if the alarm is meant for it. Ignore late alarms from this timer."""
         if self._has_earlier_alarm and callable(self._earlier_handler) and signal.getitimer(signal.ITIMER_REAL)[0] == 0:
             self._earlier_handler(number, frame)
 
@@ -271,7 +270,7 @@ def _is_in_body(frame: FrameType | None) -> bool:
     """Whether this frame belongs to a body: `SignalTimer.__call__` has called `_inside`, and `_inside` the body.
 
     Without `SignalTimer.__call__` on the stack, the body has switched to another greenlet, as the sync API of
-    Playwright does. An error that is raised there ends that greenlet, and is raised again where the body waits for it.
+    Playwright does. An error raised there terminates that greenlet, and is re-raised where the body waits for it.
     """
     if frame is None or frame.f_code is _REGION:
         return False
@@ -306,7 +305,7 @@ class ThreadTimer(JobTimer):
         self._lock = threading.Lock()
         self._thread: int | None = None
         self._raised: type[JobTimeout] | type[JobInterrupted] | None = None
-        self._by: str | None = None
+        self._stop_requester: str | None = None
         self._limit = 0.0
         self._due_at = float("inf")
         self._is_interrupted = False
@@ -329,23 +328,25 @@ class ThreadTimer(JobTimer):
         self._due_at = 0.0
 
     def tick(self) -> None:
-        """Interrupt the body if its time is up. Called regularly by a thread that runs no job."""
+        """Interrupt the body if it has timed out. Called regularly by a thread that runs no job."""
         with self._lock:
             if self._thread is None:
                 return
-            if self._by is None and (by := self.stopped_by()) is not None:
-                self._by, self._due_at = by, 0.0
+            if self._stop_requester is None and (by := self.stopped_by()) is not None:
+                self._stop_requester, self._due_at = by, 0.0
             if clock.monotonic() < self._due_at:
                 return
-            self._raised = JobInterrupted if self._is_interrupted else JobStopped if self._by else JobTimeout
+            self._raised = (
+                JobInterrupted if self._is_interrupted else JobStopped if self._stop_requester else JobTimeout
+            )
             # Repeated, because the body may catch the error, and a finalizer cannot raise it.
             self._due_at = clock.monotonic() + REPEAT_AFTER
             self.on_interrupt()
             _raise_in_thread(self._thread, self._raised)
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` seconds (0: no limit) and `grace` more."""
-        self._raised, self._limit, self._by = None, limit, None
+        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
+        self._raised, self._limit, self._stop_requester = None, limit, None
         if self._is_interrupted:
             raise JobInterrupted(_STOPPED)
         if (by := self.stopped_by()) is not None:
@@ -363,7 +364,7 @@ class ThreadTimer(JobTimer):
                 self._close()
             if not has_returned:
                 raise self._full_error() or error from None
-        except BaseException as error:  # an error that the job raises while it is interrupted must not hide that
+        except BaseException as error:  # an error that the job raises must not hide the interruption
             if self._raised is None:
                 raise
             raise self._error() from error
@@ -388,11 +389,11 @@ class ThreadTimer(JobTimer):
         if self._raised is JobInterrupted:
             return JobInterrupted(_STOPPED)
         if self._raised is JobStopped:
-            return stopped(self._by or "")
+            return stopped(self._stop_requester or "")
         return JobTimeout(_timeout_message(self._limit))
 
 
-# How many forks lie between the first Python process and this one. Asking for the process id would take a system call.
+# The number of forks between the first Python process and this one. Checking the pid would need a system call.
 _forks = 0
 
 
@@ -426,7 +427,7 @@ def _call_and_exit_fork(body: Callable[[], None], forks: int) -> None:
 
 
 def _exit(error: BaseException | None) -> NoReturn:
-    """Exit at once, without the interpreter's exit handlers: they belong to the parent process."""
+    """Exit immediately, without the interpreter's exit handlers: they belong to the parent process."""
     with contextlib.suppress(BaseException):  # the process must exit, even if its streams are closed
         if error is not None and not isinstance(error, SystemExit):
             traceback.print_exception(error)

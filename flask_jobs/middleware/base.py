@@ -1,4 +1,4 @@
-"""Base class and helpers of the middleware that uses a store."""
+"""The base class and helpers for middleware that uses a store."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class ReleasingMiddleware:
         self._store = _store_name(store)
 
     def release_after(self, seconds: Duration) -> Self:
-        """Release the job for this many seconds, instead of the time that the limit or lock would give."""
+        """Release the job for this many seconds, instead of the delay that the limit or lock would choose."""
         changed = copy.copy(self)
         changed._release_after, changed._drops = as_seconds(seconds, what="release_after"), False
         return changed
@@ -90,5 +90,5 @@ def key_text(value: object, *, what: str) -> str:
 
 
 def utc_text(instant: float) -> str:
-    """Return the instant as text, in UTC."""
+    """Format the timestamp in UTC."""
     return f"{clock.as_datetime(instant):%Y-%m-%dT%H:%M:%SZ}"

@@ -37,7 +37,7 @@ class Skip:
         call_next()
 
     def _applies_to(self, job: Any) -> bool:
-        # The condition comes first, because looking for a checkpoint takes a round trip.
+        # Evaluate the condition first, because checking for a checkpoint takes a round trip.
         try:
             is_met = self._condition(job) if callable(self._condition) else self._condition
         except Exception:  # the app's condition may read a row that a step has deleted

@@ -71,7 +71,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         return changed
 
     def lock_key(self, name: str) -> str:
-        """Return the key under which a store has the lock for jobs of this name."""
+        """Return the key under which the lock for jobs of this name is stored."""
         return f"{self.kind}/{self._key}" if self._is_shared else f"{self.kind}/{name}/{self._key}"
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
@@ -81,9 +81,9 @@ class ConcurrencyLimit(ReleasingMiddleware):
         key = self.lock_key(run.services.name_of(job))
         holder = _holder(run, backend)
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
-        answer = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
-        if isinstance(answer, Taken):
-            self._release_or_drop(_RELEASE_AFTER, self._reason(answer))
+        result = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
+        if isinstance(result, Taken):
+            self._release_or_drop(_RELEASE_AFTER, self._reason(result))
         run.cleanups.append(lambda: backend.store.release(key, holder))
         if not backend.shares_connection:
             run.cleanups.append(_keep_extending(run, backend, key, holder, lock_seconds))
@@ -100,7 +100,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
 class WithoutOverlapping(ConcurrencyLimit):
     """Lets one job with this key run at a time. Further jobs are released for `release_after` seconds.
 
-    The other options are those of `ConcurrencyLimit`. Without a key, one job of each name runs at a time.
+    The other options are the same as for `ConcurrencyLimit`. Without a key, one job of each name runs at a time.
     """
 
     kind = "overlap"

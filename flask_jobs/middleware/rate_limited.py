@@ -12,7 +12,7 @@ from ..job import Duration
 from ..registry.limits import Limit
 from .base import ReleasingMiddleware, current_run, utc_text
 
-# Seconds that a clock with milliseconds may be early.
+# Added to the delay, in seconds, because a clock with millisecond resolution may wake the job early.
 _CLOCK_MARGIN = 0.002
 
 
@@ -46,10 +46,10 @@ class RateLimited(ReleasingMiddleware):
             call_next()
             return
         backend = run.services.lock_backend(self._store)
-        answer = self._book(run, backend, limits)
-        if isinstance(answer, Turn):
-            self._release_or_drop(answer.wait + _CLOCK_MARGIN, self._reason(answer, limits))
-        places = answer.places
+        result = self._book(run, backend, limits)
+        if isinstance(result, Turn):
+            self._release_or_drop(result.wait + _CLOCK_MARGIN, self._reason(result, limits))
+        places = result.places
         run.cleanups.append(lambda: run.has_started or backend.store.give_back(None, places))
         call_next()
 
@@ -57,10 +57,10 @@ class RateLimited(ReleasingMiddleware):
         can_book = self._release_after is None and not self._may_drop()
         owner = run.reservation.envelope.id
         quotas = [limit.quota(self.limiter) for limit in limits]
-        answer = backend.store.book(quotas, owner=owner, name=self.limiter, ahead=can_book)
-        if can_book and isinstance(answer, Turn):
+        result = backend.store.book(quotas, owner=owner, name=self.limiter, ahead=can_book)
+        if can_book and isinstance(result, Turn):
             run.undo.append(lambda: backend.store.give_back(owner))
-        return answer
+        return result
 
     def _reason(self, turn: Turn, limits: Sequence[Limit]) -> str:
         used_up = f"the limit {self.limiter!r} of {limits[turn.blocker]} is exhausted"

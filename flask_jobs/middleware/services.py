@@ -1,4 +1,4 @@
-"""Gives middleware what belongs to its app: limiters, and stores for locks and limits."""
+"""Provides middleware with the app's limiters, and with stores for locks and limits."""
 
 from __future__ import annotations
 
@@ -49,21 +49,21 @@ class AppServices:
 
     @property
     def releases_spend_attempts(self) -> bool:
-        """Whether a release before the body has started costs an attempt, if the release does not say so itself."""
+        """Whether a release before the body has started costs an attempt, unless the release specifies otherwise."""
         return self._connections.config.releases_spend
 
     @property
     def timezone(self) -> str:
-        """The time zone of schedules that name none: JOBS_TIMEZONE."""
+        """The default time zone for schedules: JOBS_TIMEZONE."""
         return self._connections.config.timezone
 
     def lock_backend(self, name: str | None) -> LockBackend:
-        """Return the store with that name (a connection, or "memory"), or for None the one of JOBS_STORE."""
+        """Return the named store (a connection, or "memory"), or the JOBS_STORE default if `name` is None."""
         lock_seconds = self._connections.settings(self._connection).retry_after
         store = self._connections.config.store if name is None else name
         connection = self._connection if store is None else store
         if store is not None and store != MEMORY:
-            self._connections.settings(store)  # refuses an unknown name, also in a test
+            self._connections.settings(store)  # rejects an unknown name, even in a test
         if self._test_store is not None:
             found = self._test_store(connection)
             return LockBackend(found, lock_seconds, shares_connection=found is self._test_store(self._connection))
@@ -77,7 +77,7 @@ class AppServices:
         raise _no_locks_error(connection, driver)
 
     def limits(self, limiter: str, job: object) -> Sequence[Limit]:
-        """Return the limits that the limiter has for the job."""
+        """Return the limiter's limits for the job."""
         return self._registry.limits_of(limiter, job)
 
     def name_of(self, job: object) -> str:
@@ -86,7 +86,7 @@ class AppServices:
         return self._registry.name_of(job)
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Call `extend` repeatedly, each time before `seconds` are over. Returns the function that stops this."""
+        """Call `extend` repeatedly, less than `seconds` apart. Returns a function that stops the calls."""
         return self._local.extender.keep_extending(what, extend, seconds=seconds)
 
 
@@ -106,7 +106,7 @@ class LocalServices:
         self._has_warned = False
 
     def named_store(self) -> MemoryStore:
-        """Return the store for a setting that names it. The first call warns that it works for one process only."""
+        """Return the memory store when a setting selects it. The first call warns that it is per process."""
         if not self._has_warned:
             self._has_warned = True
             message = (
@@ -117,11 +117,11 @@ class LocalServices:
         return self.store
 
 
-# A lock is extended three times before it would end, so that one lost renewal does no harm.
-_TIMES = 3
+# A lock is extended three times per lifetime, so that one failed renewal is harmless.
+_RENEWALS_PER_LIFETIME = 3
 
-# After a failed renewal the next one follows after a tenth of the usual time.
-_RETRY_SHARE = 10
+# A failed renewal is retried after a tenth of the usual interval.
+_RETRY_DIVISOR = 10
 
 
 @dataclass(eq=False, slots=True)
@@ -135,7 +135,7 @@ class _ExtendedLock:
 
 
 class LockExtender:
-    """Extends locks from one thread, which starts with the first lock and ends when it has been idle for a second."""
+    """Extends locks from one thread, which starts with the first lock and exits after being idle for a second."""
 
     def __init__(self) -> None:
         self._locks: set[_ExtendedLock] = set()
@@ -143,11 +143,11 @@ class LockExtender:
         self._process: int | None = None
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Call `extend` repeatedly, each time before `seconds` are over. Returns the function that stops this.
+        """Call `extend` repeatedly, less than `seconds` apart. Returns a function that stops the calls.
 
         If `extend` returns false, the lock is lost: this is logged with the name `what`, and the calls stop.
         """
-        every = seconds / _TIMES
+        every = seconds / _RENEWALS_PER_LIFETIME
         lock = _ExtendedLock(what, extend, every, clock.monotonic() + every)
         with self._changed:
             if self._process != os.getpid():  # a thread does not survive a fork
@@ -182,15 +182,15 @@ class LockExtender:
         try:
             is_held = lock.extend()
         except Exception as error:  # an error for one lock must not stop the renewal of the others
-            lock.due = sent + lock.every / _RETRY_SHARE
+            lock.due = sent + lock.every / _RETRY_DIVISOR
             if not isinstance(error, ConnectionLost | StoreRefused):
                 log.exception(logger, "Could not extend %s; trying again.", lock.what)
             return
         lock.due = sent + lock.every
         with self._changed:
-            was_wanted = lock in self._locks
+            was_in_use = lock in self._locks
             if not is_held:
                 self._locks.discard(lock)
-        if was_wanted and not is_held:
+        if was_in_use and not is_held:
             message = "%s expired while its job was running; another job may hold the lock now."
             log.write(logger, logging.WARNING, message, lock.what)

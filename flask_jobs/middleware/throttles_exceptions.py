@@ -87,7 +87,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
             self._release_or_drop(before.left, self._reason(name, before))
         try:
             call_next()
-        except JobStopped:  # which says nothing about the service that the job needs
+        except JobStopped:  # an operator's stop is not a failure of the job's service
             raise
         except (Exception, JobTimeout) as error:
             cause = error

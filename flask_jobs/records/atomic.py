@@ -34,7 +34,7 @@ class AtomicRequirements:
     def check(self, name: str, settings: ConnectionSettings, driver: Driver, *, connect: bool) -> None:
         """Raise `ConfigurationError` unless the job `name` can be atomic on this connection."""
         try:
-            self._context.sessions.to_wait_for()
+            self._context.sessions.for_deferral()
         except (ConfigurationError, InvalidArgument):
             raise ConfigurationError(
                 f"{name} is atomic, but the app has no session for the library to commit. Use Flask-SQLAlchemy, "
@@ -119,7 +119,7 @@ class AtomicRequirements:
         return next(filter(driver.shares, self._engines()), None) if isinstance(driver, WritesRecordsWithin) else None
 
     def _would_join(self, settings: ConnectionSettings) -> bool:
-        """Judge a faked connection by its settings, because a test may be unable to open the real driver."""
+        """Decide from a faked connection's settings, because a test may be unable to open the real driver."""
         return not (settings.driver == "redis" or settings.options.get("url") or "store" in settings.options)
 
     def _faked_engines(self, settings: ConnectionSettings) -> list[sa.Engine]:
@@ -187,8 +187,8 @@ def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callab
             on_begin(session, None, connection)
         session.info[_GUARDED] = True
         listeners.callback(session.info.pop, _GUARDED)
-        tracker.refuse_commit = before_commit
-        listeners.callback(setattr, tracker, "refuse_commit", None)
+        tracker.reject_commit = before_commit
+        listeners.callback(setattr, tracker, "reject_commit", None)
         yield
 
 

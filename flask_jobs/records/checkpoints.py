@@ -46,7 +46,7 @@ _NOT_RETURNED = object()
 
 @dataclass(slots=True)
 class Simulation:
-    """The interruptions that `jobs.run` asks for. `crash_at` is cleared once the crash has happened."""
+    """The interruptions that `jobs.run` simulates. `crash_at` is cleared once the crash has happened."""
 
     always_yields: bool = False
     crash_at: str | None = None
@@ -90,22 +90,22 @@ class Checkpoints:
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the stored value of the step, or make the call and store its value."""
         if isinstance(function, Task) or (isinstance(function, Job) and not callable(function)):
-            self._refuse(
+            self._reject(
                 f"The step {name!r} needs a function, not a task or job. Use step({name!r}, task.call, ...) to run a "
                 f"task here, or step({name!r}, jobs.dispatch, job) to queue a job."
             )
         if not callable(function):  # after step("charge", charge(order)), every retry would charge again
-            self._refuse(
+            self._reject(
                 f"The step {name!r} needs a function, not {type(function).__name__}. Pass the function without "
                 f"calling it: step({name!r}, function, *args)."
             )
         call = partial(function, *args, **kwargs)
         if inspect.iscoroutinefunction(call):
             return self._expect_await(name, self._async_step(name, call))
-        # A decorator around a coroutine function may pass the coroutine on, or run it. Only the call can tell.
+        # A decorator around a coroutine function may return the coroutine or run it. Only calling it shows which.
         may_be_async = inspect.iscoroutinefunction(inspect.unwrap(call.func))
         if not may_be_async:
-            self._refuse_unawaited()
+            self._reject_unawaited()
         if self._has_completed(name):
             value = self._decode(self._data.steps[name], call.func, f"the step {name!r}")
             return _ready(value) if may_be_async and name not in self._data.blocking else value
@@ -127,8 +127,8 @@ class Checkpoints:
         def commit(value: object) -> None:
             before = self._data.cursors
             with self._rolling_back(is_page=True):
-                self._refuse_unawaited()
-                self._refuse_if(rules.find_open_stream(self._context.sessions.existing(), name))
+                self._reject_unawaited()
+                self._reject_if(rules.find_open_stream(self._context.sessions.existing(), name))
                 self._flush(what)
                 encoded = self._encode(value, source, what)
                 data = replace(self._data, cursors={**before, name: encoded})
@@ -145,10 +145,10 @@ class Checkpoints:
         self._atomic_session = self._context.sessions.current()
         transactions.watch(self._atomic_session)
         self._writes.is_strict = True
-        guard = guard_commits(self._atomic_session, self._writes, self._refuse_commit)
+        guard = guard_commits(self._atomic_session, self._writes, self._reject_commit)
         with self._rolling_back(), guard, transactions.deferring(self._context.dispatcher):
             value = body()
-            self._refuse_unawaited()
+            self._reject_unawaited()
             self._flush("the atomic job")
             self._record.commit(self._finished_with(value))
             self._writes.reset()
@@ -159,10 +159,10 @@ class Checkpoints:
         """Whether the job would lose atomic work, or leave steps undone, if it ended now."""
         return not self._data.finished and (self._options.atomic or bool(self._data.steps or self._data.cursors))
 
-    def refuse_running_step(self) -> None:
+    def reject_running_step(self) -> None:
         """Fail an async job that returns while a step runs in a task, which is then cancelled."""
         if self._open_step is not None:
-            self._refuse(f"The job returned while the step {self._open_step!r} was still running. Await the step.")
+            self._reject(f"The job returned while the step {self._open_step!r} was still running. Await the step.")
 
     def body_returned(self, value: object) -> None:
         """Keep the return value until the middleware has returned too."""
@@ -175,14 +175,14 @@ class Checkpoints:
             self._log_late_error(error)
             return Done()
         with suppress(FailJob, JobInterrupted, ReleaseJob):
-            self._store_the_rest(outcome)
+            self._store_final_state(outcome)
         for coroutine in chain.from_iterable(self._unawaited.values()):
             close_coroutine(coroutine)
         ending = self._record.ending
         return outcome if ending is None or isinstance(error, JobStopped) else ending[0]
 
     def has_finished_despite(self, outcome: Outcome) -> bool:
-        """Ask the store whether the job finished after all. Raises `RecordUnavailable` during an outage."""
+        """Check with the store whether the job finished anyway. Raises `RecordUnavailable` during an outage."""
         if not self._record.confirm_finished():
             return False
         self._log_late_error(getattr(outcome, "error", None))
@@ -196,23 +196,23 @@ class Checkpoints:
     def _data(self) -> RecordData:
         return self._record.data
 
-    def _store_the_rest(self, outcome: Outcome) -> None:
+    def _store_final_state(self, outcome: Outcome) -> None:
         record = self._record
         if record.ending is not None:
             return
         if isinstance(outcome, Done) and self._returned is not _NOT_RETURNED:
-            self._refuse_unawaited()
-            self._refuse_lost_page()
+            self._reject_unawaited()
+            self._reject_lost_page()
             record.finish(self._finished_with(self._returned))
         elif isinstance(outcome, TimedOut) and record.unsaved is not None:
             record.write_after_time_limit(record.unsaved)  # its work is committed, so it must not be repeated
             record.yield_job()
-        elif self._has_only_committed_itself():
+        elif self._has_unrecorded_commit():
             roll_back(self._context.sessions.existing())  # an uncommitted write may hold SQLite's lock
             record.write_after_time_limit(replace(self._data, has_committed=True))
 
-    def _has_only_committed_itself(self) -> bool:
-        """Whether the job has committed work that its record, without any checkpoint, does not show."""
+    def _has_unrecorded_commit(self) -> bool:
+        """Whether the job has committed work itself that its record does not show, having no checkpoint."""
         has_committed = self._has_committed or (bool(self._used_names) and self._writes.has_committed)
         return has_committed and not (self.is_half_done or self._data.has_committed)
 
@@ -220,9 +220,9 @@ class Checkpoints:
         self._unawaited[name] = [step, *inner]
         return step
 
-    def _refuse_unawaited(self) -> None:
+    def _reject_unawaited(self) -> None:
         for name in self._unawaited:
-            self._refuse(
+            self._reject(
                 f"The step {name!r} has an async function, and never ran because it was not awaited. Write `await "
                 "current_job.step(...)` in an async job, or wrap the function in asyncio.run()."
             )
@@ -237,18 +237,18 @@ class Checkpoints:
         return value
 
     async def _await_step(self, name: str, function: object, awaitable: Awaitable[object]) -> Any:
-        self._refuse_overlap(name)
+        self._reject_overlap(name)
         del self._unawaited[name]
         with self._inside_step(name):
             self._complete_step(name, function, value := await awaitable)
         return value
 
-    def _refuse_overlap(self, name: str) -> None:
+    def _reject_overlap(self, name: str) -> None:
         if self._open_step is not None:
-            self._refuse(f"The step {name!r} started while {self._open_step!r} was running. Run steps one at a time.")
+            self._reject(f"The step {name!r} started while {self._open_step!r} was running. Run steps one at a time.")
 
     def _has_completed(self, name: str) -> bool:
-        self._refuse_overlap(name)
+        self._reject_overlap(name)
         self._declare(name)
         return name in self._data.steps
 
@@ -256,13 +256,13 @@ class Checkpoints:
         """Check that a step or cursor may begin here, and claim the record if this is the first."""
         session = self._session_for_checkpoint()
         if not isinstance(name, str) or not name:
-            self._refuse("The name of a step or cursor must be a non-empty string.")
+            self._reject("The name of a step or cursor must be a non-empty string.")
         if name in self._used_names:
-            self._refuse(f"The name {name!r} was used twice in one attempt. Give each step and cursor its own name.")
+            self._reject(f"The name {name!r} was used twice in one attempt. Give each step and cursor its own name.")
         if session is not None:
             transactions.roll_back_if_aborted(session)
-        self._refuse_if(rules.find_uncommitted_work(session, name) or rules.find_open_stream(session, name))
-        self._refuse_loss(session, f"the code before {name!r}")
+        self._reject_if(rules.find_uncommitted_work(session, name) or rules.find_open_stream(session, name))
+        self._reject_loss(session, f"the code before {name!r}")
         is_first, self._writes.is_strict = not self._used_names, True
         self._used_names.add(name)
         if session is not None and not self._options.atomic:
@@ -275,7 +275,7 @@ class Checkpoints:
             self._writes.reset()
 
     def _end_read_transaction(self, session: Session, *, is_first: bool) -> None:
-        """Store the jobs that only a read has deferred, and free what the claim needs."""
+        """Store the jobs deferred by a read-only transaction, and release the resources that the claim needs."""
         has_jobs = transactions.queued_for(session, self._context.dispatcher)
         if has_jobs or (is_first and session.in_transaction() and not transactions.holds_server_state(session)):
             transactions.commit(session)  # even a read may hold a SQLite lock, or the connection that the claim needs
@@ -296,7 +296,7 @@ class Checkpoints:
     def _complete_step(self, name: str, function: object, value: object, *, is_blocking: bool = False) -> None:
         if inspect.isawaitable(value):
             close_coroutine(value)
-            self._refuse(f"The step {name!r} returned an awaitable. Pass the async function itself to step().")
+            self._reject(f"The step {name!r} returned an awaitable. Pass the async function itself to step().")
         what, before = f"the step {name!r}", self._data
         self._flush(what)
         steps = {**before.steps, name: self._encode(value, function, what)}
@@ -307,7 +307,7 @@ class Checkpoints:
 
     def _checkpoint(self, name: str, data: RecordData, *, advances: bool = True) -> None:
         if size_of([data.steps, data.cursors]) > MAX_CHECKPOINTS:
-            self._refuse(
+            self._reject(
                 f"With {name!r}, the job's steps and cursors exceed {MAX_CHECKPOINTS // 1024} KiB. Return keys instead "
                 "of data, and use a cursor for loops."
             )
@@ -340,9 +340,9 @@ class Checkpoints:
     def _session_for_checkpoint(self) -> Session | None:
         if self._record.ending is not None:
             raise self._record.ending[1]
-        self._refuse_lost_page()
+        self._reject_lost_page()
         session = self._context.sessions.existing()
-        self._refuse_if(rules.find_obstacle(session, self._atomic_session))
+        self._reject_if(rules.find_commit_blocker(session, self._atomic_session))
         return session
 
     def _flush(self, what: str) -> None:
@@ -352,9 +352,9 @@ class Checkpoints:
             transactions.roll_back_if_aborted(session)
             if session.is_active:
                 session.flush()
-        self._refuse_loss(session, what)
+        self._reject_loss(session, what)
 
-    def _refuse_loss(self, session: Session | None, what: str) -> None:
+    def _reject_loss(self, session: Session | None, what: str) -> None:
         if (loss := rules.find_loss(self._writes, session, is_atomic=self._options.atomic)) is None:
             return
         error = CheckpointError(f"In {what}, {loss}")
@@ -381,13 +381,13 @@ class Checkpoints:
             self._has_committed |= self._writes.has_committed
             for session in {self._context.sessions.existing(), *self._writes.open_sessions}:
                 roll_back(session)
-            # A job may give up a step. If it gives up a page, its next checkpoint would move the cursor past that work.
+            # A job may abandon a step. If it abandons a page, its next checkpoint would move the cursor past that work.
             has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)
             self._page_error = error if has_lost_page else None
             self._writes.reset()
             raise
 
-    def _refuse_lost_page(self) -> None:
+    def _reject_lost_page(self) -> None:
         if self._page_error is not None:
             self._record.end(Raised(self._page_error), FailJob(self._page_error))
 
@@ -398,18 +398,18 @@ class Checkpoints:
             names = reservation.envelope.id, self._name
             log.write(logger, logging.ERROR, message, *names, fields=log_fields(reservation), error=error)
 
-    def _refuse_commit(self) -> None:
+    def _reject_commit(self) -> None:
         if not self._record.is_committing:
-            self._refuse(
+            self._reject(
                 f"{self._name} is atomic and must not commit: the library commits at each checkpoint and when the job "
                 "returns. Use flush() instead."
             )
 
-    def _refuse_if(self, problem: str | None) -> None:
+    def _reject_if(self, problem: str | None) -> None:
         if problem is not None:
-            self._refuse(problem)
+            self._reject(problem)
 
-    def _refuse(self, message: str) -> NoReturn:
+    def _reject(self, message: str) -> NoReturn:
         self._record.fail(CheckpointError(message))
 
 

@@ -33,7 +33,7 @@ T = TypeVar("T")
 RETRY_FOR = 5.0
 """Seconds for which a claim is retried while the store is unavailable, unless giving up would repeat work."""
 
-# A write that fails this often in a row, while the store accepts other writes, is not going to succeed.
+# A write that fails this many times in a row, while the store accepts other writes, is treated as rejected.
 _MAX_REFUSALS = 5
 
 Sleep = Callable[[float], None]
@@ -66,7 +66,7 @@ class Claim:
         data = self._records.load(self._record)
         if data.belongs_to(self._reservation):
             self.data = data
-        else:  # emptied now, because a retry of this job could not tell that the content is not its own
+        else:  # clear it now, because a retry of this job could not detect that the content belongs to another job
             self.write(RecordData(), UNFINISHED_RECORD, timeout=timeout)
 
     def write(self, data: RecordData, seconds: float, *, timeout: float, sleep: Sleep = time.sleep) -> None:
@@ -152,7 +152,7 @@ def roll_back(session: Session | None) -> None:
         return  # an async session needs its event loop, and is closed with the app context
     try:
         session.rollback()
-    except Exception:  # the connection is lost, or a timeout interrupted the session in mid-commit
+    except Exception:  # the connection is lost, or a timeout interrupted the commit
         session.invalidate()
 
 

@@ -26,9 +26,9 @@ from ..serializer.records import RecordData
 from .info import JobInfo, JobState
 from .service import AppRecords, require_records, store_of
 
-_FIRST_POLL, _LONGEST_POLL = 0.02, 0.5
+_FIRST_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.02, 0.5
 
-_PAGE = 100
+_PAGE_SIZE = 100
 
 
 class JobLookup:
@@ -55,7 +55,7 @@ class JobLookup:
         deferred_name = self._name_if_deferred(job_id)
         is_deferred |= deferred_name is not None
         if seconds:
-            self._refuse_deadlock(is_deferred)
+            self._check_deadlock(is_deferred)
         if is_deferred:
             return JobInfo(job_id, deferred_name, JobState.WAITING) if self._matches(deferred_name) else None
         driver = self._driver(connection, job_id)
@@ -79,7 +79,7 @@ class JobLookup:
 
     def _values(self, driver: KeepsRecords, owner: str) -> Iterator[Any]:
         after = None
-        while page := driver.records(owner, after=after, limit=_PAGE):
+        while page := driver.records(owner, after=after, limit=_PAGE_SIZE):
             for data in map(self._records.load, page):
                 if data.has_value and self._matches(data.name):
                     yield self._records.result_of(data.name, data)
@@ -104,7 +104,7 @@ class JobLookup:
         pushes = (push for item in queued if isinstance(item, PendingPush) for push in pushes_in(item.package))
         return next((push.envelope.name for push in pushes if push.envelope.id == job_id), None)
 
-    def _refuse_deadlock(self, is_deferred: bool) -> None:
+    def _check_deadlock(self, is_deferred: bool) -> None:
         if running.get(None) is not None:
             raise InvalidArgument("A job cannot wait for another job, which may need its worker. Use a chain or batch.")
         if is_deferred:
@@ -113,12 +113,12 @@ class JobLookup:
             raise InvalidArgument("Cannot wait for a job while the session holds SQLite's write lock. Commit first.")
 
     def _poll(self, driver: Inspectable, job_id: str, seconds: float) -> JobInfo[Any] | None:
-        deadline, pause = clock.monotonic() + seconds, _FIRST_POLL
+        deadline, pause = clock.monotonic() + seconds, _FIRST_POLL_INTERVAL
         while (info := self._read(driver, job_id)) is not None and self._matches(info.name):
             if info.has_ended or (left := deadline - clock.monotonic()) <= 0:
                 return info
             time.sleep(min(pause, left))
-            pause = min(1.5 * pause, _LONGEST_POLL)
+            pause = min(1.5 * pause, _MAX_POLL_INTERVAL)
         return None
 
     def _read(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:

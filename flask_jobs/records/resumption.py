@@ -12,15 +12,15 @@ _CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED,
 
 
 class Resumption:
-    """Recognizes and rebuilds the half-finished jobs of one app."""
+    """Detects and rebuilds one app's partially completed jobs."""
 
     def __init__(self, records: AppRecords) -> None:
         self._records = records
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt has passed a checkpoint, or unless `surely`, may have committed its first step.
+        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts.
 
-        An operator who retries a job in that state has decided that it is to continue.
+        That step also counts after a manual retry, because the operator has decided that the job should continue.
         """
         envelope, records = reservation.envelope, self._records
         if not isinstance(driver, KeepsRecords):
@@ -35,8 +35,8 @@ class Resumption:
         # Without `keep_result` and `atomic`, only a step or cursor creates the record.
         has_begun = data.name is not None or records.options_of(envelope.name) is None
         has_crashed = has_begun and any(entry.event in _CRASHES for entry in reservation.history)
-        may_have = (has_crashed or data.has_committed) and (not surely or envelope.retried_from is not None)
-        return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have)
+        may_have_committed = (has_crashed or data.has_committed) and (not surely or envelope.retried_from is not None)
+        return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have_committed)
 
     def decode(self, envelope: Envelope) -> Job:
         """Rebuild the job with `AppRecords.load_rows`."""

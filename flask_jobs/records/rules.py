@@ -1,4 +1,4 @@
-"""The state in which a checkpoint expects the app's session. Each function returns what is wrong, or None."""
+"""Checks that the app's session is ready for a checkpoint. Each function returns the problem, or None."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
 
-def find_obstacle(session: Session | None, atomic_session: Session | None) -> str | None:
-    """Say why the session cannot be committed here."""
+def find_commit_blocker(session: Session | None, atomic_session: Session | None) -> str | None:
+    """Return why the session cannot be committed here, or None."""
     if session is not None and session.in_nested_transaction():
         return "A checkpoint cannot commit inside a savepoint. End the begin_nested() block first."
     if atomic_session not in (None, session):
@@ -21,7 +21,7 @@ def find_obstacle(session: Session | None, atomic_session: Session | None) -> st
 
 
 def find_open_stream(session: Session | None, name: str) -> str | None:
-    """Refuse a commit within a `yield_per` loop, which some servers would end early without an error."""
+    """Reject a commit within a `yield_per` loop, which some servers would end early without an error."""
     if session is None or not transactions.close_streams(session):
         return None
     return (
@@ -31,7 +31,7 @@ def find_open_stream(session: Session | None, name: str) -> str | None:
 
 
 def find_uncommitted_work(session: Session | None, name: str) -> str | None:
-    """Refuse changes made outside a step, before it begins."""
+    """Reject uncommitted changes made before a step begins."""
     if session is None or not transactions.has_uncommitted_work(session):
         return None
     return (

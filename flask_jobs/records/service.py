@@ -23,7 +23,7 @@ from ..serializer.signing import Signing
 from .atomic import AtomicRequirements, keep_transaction_open
 from .context import RecordContext
 
-_SWEEP_EVERY, _SWEEP_LIMIT = 100, 200
+_CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
 
 
 class AppRecords:
@@ -78,10 +78,10 @@ class AppRecords:
             "@jobs.task(), or set it on the job class."
         )
 
-    def load_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
-        """Load rows. One that is gone comes back as a commit leaves a deleted row, detached, but with only its key."""
+    def load_rows(self, row_references: Collection[Reference]) -> Mapping[Reference, object]:
+        """Load rows. A deleted row is returned as a detached placeholder that has only its primary key."""
         keep_transaction_open(self.context.sessions.current())
-        rows, deleted = self.context.serializer.references.load_remaining(wanted)
+        rows, deleted = self.context.serializer.references.load_remaining(row_references)
         if (tracker := current_tracker.get()) is not None:
             tracker.deleted_rows.update(deleted)
         return {**rows, **deleted}
@@ -97,7 +97,7 @@ class AppRecords:
 
     def sweep_occasionally(self, driver: KeepsRecords) -> None:
         """Delete due records twice as fast as claims create them. Called once per claim."""
-        if next(self._claims) % _SWEEP_EVERY == 0:
+        if next(self._claims) % _CLAIMS_PER_SWEEP == 0:
             with suppress(StoreError):  # the next sweep catches up
                 driver.delete_old_records(_SWEEP_LIMIT)
 
@@ -107,11 +107,11 @@ class AppRecords:
             self._signers[has_key] = self.context.new_signer(RECORD_SALT)
         return self._signers[has_key]
 
-    def _reload_rows(self, wanted: Collection[Reference]) -> Mapping[Reference, object]:
-        """Load a result's rows as they are now: the caller may have read them before the job committed."""
+    def _reload_rows(self, row_references: Collection[Reference]) -> Mapping[Reference, object]:
+        """Reload a result's rows, because the caller may have read them before the job committed."""
         self.context.sessions.end_snapshot()
         keep_transaction_open(self.context.sessions.current())
-        return self.context.serializer.references.reload(wanted)
+        return self.context.serializer.references.reload(row_references)
 
 
 def store_of(driver: Driver) -> Driver:

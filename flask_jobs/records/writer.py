@@ -60,7 +60,7 @@ class RecordWriter:
         return RecordData() if self._claim is None else self._claim.data
 
     def acquire(self) -> Claim:
-        """Claim the record, unless that has happened. Ends the attempt if an earlier one has finished the job."""
+        """Claim the record, unless it is already claimed. Ends the attempt if an earlier one finished the job."""
         if self._claim is not None:
             return self._claim
         try:
@@ -72,7 +72,7 @@ class RecordWriter:
             self.fail(error)
         except (MalformedEnvelope, UnrebuildableJob) as error:
             self.end(outcome_of_rebuilding(error), FailJob(error))
-        except SchemaMissing as error:  # wait for `init-db` as for a deploy, without spending attempts
+        except SchemaMissing as error:  # wait for `init-db` like for a deploy, without using attempts
             self.end(NewerThanWorker(error), FailJob(error))
         except ConfigurationError as error:
             self.end(Raised(error), FailJob(error))
@@ -107,7 +107,7 @@ class RecordWriter:
         self.unsaved = None
 
     def write_after_time_limit(self, data: RecordData) -> None:
-        """Like `write`, when the job's own code has ended."""
+        """Like `write`, for use after the job's own code has finished."""
         with self._run.waiting_for_store() as sleep:
             self.write(data, sleep)
 
@@ -122,7 +122,7 @@ class RecordWriter:
             self.acquire().write(self._next_revision(data), self._retention(data), timeout=0)
 
     def confirm_finished(self) -> bool:
-        """Ask the store whether the job has finished. Raises `RecordUnavailable` during an outage."""
+        """Check with the store whether the job has finished. Raises `RecordUnavailable` during an outage."""
         return self._claim is not None and self._claim.confirm_finished()
 
     def yield_job(self) -> None:
