@@ -1,4 +1,4 @@
-"""Workers on a store in memory, and no listeners of other tests."""
+"""Fixtures for workers on an in-memory store, isolated from the signal listeners of other tests."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from collections.abc import Iterator
 import pytest
 
 from flask_jobs import clock, events
-from tests.unit.support.worker_harness import Bench
+from tests.unit.support.worker_harness import WorkerHarness
 
 
 @pytest.fixture(autouse=True)
 def no_listeners() -> None:
-    """Disconnect those of other tests. They listen as long as their `Jobs` objects live."""
+    """Disconnect the listeners of other tests, which stay connected as long as their `Jobs` objects exist."""
     for signal in events.OWN_SIGNALS:
         for listener in list(signal.receivers_for(object())):
             signal.disconnect(listener)
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
-    with Bench() as made:
-        yield made
+def harness() -> Iterator[WorkerHarness]:
+    with WorkerHarness() as instance:
+        yield instance
 
 
 @pytest.fixture
-def live() -> Iterator[Bench]:
-    """A bench whose store's clock goes on, with short leases."""
-    with Bench(retry_after=0.3, now=clock.now) as made:
-        yield made
+def realtime() -> Iterator[WorkerHarness]:
+    """A harness whose store uses the real clock and short leases."""
+    with WorkerHarness(retry_after=0.3, now=clock.now) as instance:
+        yield instance

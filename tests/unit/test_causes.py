@@ -14,7 +14,7 @@ def record(*frames: tuple[str, int, str], message: str = "no answer", end: str =
     return ErrorRecord("PaymentError", message, f"Traceback (most recent call last):\n{lines}{end}PaymentError: x\n")
 
 
-def test_the_place_is_the_innermost_one_in_the_code_of_the_application() -> None:
+def test_location_is_the_innermost_application_frame() -> None:
     error = record(("/srv/42/shop/jobs.py", 7, "handle"), ("/srv/42/shop/payments.py", 41, "charge"), end=LIBRARY)
 
     assert place_of(error) == "payments.py, charge"
@@ -22,14 +22,14 @@ def test_the_place_is_the_innermost_one_in_the_code_of_the_application() -> None
     assert place_of(ErrorRecord("X", "y")) == ""
 
 
-def test_the_place_is_that_of_the_last_error_of_a_chain() -> None:
+def test_location_comes_from_the_last_error_in_a_chain() -> None:
     first, second = record(("/srv/bank.py", 1, "ask")), record(("/srv/payments.py", 2, "charge"))
     between = "\nThe above exception was the direct cause of the following exception:\n\n"
 
     assert place_of(ErrorRecord("X", "y", first.traceback + between + second.traceback)) == "payments.py, charge"
 
 
-def test_neither_message_nor_line_nor_folder_of_the_release_changes_the_cause() -> None:
+def test_cause_ignores_message_line_number_and_release_directory() -> None:
     before = cause_of("billing.charge", record(("/srv/41/payments.py", 41, "charge"), message="order 1"))
 
     assert cause_of("billing.charge", record(("/srv/42/payments.py", 44, "charge"), message="order 2")) == before
@@ -42,7 +42,7 @@ def test_any_type_of_error_has_a_cause(text: str) -> None:
     assert len(cause_of("billing.charge", ErrorRecord(text, text, text))) == 16
 
 
-def test_an_error_that_was_raised_has_the_place_where_it_was() -> None:
+def test_location_of_a_real_exception_is_where_it_was_raised() -> None:
     def charge() -> None:
         raise ValueError("x")
 

@@ -20,12 +20,12 @@ def public_classes() -> dict[str, list[Path]]:
 
 
 def are_parallel(paths: list[Path]) -> bool:
-    """Whether each of the files belongs to the driver of another store."""
+    """Whether each file belongs to a different driver."""
     stores = {path.parts[1] for path in paths if path.parts[0] == "drivers" and len(path.parts) > 2}
     return len(stores) == len(paths)
 
 
-def test_a_public_class_name_is_defined_once_except_for_parallel_parts_of_drivers() -> None:
+def test_public_class_names_are_unique_except_across_drivers() -> None:
     repeated = {name: paths for name, paths in public_classes().items() if len(paths) > 1 and not are_parallel(paths)}
 
     assert repeated == {}

@@ -1,4 +1,4 @@
-"""Questions that are not asked too often."""
+"""Caching a function's result with `cached_for`."""
 
 from __future__ import annotations
 
@@ -9,39 +9,39 @@ from concurrent.futures import ThreadPoolExecutor
 from flask_jobs.clock import cached_for
 
 
-def test_threads_that_ask_at_the_same_time_share_one_answer() -> None:
-    asked = threading.Semaphore(0)
-    all_are_here = threading.Barrier(3)
+def test_concurrent_callers_all_receive_the_result() -> None:
+    calls = threading.Semaphore(0)
+    barrier = threading.Barrier(3)
 
-    def ask() -> str:
-        asked.release()
-        asked.acquire(timeout=0.2)
-        asked.acquire(timeout=0.2)
+    def compute() -> str:
+        calls.release()
+        calls.acquire(timeout=0.2)
+        calls.acquire(timeout=0.2)
         return "yes"
 
-    question = cached_for(ask, every=60)
+    cached = cached_for(compute, every=60)
 
-    def answer() -> str:
-        all_are_here.wait(10)
-        return question()
+    def call() -> str:
+        barrier.wait(10)
+        return cached()
 
     with ThreadPoolExecutor(3) as pool:
-        answers = [pool.submit(answer) for _ in range(3)]
+        results = [pool.submit(call) for _ in range(3)]
 
-    assert [one.result() for one in answers] == ["yes"] * 3
+    assert [one.result() for one in results] == ["yes"] * 3
 
 
-def test_a_question_that_could_not_be_answered_is_asked_again() -> None:
-    answers = iter([OSError("away"), "yes"])
+def test_failed_call_is_not_cached() -> None:
+    results = iter([OSError("away"), "yes"])
 
-    def ask() -> str:
-        answer = next(answers)
-        if isinstance(answer, OSError):
-            raise answer
-        return answer
+    def compute() -> str:
+        result = next(results)
+        if isinstance(result, OSError):
+            raise result
+        return result
 
-    question = cached_for(ask, every=60)
+    cached = cached_for(compute, every=60)
     with contextlib.suppress(OSError):
-        question()
+        cached()
 
-    assert question() == "yes"
+    assert cached() == "yes"

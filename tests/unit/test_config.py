@@ -26,25 +26,25 @@ async def later() -> bool:
     return True
 
 
-def test_without_configuration_jobs_live_in_the_database() -> None:
+def test_default_connection_is_the_database() -> None:
     settings = read().connection(None)
 
     assert (settings.name, settings.driver, settings.queue) == ("database", "database", "default")
     assert (settings.retry_after, settings.renew, settings.after_commit) == (90.0, True, True)
 
 
-def test_a_given_connection_is_merged_over_its_default_key_by_key() -> None:
+def test_connection_settings_are_merged_over_the_defaults() -> None:
     settings = read(JOBS_CONNECTIONS={"database": {"queue": "mail"}}).connection("database")
 
     assert settings.queue == "mail"
     assert settings.options == {"url": None}
 
 
-def test_other_keys_of_the_app_are_none_of_our_business() -> None:
+def test_unrelated_config_keys_are_ignored() -> None:
     assert read(SECRET_KEY="x", JOBS="mine").default == "database"
 
 
-def test_options_of_commands_that_the_environment_brings_into_the_apps_settings_are_left_alone() -> None:
+def test_cli_options_loaded_from_the_environment_are_ignored() -> None:
     context = click.Context(jobs_cli)
     options = {
         f"JOBS_{name}_{option.name}".upper().replace("-", "_"): "1"
@@ -56,12 +56,12 @@ def test_options_of_commands_that_the_environment_brings_into_the_apps_settings_
 
 
 @pytest.mark.parametrize("name", ["", "a b", "-x", "à,b"])
-def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
+def test_connection_name_may_be_any_valid_command_line_argument(name: str) -> None:
     assert read(JOBS_CONNECTIONS={name: {"driver": "sync"}}).connection(name).name == name
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "message"),
     [
         ({"JOBS_CONECTIONS": {}}, "Did you mean 'JOBS_CONNECTIONS'"),
         ({"JOBS_DEFAULT": "redsi"}, "JOBS_DEFAULT names the connection 'redsi'"),
@@ -100,29 +100,29 @@ def test_a_connection_keeps_any_name_that_a_command_can_give(name: str) -> None:
         ({"JOBS_LATE_AFTER": {"mail": -1}}, r"JOBS_LATE_AFTER\['mail'\] must be a finite number"),
     ],
 )
-def test_what_cannot_work_is_refused_and_the_key_is_named(settings: dict[str, object], said: str) -> None:
-    with pytest.raises(ConfigurationError, match=said):
+def test_invalid_setting_error_names_the_key(settings: dict[str, object], message: str) -> None:
+    with pytest.raises(ConfigurationError, match=message):
         read(**settings)
 
 
 @pytest.mark.parametrize("value", [True, False])
-def test_maintenance_can_be_said_once(value: bool) -> None:
+def test_maintenance_accepts_a_boolean(value: bool) -> None:
     assert read(JOBS_MAINTENANCE=value).maintenance() is value
 
 
-def test_without_configuration_there_is_no_maintenance() -> None:
+def test_maintenance_is_off_by_default() -> None:
     assert read().maintenance() is False
 
 
-def test_maintenance_is_asked_again_each_time() -> None:
-    answers = iter([True, False])
+def test_maintenance_function_is_called_each_time() -> None:
+    results = iter([True, False])
 
-    maintenance = read(JOBS_MAINTENANCE=lambda: next(answers)).maintenance
+    maintenance = read(JOBS_MAINTENANCE=lambda: next(results)).maintenance
 
     assert [maintenance(), maintenance()] == [True, False]
 
 
-def test_a_function_for_maintenance_may_have_optional_arguments(tmp_path: Path) -> None:
+def test_maintenance_function_may_have_optional_arguments(tmp_path: Path) -> None:
     def closed(flag: Path = tmp_path / "closed") -> bool:
         return flag.exists()
 
@@ -130,7 +130,7 @@ def test_a_function_for_maintenance_may_have_optional_arguments(tmp_path: Path) 
     assert read(JOBS_MAINTENANCE=tmp_path.exists).maintenance() is True
 
 
-def test_an_error_of_a_function_for_maintenance_reaches_the_caller() -> None:
+def test_maintenance_function_error_propagates() -> None:
     def closed() -> bool:
         raise OSError("the flag cannot be read")
 
@@ -140,18 +140,18 @@ def test_an_error_of_a_function_for_maintenance_reaches_the_caller() -> None:
         maintenance()
 
 
-def test_an_unknown_connection_is_named_with_the_known_ones() -> None:
+def test_unknown_connection_error_lists_the_known_ones() -> None:
     with pytest.raises(InvalidArgument, match="no connection 'redsi'; the choices are database, redis, sync"):
         read().connection("redsi")
 
 
-def test_another_driver_under_a_known_name_inherits_no_keys_of_the_old_one() -> None:
+def test_changing_the_driver_of_a_builtin_connection_drops_its_defaults() -> None:
     settings = read(JOBS_CONNECTIONS={"database": {"driver": "sync"}}).connection("database")
 
     assert settings.options == {}
 
 
-def test_a_queue_may_have_a_limit_of_its_own_after_which_it_is_late() -> None:
+def test_late_after_can_be_set_per_queue() -> None:
     config = read(JOBS_LATE_AFTER={"mail": 30})
 
     assert [config.queue_is_late_after(queue) for queue in ("mail", "video")] == [30, 300]

@@ -1,4 +1,4 @@
-"""Declaring consumers of messages."""
+"""Declaring message consumers."""
 
 import pytest
 from flask import Flask
@@ -7,7 +7,7 @@ from flask_jobs import ConfigurationError, InvalidArgument, Jobs, Message
 from flask_jobs.operations.health.checks import check_consumers
 
 
-def test_a_consumer_is_a_task_with_a_name_of_its_queue():
+def test_consumer_is_a_task_named_after_its_queue():
     jobs = Jobs()
 
     @jobs.consumer("uploads", connection="events", timeout=5)
@@ -19,7 +19,7 @@ def test_a_consumer_is_a_task_with_a_name_of_its_queue():
     assert take_upload.call(Message("a")) == "a"
 
 
-def test_a_queue_has_one_consumer():
+def test_second_consumer_for_a_queue_is_rejected():
     jobs = Jobs()
 
     @jobs.consumer("uploads")
@@ -32,7 +32,7 @@ def test_a_queue_has_one_consumer():
 
 
 @pytest.mark.parametrize(("connection", "found"), [("rabbit", 0), ("database", 1), (None, 1), ("nowhere", 1)])
-def test_a_check_finds_a_consumer_that_gets_no_messages(connection, found):
+def test_check_reports_a_consumer_without_a_broker(connection, found):
     app = Flask("shop")
     app.config["JOBS_CONNECTIONS"] = {"rabbit": {"driver": "rabbitmq", "store": "database"}}
     jobs = Jobs(app)
@@ -52,6 +52,6 @@ def with_more(message: Message, more: int) -> None: ...
 
 
 @pytest.mark.parametrize("function", [without_annotation, with_more, Message])
-def test_a_function_that_cannot_take_a_message_is_refused(function):
+def test_consumer_with_an_invalid_signature_is_rejected(function):
     with pytest.raises(InvalidArgument, match="message"):
         Jobs().consumer("uploads")(function)

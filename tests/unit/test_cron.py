@@ -10,8 +10,8 @@ from cronsim import CronSim
 from flask_jobs._internal.cron import Cron, Interval, Timing, cron_text, time_zone
 from flask_jobs.errors import InvalidArgument
 
-# The first instant of the new offset, in UTC. In Santiago clocks change at midnight, in Lord Howe by half an hour, in
-# Chatham at 2:45, and in Troll by two hours.
+# When the new offset takes effect, in UTC. Clocks change at midnight in Santiago, by half an hour in Lord Howe, at 2:45
+# in Chatham, and by two hours in Troll.
 FORWARD = {
     "Europe/Berlin": "2026-03-29T01:00",
     "America/New_York": "2026-03-08T07:00",
@@ -30,13 +30,13 @@ BACK = {
 }
 
 
-def instant(text: str) -> int:
+def utc_timestamp(text: str) -> int:
     return int(dt.datetime.fromisoformat(text).replace(tzinfo=dt.UTC).timestamp())
 
 
 def around(change: str, timing: Timing) -> list[int]:
     """The ticks from six hours before the change until eight hours after."""
-    at = instant(change)
+    at = utc_timestamp(change)
     return list(takewhile(lambda tick: tick < at + 8 * 3_600, timing.ticks(at - 6 * 3_600 - 1)))
 
 
@@ -58,7 +58,7 @@ def shown(timing: Timing, found: list[int]) -> list[str]:
         ("Antarctica/Troll", "30 1,2 * * *", ["Sun 03:00 +0200"]),
     ],
 )
-def test_a_time_that_is_left_out_has_its_tick_right_after_the_gap(zone: str, cron: str, expected: list[str]) -> None:
+def test_time_skipped_by_dst_fires_right_after_the_gap(zone: str, cron: str, expected: list[str]) -> None:
     timing = Cron(cron, zone)
 
     assert shown(timing, around(FORWARD[zone], timing)) == expected
@@ -76,7 +76,7 @@ def test_a_time_that_is_left_out_has_its_tick_right_after_the_gap(zone: str, cro
         ("Antarctica/Troll", "30 1,2 * * *", ["Sun 01:30 +0200", "Sun 02:30 +0200"]),
     ],
 )
-def test_a_time_that_comes_twice_has_its_tick_at_the_first(zone: str, cron: str, expected: list[str]) -> None:
+def test_time_repeated_by_dst_fires_only_the_first_time(zone: str, cron: str, expected: list[str]) -> None:
     timing = Cron(cron, zone)
 
     assert shown(timing, around(BACK[zone], timing))[: len(expected)] == expected
@@ -89,35 +89,37 @@ def test_a_time_that_comes_twice_has_its_tick_at_the_first(zone: str, cron: str,
     "cron", ["0 * * * *", "30 * * * *", "45 * * * *", "*/15 * * * *", "*/10 2 * * *", "*/30 * * * sat"]
 )
 @pytest.mark.parametrize("zone", FORWARD)
-def test_a_schedule_by_the_minute_or_hour_follows_the_clock(zone: str, cron: str) -> None:
+def test_minutely_and_hourly_schedules_follow_the_wall_clock(zone: str, cron: str) -> None:
     timing = Cron(cron, zone)
 
     for change in (FORWARD[zone], BACK[zone]):
-        minutes = range(instant(change) - 6 * 3_600, instant(change) + 8 * 3_600, 60)
+        minutes = range(utc_timestamp(change) - 6 * 3_600, utc_timestamp(change) + 8 * 3_600, 60)
         times = [timing.local(minute).replace(tzinfo=None) for minute in minutes]
         matching = [next(CronSim(cron, time - dt.timedelta(seconds=1))) == time for time in times]
 
         assert around(change, timing) == [minute for minute, fits in zip(minutes, matching, strict=True) if fits]
 
 
-def test_an_interval_is_counted_from_a_monday_and_not_from_a_start() -> None:
-    hosts = [Interval(7 * 86_400).after(instant(day)) for day in ("2026-03-02T00:01", "2026-03-08T23:59")]
+def test_interval_is_anchored_to_a_monday_rather_than_the_start_time() -> None:
+    hosts = [Interval(7 * 86_400).after(utc_timestamp(day)) for day in ("2026-03-02T00:01", "2026-03-08T23:59")]
 
-    assert hosts == [instant("2026-03-09T00:00")] * 2
-    assert Interval(600).after(instant("2026-03-02T10:10")) == instant("2026-03-02T10:20")
+    assert hosts == [utc_timestamp("2026-03-09T00:00")] * 2
+    assert Interval(600).after(utc_timestamp("2026-03-02T10:10")) == utc_timestamp("2026-03-02T10:20")
 
 
 def test_the_newest_ticks_are_found_however_long_ago_the_first_was() -> None:
     daily, often = Cron("0 7 * * *"), Interval(1)
-    now = instant("2026-03-02T12:00")
+    now = utc_timestamp("2026-03-02T12:00")
 
-    assert daily.newest(daily.after(0), now, 1) == [instant("2026-03-02T07:00")]
+    assert daily.newest(daily.after(0), now, 1) == [utc_timestamp("2026-03-02T07:00")]
     assert often.newest(0, now + 0.5, 3) == [now - 2, now - 1, now]
-    assert daily.newest(instant("2026-03-01T07:00"), now, 100) == [instant(f"2026-03-0{d}T07:00") for d in (1, 2)]
+    assert daily.newest(utc_timestamp("2026-03-01T07:00"), now, 100) == [
+        utc_timestamp(f"2026-03-0{d}T07:00") for d in (1, 2)
+    ]
 
 
 @pytest.mark.parametrize("timing", [Cron("0 7 * * mon-fri", "Europe/Berlin"), Interval(600, "Asia/Tokyo")])
-def test_a_timing_is_read_back_as_it_was_stored(timing: Timing) -> None:
+def test_timing_round_trips_through_its_string_form(timing: Timing) -> None:
     assert Timing.parse(str(timing)) == timing
 
 
@@ -130,12 +132,12 @@ def test_a_timing_is_read_back_as_it_was_stored(timing: Timing) -> None:
         (Interval(5_400), "Every 90 minutes"),
     ],
 )
-def test_a_timing_is_told_in_words(timing: Timing, words: str) -> None:
+def test_timing_has_a_human_readable_description(timing: Timing, words: str) -> None:
     assert timing.in_words == words
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("text", "message"),
     [
         ("0 25 * * *", "'25' is not a valid hour (0 to 23). Did you mean '0 23 * * *'?"),
         ("60 24 * * *", "Did you mean '0 0 * * *'?"),
@@ -154,11 +156,11 @@ def test_a_timing_is_told_in_words(timing: Timing, words: str) -> None:
         (f"{'9' * 5_000} * * * *", "is not a valid minute"),
     ],
 )
-def test_an_impossible_cron_text_is_refused_with_the_nearest_right_one(given: str, said: str) -> None:
-    with pytest.raises(InvalidArgument) as refusal:
-        cron_text(given)
+def test_invalid_cron_expression_is_rejected_with_a_suggestion(text: str, message: str) -> None:
+    with pytest.raises(InvalidArgument) as excinfo:
+        cron_text(text)
 
-    assert said in str(refusal.value)
+    assert message in str(excinfo.value)
 
 
 @pytest.mark.parametrize(
@@ -186,12 +188,12 @@ def test_either_day_field_matches_unless_one_starts_with_a_star(cron: str, days:
     assert [timing.local(tick).day for tick in timing.newest(march, march + 31 * 86_400, 31)] == days
 
 
-def test_the_names_of_crons_own_times_are_understood() -> None:
+def test_cron_aliases_are_expanded() -> None:
     assert cron_text("@daily") == "0 0 * * *"
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("text", "message"),
     [
         ("Europe/Berln", "Did you mean 'Europe/Berlin'?"),
         ("New York", "Did you mean 'America/New_York'?"),
@@ -199,14 +201,14 @@ def test_the_names_of_crons_own_times_are_understood() -> None:
         ("../x", "There is no time zone '../x'."),
     ],
 )
-def test_an_unknown_time_zone_is_refused_with_a_similar_one(given: str, said: str) -> None:
-    with pytest.raises(InvalidArgument) as refusal:
-        time_zone(given)
+def test_unknown_time_zone_is_rejected_with_a_suggestion(text: str, message: str) -> None:
+    with pytest.raises(InvalidArgument) as excinfo:
+        time_zone(text)
 
-    assert said in str(refusal.value)
+    assert message in str(excinfo.value)
 
 
-def test_a_system_without_time_zones_is_told_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_time_zone_data_error_suggests_tzdata(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_zone(name: str) -> None:
         raise zoneinfo.ZoneInfoNotFoundError(name)
 

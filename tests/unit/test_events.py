@@ -27,41 +27,41 @@ class App:
     pass
 
 
-def heard(signal: NamedSignal, sender: object, tell: Callable[[], None]) -> list[dict[str, Any]]:
-    """What the receivers of the signal are given while `tell` runs."""
+def capture(signal: NamedSignal, sender: object, emit: Callable[[], None]) -> list[dict[str, Any]]:
+    """Return the keyword arguments that a receiver of the signal gets while `emit` runs."""
     received: list[dict[str, Any]] = []
 
     def receive(sender: object, **facts: Any) -> None:
         received.append(facts)
 
     with signal.connected_to(receive, sender=sender):
-        tell()
+        emit()
     return received
 
 
-MADE = job(lambda self: None)
+JOB = job(lambda self: None)
 FACTS = {"job_id": "0190", "job_name": "demo", "queue": "default", "connection": "main"}
 TRANSITIONS = [
     (events.job_dispatched, lambda e: e.dispatched(envelope(), delay=5), 0, {"delay": 5}, "DEBUG"),
     (
         events.job_processing,
-        lambda e: e.processing(HELD, job=MADE, now=HELD.pushed_at + 1.5),
+        lambda e: e.processing(HELD, job=JOB, now=HELD.pushed_at + 1.5),
         2,
-        {"job": MADE, "waited": 1.5},
+        {"job": JOB, "waited": 1.5},
         "DEBUG",
     ),
     (
         events.job_processed,
-        lambda e: e.processed(HELD, job=MADE, seconds=0.5),
+        lambda e: e.processed(HELD, job=JOB, seconds=0.5),
         2,
-        {"job": MADE, "seconds": 0.5, "reason": None},
+        {"job": JOB, "seconds": 0.5, "reason": None},
         "INFO",
     ),
     (
         events.job_released,
-        lambda e: e.released(HELD, job=MADE, delay=5, reason="full"),
+        lambda e: e.released(HELD, job=JOB, delay=5, reason="full"),
         2,
-        {"job": MADE, "delay": 5, "reason": "full", "error": None},
+        {"job": JOB, "delay": 5, "reason": "full", "error": None},
         "INFO",
     ),
     (
@@ -71,19 +71,19 @@ TRANSITIONS = [
         {"job": None, "delay": 5, "reason": "unknown", "error": BOOM},
         "WARNING",
     ),
-    (events.job_failed, lambda e: e.failed(HELD, job=MADE, error=BOOM), 2, {"job": MADE, "error": BOOM}, "ERROR"),
+    (events.job_failed, lambda e: e.failed(HELD, job=JOB, error=BOOM), 2, {"job": JOB, "error": BOOM}, "ERROR"),
     (
         events.settlement_lost,
-        lambda e: e.settlement_lost(HELD, job=MADE, reason="late", operation="ack"),
+        lambda e: e.settlement_lost(HELD, job=JOB, reason="late", operation="ack"),
         2,
-        {"job": MADE, "reason": "late", "operation": "ack", "error": None},
+        {"job": JOB, "reason": "late", "operation": "ack", "error": None},
         "WARNING",
     ),
     (
         events.settlement_lost,
-        lambda e: e.settlement_lost(HELD, job=MADE, reason="away", operation="fail", error=BOOM, known=False),
+        lambda e: e.settlement_lost(HELD, job=JOB, reason="away", operation="fail", error=BOOM, known=False),
         2,
-        {"job": MADE, "reason": "away", "operation": "fail", "error": BOOM},
+        {"job": JOB, "reason": "away", "operation": "fail", "error": BOOM},
         "ERROR",
     ),
     (
@@ -96,10 +96,10 @@ TRANSITIONS = [
 ]
 
 
-@pytest.mark.parametrize(("signal", "tell", "attempt", "specifics", "level"), TRANSITIONS)
-def test_every_transition_is_a_signal_and_one_line(
+@pytest.mark.parametrize(("signal", "emit", "attempt", "specifics", "level"), TRANSITIONS)
+def test_every_transition_sends_a_signal_and_logs_one_line(
     signal: NamedSignal,
-    tell: Callable[[JobEvents], None],
+    emit: Callable[[JobEvents], None],
     attempt: int,
     specifics: dict[str, Any],
     level: str,
@@ -108,49 +108,49 @@ def test_every_transition_is_a_signal_and_one_line(
     app = App()
     caplog.set_level(logging.DEBUG, LIFECYCLE)
 
-    received = heard(signal, app, lambda: tell(JobEvents(app, "main")))
+    received = capture(signal, app, lambda: emit(JobEvents(app, "main")))
 
     assert received == [FACTS | {"attempt": attempt} | specifics]
     (record,) = caplog.records
     assert (record.name, record.levelname) == (LIFECYCLE, level)
-    place = f"queue default, attempt {attempt}" if attempt else "queue default"
-    assert record.getMessage().startswith(f"[job:0190] demo ({place}) ")
+    context = f"queue default, attempt {attempt}" if attempt else "queue default"
+    assert record.getMessage().startswith(f"[job:0190] demo ({context}) ")
     assert "\n" not in record.getMessage()
     assert {name: vars(record)[name] for name in FACTS} == FACTS
     assert vars(record)["attempt"] == attempt
 
 
 @pytest.mark.parametrize(
-    ("signal", "tell", "specifics"),
+    ("signal", "emit", "specifics"),
     [
         (
             events.job_timed_out,
-            lambda e: e.timed_out(HELD, job=MADE, seconds=9, error=BOOM),
-            {"job": MADE, "seconds": 9, "error": BOOM},
+            lambda e: e.timed_out(HELD, job=JOB, seconds=9, error=BOOM),
+            {"job": JOB, "seconds": 9, "error": BOOM},
         ),
         (
             events.job_interrupted,
-            lambda e: e.interrupted(HELD, job=MADE, reason="stop"),
-            {"job": MADE, "reason": "stop"},
+            lambda e: e.interrupted(HELD, job=JOB, reason="stop"),
+            {"job": JOB, "reason": "stop"},
         ),
     ],
 )
-def test_a_cut_attempt_is_a_signal_and_its_line_is_that_of_what_follows(
-    signal: NamedSignal, tell: Callable[[JobEvents], None], specifics: dict[str, Any], caplog: pytest.LogCaptureFixture
+def test_timeout_and_interruption_send_a_signal_without_logging(
+    signal: NamedSignal, emit: Callable[[JobEvents], None], specifics: dict[str, Any], caplog: pytest.LogCaptureFixture
 ):
     app = App()
     caplog.set_level(logging.DEBUG, LIFECYCLE)
 
-    received = heard(signal, app, lambda: tell(JobEvents(app, "main")))
+    received = capture(signal, app, lambda: emit(JobEvents(app, "main")))
 
     assert received == [FACTS | {"attempt": 2} | specifics]
     assert caplog.records == []
 
 
-def test_jobs_discarded_together_are_one_line_and_a_signal_each(caplog: pytest.LogCaptureFixture):
+def test_jobs_discarded_together_log_one_line_and_send_one_signal_each(caplog: pytest.LogCaptureFixture):
     app = App()
 
-    received = heard(
+    received = capture(
         events.job_discarded,
         app,
         lambda: JobEvents(app, "main").discarded([envelope(), envelope()], reason="rolled back"),
@@ -161,7 +161,7 @@ def test_jobs_discarded_together_are_one_line_and_a_signal_each(caplog: pytest.L
     assert record.getMessage() == "discarded, because rolled back: [job:0190] demo, [job:0190] demo"
 
 
-def test_the_names_of_the_signals_are_kebab_case():
+def test_signal_names_are_kebab_case():
     named = {name: value for name, value in vars(events).items() if isinstance(value, NamedSignal)}
 
     assert named
@@ -178,13 +178,13 @@ def test_a_failure_carries_its_traceback_to_the_log(caplog: pytest.LogCaptureFix
     assert caplog.records[0].exc_info[1] is caught.value
 
 
-def test_only_receivers_of_this_app_are_called():
+def test_only_receivers_for_this_app_are_called():
     app, other = App(), App()
 
-    assert heard(events.job_dispatched, other, lambda: JobEvents(app).dispatched(envelope())) == []
+    assert capture(events.job_dispatched, other, lambda: JobEvents(app).dispatched(envelope())) == []
 
 
-def test_the_sender_is_the_app_itself_also_when_a_proxy_is_given():
+def test_sender_is_the_real_app_even_when_given_a_proxy():
     app = App()
     senders: list[object] = []
 
@@ -198,7 +198,7 @@ def test_the_sender_is_the_app_itself_also_when_a_proxy_is_given():
 
 
 @pytest.mark.parametrize("error", [RuntimeError("bad receiver"), SystemExit(1)])
-def test_a_raising_receiver_is_logged_and_the_others_are_called(error: BaseException, caplog: pytest.LogCaptureFixture):
+def test_receiver_error_is_logged_and_other_receivers_still_run(error: BaseException, caplog: pytest.LogCaptureFixture):
     app = App()
     called: list[str] = []
 
@@ -231,7 +231,7 @@ def test_a_receiver_that_is_a_coroutine_function_is_reported(caplog: pytest.LogC
     assert "coroutine function" in caplog.text
 
 
-def test_a_time_limit_that_strikes_within_a_receiver_is_not_lost():
+def test_job_timeout_inside_a_receiver_propagates():
     app = App()
 
     def receive(sender: object, **facts: object) -> None:
@@ -244,14 +244,14 @@ def test_a_time_limit_that_strikes_within_a_receiver_is_not_lost():
 def test_a_muted_signal_is_not_sent():
     app = App()
 
-    def tell() -> None:
+    def emit() -> None:
         with events.job_dispatched.muted():
             JobEvents(app).dispatched(envelope())
 
-    assert heard(events.job_dispatched, app, tell) == []
+    assert capture(events.job_dispatched, app, emit) == []
 
 
-def test_a_raising_log_handler_does_not_keep_receivers_from_being_called(capsys: pytest.CaptureFixture[str]):
+def test_log_handler_error_does_not_prevent_receivers_from_running(capsys: pytest.CaptureFixture[str]):
     class Broken(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             raise RuntimeError("log server away")
@@ -259,7 +259,7 @@ def test_a_raising_log_handler_does_not_keep_receivers_from_being_called(capsys:
     app, broken = App(), Broken()
     logging.getLogger(LIFECYCLE).addHandler(broken)
     try:
-        received = heard(events.job_failed, app, lambda: JobEvents(app).failed(HELD, job=None, error=BOOM))
+        received = capture(events.job_failed, app, lambda: JobEvents(app).failed(HELD, job=None, error=BOOM))
     finally:
         logging.getLogger(LIFECYCLE).removeHandler(broken)
 
@@ -271,9 +271,9 @@ def test_a_raising_log_handler_does_not_keep_receivers_from_being_called(capsys:
     "report",
     [
         # A receiver or the log would need the timestamps of this reservation, and the fields of this envelope.
-        pytest.param(lambda reporter, unread: reporter.processing(unread, job=MADE, now=0), id="processing"),
+        pytest.param(lambda reporter, unread: reporter.processing(unread, job=JOB, now=0), id="processing"),
         pytest.param(
-            lambda reporter, unread: reporter.processed(replace(HELD, envelope=unread), job=MADE, seconds=1),
+            lambda reporter, unread: reporter.processed(replace(HELD, envelope=unread), job=JOB, seconds=1),
             id="processed",
         ),
     ],
@@ -292,7 +292,7 @@ def test_nothing_is_formatted_without_a_listener(
     report(JobEvents(App()), Unreadable())
 
 
-def test_the_values_of_a_job_are_never_logged(caplog: pytest.LogCaptureFixture):
+def test_job_arguments_are_never_logged(caplog: pytest.LogCaptureFixture):
     class Secret(Job):
         def __init__(self) -> None:
             self.token = "hunter2"
@@ -301,18 +301,18 @@ def test_the_values_of_a_job_are_never_logged(caplog: pytest.LogCaptureFixture):
             return self.token
 
     caplog.set_level(logging.DEBUG)
-    told, made = JobEvents(App()), Secret()
+    reporter, secret = JobEvents(App()), Secret()
 
-    told.processing(HELD, job=made, now=0)
-    told.processed(HELD, job=made, seconds=1)
-    told.failed(HELD, job=made, error=BOOM)
-    told.released(HELD, job=made, delay=1, reason="x")
+    reporter.processing(HELD, job=secret, now=0)
+    reporter.processed(HELD, job=secret, seconds=1)
+    reporter.failed(HELD, job=secret, error=BOOM)
+    reporter.released(HELD, job=secret, delay=1, reason="x")
 
     assert "hunter2" not in caplog.text
 
 
 @pytest.mark.parametrize(
-    ("signal", "tell", "facts"),
+    ("signal", "emit", "facts"),
     [
         (events.worker_started, lambda e: e.started(["a"]), {"queues": ("a",)}),
         (events.worker_idle, lambda e: e.idle(["a"]), {"queues": ("a",)}),
@@ -332,9 +332,9 @@ def test_the_values_of_a_job_are_never_logged(caplog: pytest.LogCaptureFixture):
         (events.batch_cancelled, lambda e: e.batch_cancelled("b"), {"batch_id": "b"}),
     ],
 )
-def test_workers_and_queues_are_told_of(
-    signal: NamedSignal, tell: Callable[[ConnectionEvents], None], facts: dict[str, Any]
+def test_worker_and_queue_events_send_signals(
+    signal: NamedSignal, emit: Callable[[ConnectionEvents], None], facts: dict[str, Any]
 ):
     app = App()
 
-    assert heard(signal, app, lambda: tell(ConnectionEvents(app, "main"))) == [{"connection": "main"} | facts]
+    assert capture(signal, app, lambda: emit(ConnectionEvents(app, "main"))) == [{"connection": "main"} | facts]

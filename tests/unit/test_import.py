@@ -14,8 +14,8 @@ print(after_flask - began, ended - after_flask, "sqlalchemy" in sys.modules)
 """
 
 
-def cost_beside_flask() -> float:
-    """How long the import of the library takes, as a part of the time that Flask's takes."""
+def import_time_ratio() -> float:
+    """The import time of the library as a fraction of Flask's."""
     run = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)
     flask, own, has_database = run.stdout.split()
     assert has_database == "False"
@@ -23,8 +23,8 @@ def cost_beside_flask() -> float:
 
 
 def test_importing_the_library_costs_less_than_half_of_flask_and_imports_no_database() -> None:
-    # The times are compared with each other, for a busy machine slows both. It may still interrupt only one of them.
-    assert any(cost_beside_flask() < 0.5 for _ in range(3))
+    # Compare relative times, because a busy machine slows both imports. Retry, because it may stall only one.
+    assert any(import_time_ratio() < 0.5 for _ in range(3))
 
 
 WITHOUT_MODELS = """

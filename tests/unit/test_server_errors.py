@@ -1,6 +1,6 @@
-"""The errors of database servers become errors of the library.
+"""Database server errors are translated into library errors.
 
-PostgreSQL gives no code for a connection that it refuses, and writes the reason in the language of the server.
+PostgreSQL gives no error code for a rejected connection, and reports the reason in the server's language.
 """
 
 import struct
@@ -16,7 +16,7 @@ from flask_jobs.drivers.database.servers.mysql.dialect import translate as trans
 from flask_jobs.drivers.database.servers.postgresql.protocol import translate
 from flask_jobs.errors import ConfigurationError, ConnectionLost, Stored
 
-AT = 'connection to server at "shop" (10.0.0.7), port 5432 failed: '
+PREFIX = 'connection to server at "shop" (10.0.0.7), port 5432 failed: '
 
 DENIED = [
     'FATAL:  database "shop" does not exist',
@@ -29,7 +29,7 @@ DENIED = [
     "fe_sendauth: no password supplied",
 ]
 
-AWAY = [
+UNAVAILABLE = [
     "Connection refused\n\tIs the server running on that host and accepting TCP/IP connections?",
     "FATAL:  the database system is starting up",
     "FATAL:  das Datenbanksystem startet",
@@ -46,38 +46,38 @@ def module(request):
     return request.param
 
 
-def translated(module, said):
+def translated(module, message):
     engine = sa.create_engine(f"postgresql+{module.__name__}://web@shop/shop")
-    error = translate(module.OperationalError(AT + said), engine, Stored.NO)
+    error = translate(module.OperationalError(PREFIX + message), engine, Stored.NO)
     engine.dispose()
     return error
 
 
-@pytest.mark.parametrize("said", DENIED)
-def test_a_wrong_role_password_or_database_is_no_server_that_is_away(module, said):
-    error = translated(module, said)
+@pytest.mark.parametrize("message", DENIED)
+def test_wrong_role_password_or_database_is_a_configuration_error(module, message):
+    error = translated(module, message)
 
     assert isinstance(error, ConfigurationError)
-    assert said.removeprefix("FATAL:  ") in str(error)
+    assert message.removeprefix("FATAL:  ") in str(error)
 
 
-@pytest.mark.parametrize("said", AWAY)
-def test_a_server_that_starts_or_has_too_many_clients_is_away(module, said):
-    assert isinstance(translated(module, said), ConnectionLost)
+@pytest.mark.parametrize("message", UNAVAILABLE)
+def test_starting_or_overloaded_server_raises_connection_lost(module, message):
+    assert isinstance(translated(module, message), ConnectionLost)
 
 
 @pytest.mark.parametrize(
-    ("code", "said"),
+    ("code", "message"),
     [
         (1290, "The MySQL server is running with the --super-read-only option so it cannot execute this statement"),
         (1836, "Running in read-only mode"),
         (1792, "Cannot execute statement in a READ ONLY transaction."),
     ],
 )
-def test_a_demoted_mysql_server_is_read_only(code, said):
+def test_a_demoted_mysql_server_is_read_only(code, message):
     engine = sa.create_engine("mysql+pymysql://web@shop/shop")
     with pytest.raises(pymysql.Error) as raised:
-        pymysql.err.raise_mysql_exception(b"\xff" + struct.pack("<h", code) + b"#HY000" + said.encode())
+        pymysql.err.raise_mysql_exception(b"\xff" + struct.pack("<h", code) + b"#HY000" + message.encode())
 
     error = translate_mysql(raised.value, engine, Stored.NO)
 

@@ -1,4 +1,4 @@
-"""A statement that only calls a task is warned of, and nothing else is."""
+"""Calling a task as a bare statement triggers a warning. Any other use does not."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def keep() -> None:
     found.append(job)
 
 
-def pass_on() -> None:
+def pass_as_argument() -> None:
     str(remind("Ada"))
 
 
@@ -43,20 +43,20 @@ def keep_all() -> None:
     found.extend(map(remind, ("Ada", "Bo")))
 
 
-def give_back() -> Job:
+def return_job() -> Job:
     return remind("Ada")
 
 
 @pytest.mark.parametrize(("calls", "times"), [(call, 1), (call_by_name, 1), (call_in_a_loop, 2)])
-def test_a_job_that_is_thrown_away_where_it_is_made_is_warned_of(calls: Callable[[], object], times: int) -> None:
+def test_discarding_the_result_of_a_task_call_warns(calls: Callable[[], object], times: int) -> None:
     with pytest.warns(RuntimeWarning, match=r"Write jobs\.dispatch\(remind\(\.\.\.\)\)") as caught:
         calls()
 
     assert [warning.filename for warning in caught] == [__file__] * times
 
 
-@pytest.mark.parametrize("calls", [keep, pass_on, keep_all, give_back])
-def test_a_job_that_is_used_or_kept_is_not_warned_of(calls: Callable[[], object]) -> None:
+@pytest.mark.parametrize("calls", [keep, pass_as_argument, keep_all, return_job])
+def test_using_the_result_of_a_task_call_does_not_warn(calls: Callable[[], object]) -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         calls()

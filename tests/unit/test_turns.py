@@ -1,4 +1,4 @@
-"""Turns of rate limits: no order of events lets jobs exceed a limit, and every store computes the same turns."""
+"""Rate limit turns: no sequence of events exceeds a limit, and every store computes the same turns."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ steps = st.lists(
 )
 
 
-class Scene:
-    """Stores that are asked the same, and one clock for all."""
+class Simulation:
+    """Sends the same calls to several stores that share one clock."""
 
     def __init__(self, stores, limits, run=0):
         self.stores = stores
@@ -59,27 +59,27 @@ class Scene:
         self.turns = {}
         self.granted = {}
 
-    def ask(self, call):
+    def call_all(self, call):
         with mock.patch.object(clock, "now", return_value=self.now):
-            answers = [call(store) for store in self.stores]
-        assert all(answer == answers[0] for answer in answers), answers
-        return answers[0]
+            results = [call(store) for store in self.stores]
+        assert all(result == results[0] for result in results), results
+        return results[0]
 
     def book(self, owner, *, ahead=True, some=False):
         limits = self.limits[:1] if some else self.limits
         name = "some" if some else "all"
         keyed = [Quota(f"{self.run}{quota.key}", quota.amount, quota.length, quota.span) for quota in limits]
-        answer = self.ask(lambda store: store.book(keyed, owner=f"{self.run}{owner}", name=name, ahead=ahead))
-        if isinstance(answer, Granted):
+        result = self.call_all(lambda store: store.book(keyed, owner=f"{self.run}{owner}", name=name, ahead=ahead))
+        if isinstance(result, Granted):
             self.starts.append((self.now, limits))
-            self.granted[owner] = answer.places
+            self.granted[owner] = result.places
             self.turns.pop((owner, name), None)
         elif ahead:
-            self.turns[owner, name] = answer
-        return answer
+            self.turns[owner, name] = result
+        return result
 
     def give_back(self, store, owner):
-        """What it answers is not compared: what is over may be forgotten already, for each sweeps when it suits it."""
+        """Discard the result: stores sweep at different times, so some may already have dropped expired turns."""
         store.give_back(f"{self.run}{owner}")
 
     def take(self, step):
@@ -97,12 +97,12 @@ class Scene:
                     self.advance_to(turn.at + 1e-4)
                     assert isinstance(self.book(owner), Granted)
             case ("give back", owner):
-                self.ask(lambda store: self.give_back(store, owner))
+                self.call_all(lambda store: self.give_back(store, owner))
                 self.turns = {key: turn for key, turn in self.turns.items() if key[0] != owner}
             case ("unused", owner):
                 places = self.granted.pop(owner, None)
                 if places is not None:
-                    self.ask(lambda store: store.give_back("no owner", places))
+                    self.call_all(lambda store: store.give_back("no owner", places))
                     number = next(
                         at
                         for at, (start, limits) in reversed(list(enumerate(self.starts)))
@@ -113,20 +113,20 @@ class Scene:
             case ("wait", seconds):
                 self.advance_to(self.now + seconds)
 
-    def advance_to(self, instant):
+    def advance_to(self, timestamp):
         """Stop comparing stores once a turn of a rolling window is missed, and continue with the last store.
 
         A missed turn is returned to its quota unless the store has already swept it. Both are within the limit.
         """
-        self.now = instant
+        self.now = timestamp
         is_missed = any(
-            quota.slice_at(turn.at) < quota.slice_at(instant) for turn in self.turns.values() for quota in self.limits
+            quota.slice_at(turn.at) < quota.slice_at(timestamp) for turn in self.turns.values() for quota in self.limits
         )
         if is_missed and any(quota.span > 1 for quota in self.limits):
             self.stores = self.stores[-1:]
 
     def check(self):
-        """No slices that follow each other had more starts than the limit of their quota."""
+        """Assert that no window of consecutive slices had more starts than its quota allows."""
         for place, quota in enumerate(self.limits):
             counts = Counter(quota.slice_at(start) for start, limits in self.starts if place < len(limits))
             for first in counts:
@@ -135,13 +135,13 @@ class Scene:
 
 @given(limits=quotas, taken=steps)
 @settings(max_examples=150, deadline=None)
-def test_no_limit_is_exceeded_and_every_turn_is_kept(limits, taken):
-    scene = Scene([MemoryStore(now=lambda: clock.now())], limits)
+def test_limits_are_never_exceeded_and_booked_turns_are_honored(limits, taken):
+    simulation = Simulation([MemoryStore(now=lambda: clock.now())], limits)
 
     for step in taken:
-        scene.take(step)
+        simulation.take(step)
 
-    scene.check()
+    simulation.check()
 
 
 @pytest.fixture(scope="module")
@@ -170,24 +170,24 @@ def sqlite_store(tmp_path_factory):
 @given(limits=quotas, taken=steps)
 @example(limits=[Quota("x", 1, 1.0, 4)], taken=[("book", "a"), ("book", "b"), ("wait", 7.0), ("book", "b")])
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_redis_reckons_as_the_memory_does(redis_store, runs, limits, taken):
-    scene = Scene([MemoryStore(now=lambda: clock.now()), redis_store], limits, next(runs))
+def test_redis_matches_the_memory_store(redis_store, runs, limits, taken):
+    simulation = Simulation([MemoryStore(now=lambda: clock.now()), redis_store], limits, next(runs))
 
     for step in taken:
-        scene.take(step)
+        simulation.take(step)
 
-    scene.check()
+    simulation.check()
 
 
 @given(limits=quotas, taken=steps)
 @settings(max_examples=20, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_sql_reckons_as_the_memory_does(sqlite_store, runs, limits, taken):
-    scene = Scene([MemoryStore(now=lambda: clock.now()), sqlite_store], limits, next(runs))
+def test_sql_matches_the_memory_store(sqlite_store, runs, limits, taken):
+    simulation = Simulation([MemoryStore(now=lambda: clock.now()), sqlite_store], limits, next(runs))
 
     for step in taken:
-        scene.take(step)
+        simulation.take(step)
 
-    scene.check()
+    simulation.check()
 
 
 @given(
@@ -198,7 +198,7 @@ def test_sql_reckons_as_the_memory_does(sqlite_store, runs, limits, taken):
     offset=st.floats(0, 0.999),
 )
 @settings(max_examples=150, deadline=None)
-def test_a_search_finds_the_first_room_there_is(amount, span, length, taken, offset):
+def test_search_finds_the_earliest_free_slice(amount, span, length, taken, offset):
     quota = Quota("k", amount, length, span)
     first = quota.slice_at(EPOCH)
     now = quota.begin(first) + offset * length
@@ -215,22 +215,22 @@ def test_a_search_finds_the_first_room_there_is(amount, span, length, taken, off
             sum(counts[start + at] for at in range(span)) < amount for start in range(number - span + 1, number + 1)
         )
 
-    present = quota.slice_at(now)
-    wanted = next(number for number in range(present, present + 60) if has_room(number))
-    assert found.at == (now if wanted == present else quota.begin(wanted))
+    current = quota.slice_at(now)
+    expected = next(number for number in range(current, current + 60) if has_room(number))
+    assert found.at == (now if expected == current else quota.begin(expected))
 
 
 @given(st.floats(0, 1e10), st.sampled_from([0.01, 0.1, 0.3, 1.0, 6.0, 8_640.0, 86_400.0]))
-def test_an_instant_lies_in_its_slice(instant, length):
+def test_timestamp_lies_within_its_slice(timestamp, length):
     quota = Quota("k", 1, length)
 
-    number = quota.slice_at(instant)
+    number = quota.slice_at(timestamp)
 
-    assert quota.begin(number) <= instant < quota.begin(number + 1)
+    assert quota.begin(number) <= timestamp < quota.begin(number + 1)
     assert quota.slice_at(quota.begin(number)) == number
 
 
-def test_a_search_is_short_however_many_turns_are_booked():
+def test_search_cost_is_independent_of_the_number_of_booked_turns():
     store, now = MemoryStore(now=lambda: EPOCH), EPOCH
     quota = Quota("k", 1, 1.0)
     read = []

@@ -15,47 +15,47 @@ from flask_jobs.driver import history, validation
 from flask_jobs.driver.envelope import After, At, Entry, Event
 from flask_jobs.errors import InvalidArgument
 
-NAMES_REFUSED = ["a:b", "a,b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", "*", "{x}", "a ", "a\n", None, 7]
+INVALID_NAMES = ["a:b", "a,b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", "*", "{x}", "a ", "a\n", None, 7]
 
 
 @pytest.mark.parametrize("name", ["default", "a-b", "A.b", "a_b", "x" * 80, "0"])
-def test_a_queue_name_of_the_grammar_is_taken_as_it_is(name: str) -> None:
+def test_valid_queue_name_is_accepted_unchanged(name: str) -> None:
     assert validation.queue_name(name) == name
 
 
-@pytest.mark.parametrize("name", NAMES_REFUSED)
-def test_any_other_queue_name_is_refused(name: object) -> None:
+@pytest.mark.parametrize("name", INVALID_NAMES)
+def test_invalid_queue_name_is_rejected(name: object) -> None:
     with pytest.raises(InvalidArgument, match="not a valid queue name"):
         validation.queue_name(name)
 
 
-def test_a_list_of_queues_keeps_its_order_and_loses_repetitions() -> None:
+def test_queue_list_is_deduplicated_in_order() -> None:
     assert validation.queue_names("high, default,high") == ["high", "default"]
 
 
 @pytest.mark.parametrize("value", [-1, float("nan"), float("inf"), True, "5", None, 10**400, dt.timedelta(days=-1)])
-def test_seconds_that_are_none_are_refused(value: object) -> None:
+def test_invalid_durations_are_rejected(value: object) -> None:
     with pytest.raises(InvalidArgument, match="delay must be"):
         validation.seconds(value, what="delay")
 
 
-def test_a_naive_datetime_is_refused() -> None:
+def test_naive_datetime_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match="without a time zone"):
         validation.when(dt.datetime(2030, 1, 1), what="delay")
 
 
 @pytest.mark.parametrize("fold", [0, 1])
-def test_an_aware_datetime_is_its_instant_in_both_folds(fold: int) -> None:
+def test_aware_datetime_converts_to_a_timestamp_in_both_folds(fold: int) -> None:
     local = dt.datetime(2026, 10, 25, 2, 30, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"), fold=fold)
 
     assert validation.when(local, what="delay") == At(1792888200.0 + 3600 * fold)
 
 
-def test_a_duration_is_left_to_the_clock_of_the_store() -> None:
+def test_duration_stays_relative_to_the_store_clock() -> None:
     assert validation.when(dt.timedelta(minutes=2), what="delay") == After(120.0)
 
 
-def test_ids_are_uuids_of_version_7_and_grow_within_one_millisecond() -> None:
+def test_ids_are_uuid7_and_monotonic_within_a_millisecond() -> None:
     with freeze_time("2030-01-01"):
         ids = [new_id() for _ in range(10_000)]
 
@@ -63,7 +63,7 @@ def test_ids_are_uuids_of_version_7_and_grow_within_one_millisecond() -> None:
     assert {(uuid.UUID(i).version, uuid.UUID(i).variant) for i in ids} == {(7, uuid.RFC_4122)}
 
 
-def test_ids_follow_the_clock_when_a_frozen_future_has_ended() -> None:
+def test_ids_follow_the_real_clock_after_time_was_frozen_in_the_future() -> None:
     with freeze_time("2099-01-01"):
         frozen = new_id()
 
@@ -79,7 +79,7 @@ def test_the_history_keeps_the_latest_entries() -> None:
     assert history.load(history.dump(kept)) == kept
 
 
-def test_the_history_keeps_the_traceback_of_the_latest_error_alone() -> None:
+def test_history_keeps_only_the_latest_traceback() -> None:
     first = Entry(Event.ERROR, 1.0, 1, "no", traceback="of the first")
     released = Entry(Event.RELEASED, 2.0, 2, "a limit")
     second = Entry(Event.TIMED_OUT, 3.0, 2, "too long", traceback="of the second")
@@ -95,7 +95,7 @@ def test_the_history_keeps_the_traceback_of_the_latest_error_alone() -> None:
     assert [history.load(history.dump(each)) for each in histories] == histories
 
 
-def test_a_release_that_knows_no_tracebacks_reads_them_as_part_of_the_reason() -> None:
+def test_older_releases_read_the_traceback_as_part_of_the_reason() -> None:
     text = history.dump([Entry(Event.ERROR, 1.0, 1, "ValueError: no", traceback="Traceback …")])
 
     ((event, at, attempt, reason, until),) = json.loads(text or "")
@@ -104,7 +104,7 @@ def test_a_release_that_knows_no_tracebacks_reads_them_as_part_of_the_reason() -
     assert reason.split() == ["ValueError:", "no", "Traceback", "…"]
 
 
-def test_the_history_keeps_how_long_each_attempt_ran() -> None:
+def test_history_records_the_duration_of_each_attempt() -> None:
     entries = (
         Entry(Event.ERROR, 1.0, 1, "ValueError: no", traceback="Traceback …", seconds=0.25),
         Entry(Event.TIMED_OUT, 2.0, 2, "too long", seconds=30.0),
@@ -132,14 +132,14 @@ def test_a_long_traceback_keeps_its_beginning_and_its_end() -> None:
 
 
 @given(st.text(st.characters()))
-def test_what_is_recorded_of_an_error_can_be_stored(text: str) -> None:
+def test_recorded_error_message_is_always_storable(text: str) -> None:
     message = history.describe(ValueError(text)).message
 
     assert "\x00" not in message
     message.encode("utf-8")
 
 
-def test_a_huge_message_is_cut_and_marked() -> None:
+def test_huge_message_is_truncated_with_a_marker() -> None:
     message = history.describe(ValueError("x" * 5_000_000)).message
 
     assert message.endswith("more characters]")
@@ -171,7 +171,7 @@ class Nameless(type):
         raise RuntimeError("no")
 
 
-def test_an_error_whose_str_exits_ends_no_process() -> None:
+def test_error_whose_str_raises_system_exit_is_recorded() -> None:
     error = Exiting()
     error.__cause__ = Exiting()
 
@@ -181,7 +181,7 @@ def test_an_error_whose_str_exits_ends_no_process() -> None:
     assert record.causes[0].endswith("Exiting: <str() of Exiting raises>")
 
 
-def test_an_error_whose_type_tells_no_name_is_recorded() -> None:
+def test_error_whose_type_has_no_name_is_recorded() -> None:
     error = Nameless("Strange", (Exception,), {})("what it says")
 
     assert history.summary(error) == "<an error whose type has no name>: what it says"
@@ -194,7 +194,7 @@ def test_a_history_that_cannot_be_read_is_empty(text: str) -> None:
     assert history.load(text) == ()
 
 
-def test_at_most_twenty_causes_are_named_and_a_circle_ends() -> None:
+def test_circular_cause_chain_is_capped_at_twenty() -> None:
     first = error = ValueError("0")
     for n in range(1, 40):
         error.__cause__ = ValueError(str(n))

@@ -24,25 +24,25 @@ print("flask_jobs.cli.failed" in sys.modules, "flask_jobs.cli.dashboard" in sys.
 """
 
 
-def test_a_command_is_imported_when_it_is_needed_and_keeps_what_the_app_has_changed() -> None:
+def test_commands_are_imported_lazily_and_app_overrides_are_kept() -> None:
     run = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)
 
     assert run.stdout.splitlines() == ["forget The app's own. False", "True False"]
 
 
-def names_of(group: click.Group) -> Iterator[list[str]]:
-    """The words of each command of the group, and of the groups in it."""
+def command_paths(group: click.Group) -> Iterator[list[str]]:
+    """Yield the path of each command in the group and its subgroups."""
     for name, command in group.commands.items():
         yield [name]
         if isinstance(command, click.Group):
-            yield from ([name, *words] for words in names_of(command))
+            yield from ([name, *words] for words in command_paths(command))
 
 
-def test_the_help_of_every_command_needs_no_app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_help_works_without_an_app_for_every_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     runner = CliRunner()
 
-    for words in names_of(jobs_cli):
+    for words in command_paths(jobs_cli):
         result = runner.invoke(jobs_cli, [*words, "--help"])
 
         assert (result.exit_code, result.output.split("\n")[0].split()[:1]) == (0, ["Usage:"]), words

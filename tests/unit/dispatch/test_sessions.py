@@ -1,4 +1,4 @@
-"""How the app's sessions are found, made, put aside and removed."""
+"""Finding, creating, setting aside and removing the app's sessions."""
 
 from contextlib import contextmanager, nullcontext
 from threading import Thread
@@ -18,13 +18,13 @@ from flask_jobs.errors import ConfigurationError, InvalidArgument
 KINDS = ("flask_sqlalchemy", "scope of the thread", "flask_sqlalchemy_lite", "scoped_session", "sessionmaker")
 
 
-class Place:
-    """An app with one kind of sessions, and the context in which it uses them."""
+class SessionApp:
+    """An app with one kind of session setup, and the context that it needs."""
 
     def __init__(self, kind):
         self.app = Flask(__name__)
         self.needs_app = kind in {"flask_sqlalchemy", "flask_sqlalchemy_lite", "scope of the thread"}
-        given = None
+        factory = None
         if kind in {"flask_sqlalchemy", "scope of the thread"}:
             self.app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://"
             scope = {"scopefunc": lambda: "everywhere"} if kind == "scope of the thread" else {}
@@ -33,9 +33,9 @@ class Place:
             self.app.config["SQLALCHEMY_ENGINES"] = {"default": "sqlite://"}
             SQLAlchemyLite(self.app)
         else:
-            given = sessionmaker(sa.create_engine("sqlite://"))
-            given = scoped_session(given) if kind == "scoped_session" else given
-        self.sessions = sessions_of(self.app, given)
+            factory = sessionmaker(sa.create_engine("sqlite://"))
+            factory = scoped_session(factory) if kind == "scoped_session" else factory
+        self.sessions = sessions_of(self.app, factory)
 
     @contextmanager
     def context(self):
@@ -45,50 +45,50 @@ class Place:
 
 
 @pytest.fixture(params=KINDS)
-def place(request):
-    place = Place(request.param)
-    yield place
-    with place.context():
-        engine = place.sessions.engine()
+def session_app(request):
+    session_app = SessionApp(request.param)
+    yield session_app
+    with session_app.context():
+        engine = session_app.sessions.engine()
     engine.dispose()
 
 
 @pytest.fixture
-def sessions(place):
-    with place.context():
-        yield place.sessions
+def sessions(session_app):
+    with session_app.context():
+        yield session_app.sessions
 
 
-def test_the_current_session_is_made_once(sessions):
+def test_current_session_is_created_once(sessions):
     session = sessions.current()
 
     assert isinstance(session, Session)
     assert sessions.current() is session
 
 
-def test_looking_for_an_existing_session_makes_none(sessions):
+def test_existing_does_not_create_a_session(sessions):
     assert sessions.existing() is None
     assert sessions.existing() is None
 
-    made = sessions.current()
+    created = sessions.current()
 
-    assert sessions.existing() is made
-
-
-def test_looking_without_an_app_context_finds_none(place):
-    assert place.sessions.existing() is None
+    assert sessions.existing() is created
 
 
-def test_removing_without_an_app_context_does_nothing(place):
-    place.sessions.remove()
+def test_existing_returns_none_without_an_app_context(session_app):
+    assert session_app.sessions.existing() is None
 
 
-def test_setting_aside_without_an_app_context_does_nothing(place):
-    with place.sessions.set_aside():
-        assert place.sessions.existing() is None
+def test_removing_without_an_app_context_does_nothing(session_app):
+    session_app.sessions.remove()
 
 
-def test_removing_closes_the_session_and_the_next_use_makes_a_new_one(sessions):
+def test_setting_aside_without_an_app_context_does_nothing(session_app):
+    with session_app.sessions.set_aside():
+        assert session_app.sessions.existing() is None
+
+
+def test_remove_closes_the_session_and_the_next_use_creates_a_new_one(sessions):
     session = sessions.current()
     session.execute(sa.text("SELECT 1"))
 
@@ -99,23 +99,23 @@ def test_removing_closes_the_session_and_the_next_use_makes_a_new_one(sessions):
     assert sessions.current() is not session
 
 
-def test_a_session_set_aside_comes_back_untouched(sessions):
+def test_set_aside_restores_the_session_unchanged(sessions):
     session = sessions.current()
     session.execute(sa.text("SELECT 1"))
     transaction = session.get_transaction()
 
     with sessions.set_aside():
         assert sessions.existing() is None
-        within = sessions.current()
-        assert within is not session
-        within.execute(sa.text("SELECT 1"))
+        inner = sessions.current()
+        assert inner is not session
+        inner.execute(sa.text("SELECT 1"))
 
-    assert not within.in_transaction()
+    assert not inner.in_transaction()
     assert sessions.existing() is session
     assert session.get_transaction() is transaction
 
 
-def test_a_session_set_aside_comes_back_after_an_error(sessions):
+def test_set_aside_restores_the_session_after_an_error(sessions):
     session = sessions.current()
 
     def fail():
@@ -129,7 +129,7 @@ def test_a_session_set_aside_comes_back_after_an_error(sessions):
     assert sessions.existing() is session
 
 
-def test_a_session_set_aside_can_be_removed_for_within(sessions):
+def test_remove_inside_set_aside_keeps_the_outer_session(sessions):
     session = sessions.current()
 
     with sessions.set_aside():
@@ -139,7 +139,7 @@ def test_a_session_set_aside_can_be_removed_for_within(sessions):
     assert sessions.existing() is session
 
 
-def test_where_there_was_no_session_there_is_none_behind_the_block(sessions):
+def test_session_created_inside_set_aside_does_not_outlive_the_block(sessions):
     with sessions.set_aside():
         sessions.current()
 
@@ -158,10 +158,10 @@ def test_setting_aside_can_be_nested(sessions):
     assert sessions.existing() is outer
 
 
-def test_a_new_app_context_within_has_a_session_of_its_own(place, sessions):
+def test_nested_app_context_has_its_own_session(session_app, sessions):
     session = sessions.current()
 
-    with sessions.set_aside(), place.app.app_context():
+    with sessions.set_aside(), session_app.app.app_context():
         assert sessions.existing() is None
         assert sessions.current() is not session
         sessions.remove()
@@ -169,47 +169,47 @@ def test_a_new_app_context_within_has_a_session_of_its_own(place, sessions):
     assert sessions.existing() is session
 
 
-def test_another_thread_has_a_session_of_its_own():
-    place = Place("scoped_session")
+def test_each_thread_has_its_own_session():
+    session_app = SessionApp("scoped_session")
     seen = []
-    session = place.sessions.current()
+    session = session_app.sessions.current()
 
-    thread = Thread(target=lambda: seen.append(place.sessions.existing()))
+    thread = Thread(target=lambda: seen.append(session_app.sessions.existing()))
     thread.start()
     thread.join(10)
 
     assert seen == [None]
-    assert place.sessions.existing() is session
-    place.sessions.remove()
+    assert session_app.sessions.existing() is session
+    session_app.sessions.remove()
 
 
-def test_the_engine_is_the_default_one(sessions):
+def test_engine_returns_the_default_bind(sessions):
     engine = sessions.engine()
 
     assert engine is sessions.current().get_bind()
     assert list(sessions.engines()) == [engine]
 
 
-def test_sessions_by_name_of_the_lite_extension_are_put_aside_and_removed_too():
-    place = Place("flask_sqlalchemy_lite")
-    db = place.app.extensions["sqlalchemy"]
-    with place.app.app_context():
+def test_named_lite_sessions_are_also_set_aside_and_removed():
+    session_app = SessionApp("flask_sqlalchemy_lite")
+    db = session_app.app.extensions["sqlalchemy"]
+    with session_app.app.app_context():
         other = db.get_session("other")
         other.execute(sa.text("SELECT 1"))
-        with place.sessions.set_aside():
+        with session_app.sessions.set_aside():
             assert db.get_session("other") is not other
         assert db.get_session("other") is other
 
-        place.sessions.remove()
+        session_app.sessions.remove()
 
         assert not other.in_transaction()
         db.engine.dispose()
 
 
-def test_one_session_that_fails_to_close_does_not_keep_the_others_open():
-    place = Place("flask_sqlalchemy_lite")
-    db = place.app.extensions["sqlalchemy"]
-    with place.app.app_context():
+def test_remove_closes_other_sessions_when_one_fails_to_close():
+    session_app = SessionApp("flask_sqlalchemy_lite")
+    db = session_app.app.extensions["sqlalchemy"]
+    with session_app.app.app_context():
         first, second, third = (db.get_session(name) for name in ("first", "second", "third"))
         for session in (first, second, third):
             session.begin()
@@ -219,7 +219,7 @@ def test_one_session_that_fails_to_close_does_not_keep_the_others_open():
             raise ZeroDivisionError
 
         with pytest.raises(ZeroDivisionError):
-            place.sessions.remove()
+            session_app.sessions.remove()
 
         assert not first.in_transaction()
         assert not third.in_transaction()
@@ -230,14 +230,14 @@ def test_a_factory_without_an_engine_has_no_engine(make_sessions):
     assert make_sessions(scoped_session(sessionmaker())).engine() is None
 
 
-def test_a_factory_on_a_connection_has_its_engine(make_sessions):
+def test_factory_bound_to_a_connection_uses_its_engine(make_sessions):
     engine = sa.create_engine("sqlite://")
     with engine.connect() as connection:
         assert make_sessions(sessionmaker(connection)).engine() is engine
     engine.dispose()
 
 
-def test_a_plain_function_can_make_the_sessions(make_sessions):
+def test_plain_function_works_as_a_session_factory(make_sessions):
     engine = sa.create_engine("sqlite://")
     sessions = make_sessions(scoped_session(lambda: Session(engine)))
 
@@ -251,10 +251,10 @@ def test_a_plain_function_can_make_the_sessions(make_sessions):
 
 @pytest.fixture
 def make_sessions():
-    return lambda given: sessions_of(Flask(__name__), given)
+    return lambda value: sessions_of(Flask(__name__), value)
 
 
-def test_an_app_without_sessions_says_how_to_give_one_when_one_is_needed():
+def test_missing_session_error_explains_how_to_configure_one():
     sessions = sessions_of(Flask(__name__))
 
     assert isinstance(sessions, NoSessions)
@@ -267,13 +267,13 @@ def test_an_app_without_sessions_says_how_to_give_one_when_one_is_needed():
         sessions.current()
 
 
-@pytest.mark.parametrize("given", ["db", async_sessionmaker(), async_scoped_session(async_sessionmaker(), id)])
-def test_what_is_no_factory_of_sessions_is_refused(make_sessions, given):
-    with pytest.raises(ConfigurationError, match=f"not a {type(given).__name__}"):
-        make_sessions(given)
+@pytest.mark.parametrize("value", ["db", async_sessionmaker(), async_scoped_session(async_sessionmaker(), id)])
+def test_invalid_session_factory_is_rejected(make_sessions, value):
+    with pytest.raises(ConfigurationError, match=f"not a {type(value).__name__}"):
+        make_sessions(value)
 
 
-def test_an_unknown_extension_is_refused_rather_than_ignored():
+def test_unknown_sqlalchemy_extension_is_rejected():
     class Other:
         pass
 
@@ -284,7 +284,7 @@ def test_an_unknown_extension_is_refused_rather_than_ignored():
         sessions_of(app)
 
 
-def test_a_lite_extension_that_hides_its_sessions_is_refused_at_first_use():
+def test_incompatible_lite_extension_is_rejected_on_first_use():
     class Moved(SQLAlchemyLite):
         @property
         def session(self):
@@ -298,7 +298,7 @@ def test_a_lite_extension_that_hides_its_sessions_is_refused_at_first_use():
         sessions_of(app).current()
 
 
-def test_a_call_may_name_a_session_or_a_scope():
+def test_named_session_accepts_a_session_or_a_scoped_session():
     scope = scoped_session(sessionmaker())
     session = Session()
 
@@ -306,7 +306,7 @@ def test_a_call_may_name_a_session_or_a_scope():
     assert named_session(scope) is scope()
 
 
-@pytest.mark.parametrize("given", [None, "db", AsyncSession()])
-def test_a_call_that_names_something_else_is_refused(given):
-    with pytest.raises(InvalidArgument, match=type(given).__name__):
-        named_session(given)
+@pytest.mark.parametrize("value", [None, "db", AsyncSession()])
+def test_named_session_rejects_other_values(value):
+    with pytest.raises(InvalidArgument, match=type(value).__name__):
+        named_session(value)

@@ -11,7 +11,7 @@ orders = sa.table("orders", sa.column("id"), sa.column("state"))
 
 
 class Context(DefaultExecutionContext):
-    """What SQLAlchemy hands to a listener, as far as it is looked at."""
+    """A minimal stand-in for the execution context that SQLAlchemy passes to listeners."""
 
     def __init__(self, compiled):
         self.compiled = compiled
@@ -21,7 +21,7 @@ def is_read_only(statement, context):
     return not effect_of(statement, context).defers
 
 
-def judge(statement, dialect):
+def compiles_to_read(statement, dialect):
     compiled = statement.compile(dialect=dialect)
     return is_read_only(str(compiled), Context(compiled))
 
@@ -58,19 +58,19 @@ WRITES = {
 @pytest.mark.parametrize("dialect", DIALECTS.values(), ids=DIALECTS)
 @pytest.mark.parametrize("statement", READS.values(), ids=READS)
 def test_a_plain_select_is_read_only(statement, dialect):
-    assert judge(statement, dialect)
+    assert compiles_to_read(statement, dialect)
 
 
 @pytest.mark.parametrize("dialect", DIALECTS.values(), ids=DIALECTS)
 @pytest.mark.parametrize("statement", WRITES.values(), ids=WRITES)
-def test_all_else_is_a_write(statement, dialect):
-    assert not judge(statement, dialect)
+def test_modifying_or_locking_statement_is_a_write(statement, dialect):
+    assert not compiles_to_read(statement, dialect)
 
 
-def test_a_lock_in_a_subquery_is_a_write_where_the_database_has_it():
+def test_locking_subquery_is_a_write_if_the_dialect_supports_it():
     inner = sa.select(orders.c.id).with_for_update(skip_locked=True).subquery()
 
-    assert not judge(sa.select(inner.c.id), DIALECTS["postgresql"])
+    assert not compiles_to_read(sa.select(inner.c.id), DIALECTS["postgresql"])
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_a_lock_in_a_subquery_is_a_write_where_the_database_has_it():
         "BEGIN IMMEDIATE",
     ],
 )
-def test_the_text_of_a_read(statement):
+def test_raw_sql_is_classified_as_a_read(statement):
     assert is_read_only(statement, None)
 
 
@@ -108,7 +108,7 @@ def test_the_text_of_a_read(statement):
         "",
     ],
 )
-def test_the_text_of_a_write(statement):
+def test_raw_sql_is_classified_as_a_write(statement):
     assert not is_read_only(statement, None)
 
 

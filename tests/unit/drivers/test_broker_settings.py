@@ -1,4 +1,4 @@
-"""Settings of connections with a message broker, which are checked before anything is sent."""
+"""Broker connection settings are validated before connecting."""
 
 import sys
 
@@ -42,20 +42,20 @@ def open_connection(name, **connections):
         ({"store": "database", "queues": ["a"]}, "'queues'"),
     ],
 )
-def test_a_setting_that_cannot_work_is_named(settings, named):
+def test_error_names_the_invalid_setting(settings, named):
     with pytest.raises((ConfigurationError, ValueError), match=named):
         open_connection("rabbit", rabbit={"driver": "rabbitmq", **settings})
 
 
 @pytest.mark.parametrize("url", ["amqp://shop:secret@host:none", "amqp://shop:12?secret=x@host"])
-def test_an_error_never_repeats_the_url_which_may_have_a_password(url):
+def test_url_error_does_not_leak_the_password(url):
     with pytest.raises(ConfigurationError) as caught:
         Address.of(url, "the URL")
 
     assert "secret" not in str(caught.value)
 
 
-def test_a_url_may_leave_out_what_rabbitmq_has_by_default():
+def test_omitted_url_parts_use_the_rabbitmq_defaults():
     plain, whole = Address.of("amqp://host", "url"), Address.of("amqps://a%40b:c%2F@host:7/%2Fshop", "url")
 
     assert (plain.port, plain.user, plain.password, plain.virtual_host, plain.tls) == (
@@ -68,7 +68,7 @@ def test_a_url_may_leave_out_what_rabbitmq_has_by_default():
     assert whole == Address("host", 7, "a@b", "c/", "/shop", tls={"server_hostname": "host"})
 
 
-def test_ids_are_remembered_for_a_day_behind_a_broker():
+def test_broker_connections_remember_ids_for_a_day():
     app = app_with(
         rabbit={"driver": "rabbitmq", "store": "database"},
         other={"driver": "rabbitmq", "store": "redis"},
@@ -81,7 +81,7 @@ def test_ids_are_remembered_for_a_day_behind_a_broker():
     assert remembered == {"database": DAY, "rabbit": DAY, "other": DAY, "redis": 60.0, "sync": 3600.0, "fake": 3600.0}
 
 
-def test_without_the_client_for_rabbitmq_the_message_says_what_to_install(monkeypatch):
+def test_missing_rabbitmq_client_error_says_what_to_install(monkeypatch):
     for module in [name for name in sys.modules if name.startswith(("amqp", "flask_jobs.drivers.brokers.rabbitmq"))]:
         monkeypatch.delitem(sys.modules, module)
     monkeypatch.delitem(sys.modules, "flask_jobs.drivers.brokers.amqp_connection", raising=False)
@@ -92,7 +92,7 @@ def test_without_the_client_for_rabbitmq_the_message_says_what_to_install(monkey
 
 
 @pytest.mark.parametrize("store", ["database", "redis"])
-def test_no_private_name_of_a_stores_driver_is_taken(store):
+def test_broker_driver_does_not_shadow_private_names_of_the_store_driver(store):
     driver = open_connection(store)
     names = {*dir(driver), *vars(driver)}
     behind_broker = open_connection("rabbit", rabbit={"driver": "rabbitmq", "store": store})

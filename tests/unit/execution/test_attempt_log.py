@@ -43,13 +43,13 @@ def settlements() -> list[Settlement]:
     ]
 
 
-def ended(settlement: Settlement) -> tuple[Attempt, Settlement]:
+def with_attempt(settlement: Settlement) -> tuple[Attempt, Settlement]:
     started_at = settlement.reservation.now + 1.0
     return Attempt(Done(), resolve(None, WorkerDefaults()), None, 0.25, started_at=started_at), settlement
 
 
 class Reader:
-    """Takes messages as long as it has room."""
+    """Accepts messages while `has_room` is true."""
 
     def __init__(self) -> None:
         self.has_room = True
@@ -64,13 +64,13 @@ class Reader:
         return read_attempts(self.messages[-1])
 
 
-def test_a_message_says_how_each_attempt_of_a_portion_has_ended() -> None:
-    reader, portion = Reader(), settlements()
+def test_one_message_reports_the_outcome_of_each_attempt_in_a_chunk() -> None:
+    reader, chunk = Reader(), settlements()
 
-    AttemptLog(reader).add(map(ended, portion), Settled())
+    AttemptLog(reader).add(map(with_attempt, chunk), Settled())
 
     lost, attempts = reader.last()
-    first = portion[0].reservation
+    first = chunk[0].reservation
     assert (len(reader.messages), lost) == (1, 0)
     assert [attempt.outcome for attempt in attempts] == ["done", "skipped", "failed", "retried", "released"]
     assert [bool(attempt.cause) for attempt in attempts] == [False, False, True, False, False]
@@ -79,35 +79,35 @@ def test_a_message_says_how_each_attempt_of_a_portion_has_ended() -> None:
     )
 
 
-def test_what_the_store_has_refused_is_not_told() -> None:
+def test_stale_settlements_are_not_reported() -> None:
     reader, (first, second, *_) = Reader(), settlements()
     log = AttemptLog(reader)
 
-    log.add(map(ended, [first, second]), Settled(stale=(first,)))
-    log.add([ended(first)], Settled(stale=(first,)))
+    log.add(map(with_attempt, [first, second]), Settled(stale=(first,)))
+    log.add([with_attempt(first)], Settled(stale=(first,)))
 
     assert [attempt.id for attempt in reader.last()[1]] == [second.reservation.envelope.id]
     assert len(reader.messages) == 1
 
 
-def test_attempts_without_room_are_counted_with_the_next_ones() -> None:
+def test_dropped_attempts_are_counted_in_the_next_message() -> None:
     reader, (first, second, *_) = Reader(), settlements()
     log = AttemptLog(reader)
     reader.has_room = False
-    log.add(map(ended, [first, second]), Settled())
+    log.add(map(with_attempt, [first, second]), Settled())
     reader.has_room = True
 
     for _ in range(2):
-        log.add([ended(first)], Settled())
+        log.add([with_attempt(first)], Settled())
 
     assert [read_attempts(message)[0] for message in reader.messages] == [2, 0]
 
 
-def test_the_body_is_told_only_if_the_fields_are_to_be_kept() -> None:
+def test_body_is_included_only_with_keep_fields() -> None:
     reader, (first, *_) = Reader(), settlements()
 
-    AttemptLog(reader).add([ended(first)], Settled())
-    AttemptLog(reader, keep_fields=True).add([ended(first)], Settled())
+    AttemptLog(reader).add([with_attempt(first)], Settled())
+    AttemptLog(reader, keep_fields=True).add([with_attempt(first)], Settled())
 
     assert [read_attempts(message)[1][0].body for message in reader.messages] == ["", "the body"]
 
@@ -118,6 +118,6 @@ def test_bodies_that_do_not_fit_are_dropped_without_losing_attempts(sizes: list[
     driver.push([Push(Envelope(new_id(), "mail", "default", "x" * size)) for size in sizes])
     acks = [Ack(driver.pop(["default"], new_id(), Room()).reservations[0]) for _ in sizes]
 
-    AttemptLog(ring.write, keep_fields=True).add(map(ended, acks), driver.settle(acks))
+    AttemptLog(ring.write, keep_fields=True).add(map(with_attempt, acks), driver.settle(acks))
 
     assert [len(attempt.body) for message in ring.read() for attempt in read_attempts(message)[1]] == kept

@@ -56,7 +56,7 @@ def raising(error: BaseException) -> Callable[..., Any]:
 
 
 class Around:
-    """A middleware that notes when it is left, and does what it is told before or after."""
+    """Middleware that records when it is entered and exited."""
 
     def __init__(self, calls: list[str], name: str = "around") -> None:
         self.calls, self.name = calls, name
@@ -67,10 +67,10 @@ class Around:
         self.calls.append(f"{self.name} out")
 
 
-# The order of things
+# Call order
 
 
-def test_the_teardown_runs_once_after_the_sessions_are_removed_and_before_the_attempt_is_returned(app: App):
+def test_teardown_runs_once_after_session_cleanup(app: App):
     def handle(self: Job) -> None:
         app.calls.append("handle")
 
@@ -83,21 +83,21 @@ def test_the_teardown_runs_once_after_the_sessions_are_removed_and_before_the_at
 @pytest.mark.parametrize(
     "error", [ValueError(), SystemExit(), ReleaseJob(), FailJob("no"), JobTimeout(), KeyboardInterrupt()]
 )
-def test_sessions_are_removed_and_the_context_torn_down_however_the_body_ends(app: App, error: BaseException):
+def test_cleanup_and_teardown_run_whatever_the_job_raises(app: App, error: BaseException):
     app.run(job(raising(error)))
 
     assert app.calls == ["enter", "decode", "cleanup", "teardown"]
     assert app.teardown_errors == [error]
 
 
-def test_the_teardown_of_a_job_that_went_well_is_told_of_no_error(app: App):
+def test_teardown_receives_no_error_after_a_success(app: App):
     app.run(job(lambda self: None))
 
     assert app.teardown_errors == [None]
 
 
 @pytest.mark.parametrize("error", [RuntimeError("teardown"), SystemExit(1), ReleaseJob()])
-def test_a_raising_teardown_or_cleanup_is_logged_and_changes_nothing(
+def test_teardown_and_cleanup_errors_are_logged_and_do_not_affect_the_outcome(
     app: App, error: BaseException, caplog: pytest.LogCaptureFixture
 ):
     app.on_teardown = app.on_cleanup = raising(error)
@@ -109,7 +109,7 @@ def test_a_raising_teardown_or_cleanup_is_logged_and_changes_nothing(
     assert len([record for record in caplog.records if record.exc_info]) == 2
 
 
-def test_a_context_that_cannot_be_made_is_an_error_of_the_attempt(app: App):
+def test_error_entering_the_app_context_fails_the_attempt(app: App):
     error = RuntimeError("no app")
     app.on_enter = raising(error)
 
@@ -119,7 +119,7 @@ def test_a_context_that_cannot_be_made_is_an_error_of_the_attempt(app: App):
     assert app.calls == []
 
 
-def test_a_raising_log_handler_changes_nothing(app: App, capsys: pytest.CaptureFixture[str]):
+def test_log_handler_error_does_not_affect_the_outcome(app: App, capsys: pytest.CaptureFixture[str]):
     class Broken(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             raise RuntimeError("log server away")
@@ -153,7 +153,7 @@ def test_a_raising_log_handler_changes_nothing(app: App, capsys: pytest.CaptureF
         (SystemExit(3), Raised),
     ],
 )
-def test_what_cannot_be_rebuilt_has_an_outcome_of_its_own(app: App, error: BaseException, kind: type[Outcome]):
+def test_each_decode_error_maps_to_its_outcome(app: App, error: BaseException, kind: type[Outcome]):
     attempt = app.run(raising(error))
 
     assert isinstance(attempt.outcome, kind)
@@ -170,17 +170,17 @@ def test_what_cannot_be_rebuilt_has_an_outcome_of_its_own(app: App, error: BaseE
         (JobInterrupted("a stop"), Interrupted("a stop")),
     ],
 )
-def test_control_flow_out_of_the_body_is_an_outcome(app: App, error: BaseException, outcome: Outcome):
+def test_control_flow_exceptions_map_to_outcomes(app: App, error: BaseException, outcome: Outcome):
     assert app.run(job(raising(error))).outcome == outcome
 
 
-def test_a_timeout_says_which_limit_was_reached(app: App):
+def test_timeout_outcome_carries_the_limit(app: App):
     error = JobTimeout()
 
     assert app.run(job(raising(error), timeout=7)).outcome == TimedOut(7.0, error)
 
 
-def test_a_job_that_fails_itself_is_hopeless_with_the_error_it_gave(app: App):
+def test_current_job_fail_is_unretryable_and_keeps_the_error(app: App):
     error = ValueError("bad order")
 
     attempt = app.run(job(lambda self: current_job.fail(error)))
@@ -190,24 +190,24 @@ def test_a_job_that_fails_itself_is_hopeless_with_the_error_it_gave(app: App):
 
 
 @pytest.mark.parametrize("error", [ValueError("x"), SystemExit(0), KeyboardInterrupt(), asyncio.CancelledError()])
-def test_any_other_exception_of_the_body_is_an_error_of_the_job(app: App, error: BaseException):
+def test_any_other_exception_is_a_job_error(app: App, error: BaseException):
     assert app.run(job(raising(error))).outcome == Raised(error)
 
 
-def test_an_interrupt_from_the_keyboard_while_the_worker_stops_interrupts_the_job(app: App):
+def test_keyboard_interrupt_during_shutdown_interrupts_the_job(app: App):
     attempt = app.run(job(raising(KeyboardInterrupt())), is_stopping=lambda: True)
 
     assert isinstance(attempt.outcome, Interrupted)
 
 
-def test_bad_options_of_a_stored_job_are_an_error_of_the_attempt(app: App):
+def test_invalid_options_on_a_stored_job_fail_the_attempt(app: App):
     attempt = app.run(job(lambda self: None, timeout="soon"))
 
     assert isinstance(attempt.outcome, Raised)
     assert isinstance(attempt.outcome.error, InvalidArgument)
 
 
-def test_a_handle_that_is_a_generator_is_an_error_and_no_silent_success(app: App):
+def test_generator_handle_is_an_error(app: App):
     def handle(self: Job) -> Iterator[int]:
         yield 1
 
@@ -217,7 +217,7 @@ def test_a_handle_that_is_a_generator_is_an_error_and_no_silent_success(app: App
     assert "yield" in str(attempt.outcome.error)
 
 
-def test_a_job_whose_attempts_are_spent_is_refused_without_running(app: App):
+def test_job_with_exhausted_attempts_does_not_run(app: App):
     ran: list[int] = []
 
     attempt = app.run(job(lambda self: ran.append(1)), held=reservation(attempts=4))
@@ -227,7 +227,7 @@ def test_a_job_whose_attempts_are_spent_is_refused_without_running(app: App):
     assert app.calls == ["enter", "decode", "cleanup", "teardown"]
 
 
-def test_the_stores_present_decides_about_the_deadline(app: App):
+def test_deadline_is_checked_against_the_store_clock(app: App):
     held = reservation(attempts=2, retry_until=NOW + 10)
 
     early = app.run(job(lambda self: None), held=held, now=NOW + 9)
@@ -237,16 +237,16 @@ def test_the_stores_present_decides_about_the_deadline(app: App):
     assert isinstance(late.outcome, Refused)
 
 
-def test_the_attempt_brings_the_options_and_the_job_along(app: App):
-    made = job(lambda self: None, max_attempts=9)
+def test_attempt_carries_the_job_and_its_options(app: App):
+    instance = job(lambda self: None, max_attempts=9)
 
-    attempt = app.run(made, defaults=WorkerDefaults(timeout=3))
+    attempt = app.run(instance, defaults=WorkerDefaults(timeout=3))
 
-    assert (attempt.options.max_attempts, attempt.options.timeout, attempt.job) == (9, 3.0, made)
+    assert (attempt.options.max_attempts, attempt.options.timeout, attempt.job) == (9, 3.0, instance)
     assert attempt.seconds > 0
 
 
-def test_a_backoff_method_is_asked_within_the_app_context(app: App):
+def test_backoff_method_is_called_inside_the_app_context(app: App):
     def backoff(self: Job, attempt: int) -> float:
         app.calls.append("backoff")
         return 42.0
@@ -258,9 +258,7 @@ def test_a_backoff_method_is_asked_within_the_app_context(app: App):
 
 
 @pytest.mark.parametrize("raised", [JobTimeout(), JobInterrupted(), ReleaseJob(5.0), SystemExit(1), GeneratorExit()])
-def test_a_backoff_method_is_asked_within_the_time_limit_and_cannot_change_what_the_attempt_was(
-    app: App, raised: BaseException
-):
+def test_backoff_method_runs_under_the_timeout_and_cannot_change_the_outcome(app: App, raised: BaseException):
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         app.calls.append(f"timer {limit:g}")
         body()
@@ -280,7 +278,7 @@ def test_a_backoff_method_is_asked_within_the_time_limit_and_cannot_change_what_
 
 
 class Layer:
-    """A middleware made of a function."""
+    """Wraps a function as middleware."""
 
     def __init__(self, function: Callable[[Callable[[], None]], Any]) -> None:
         self.function = function
@@ -289,7 +287,9 @@ class Layer:
         return self.function(call_next)
 
 
-def behind(layer: Callable[[Callable[[], None]], Any], handle: Callable[..., Any] = lambda self: None) -> Job:
+def job_with_middleware(
+    layer: Callable[[Callable[[], None]], Any], handle: Callable[..., Any] = lambda self: None
+) -> Job:
     return job(handle, middleware=lambda self: [Layer(layer)])
 
 
@@ -301,22 +301,22 @@ def test_the_first_middleware_is_the_outermost(app: App):
     assert app.calls[2:-2] == ["one in", "two in", "handle", "two out", "one out"]
 
 
-def test_a_middleware_that_does_not_call_next_ends_the_job_quietly_and_is_named(app: App):
-    attempt = app.run(behind(lambda call_next: None))
+def test_middleware_that_omits_call_next_skips_the_job_and_is_named(app: App):
+    attempt = app.run(job_with_middleware(lambda call_next: None))
 
     assert attempt.outcome == Skipped("Layer did not call call_next()")
 
 
-def test_a_release_by_a_middleware_before_the_body_has_not_started_it(app: App):
-    assert app.run(behind(raising(ReleaseJob(5, "full")))).outcome == Released(5, "full", started=False)
+def test_middleware_release_before_the_body_is_marked_not_started(app: App):
+    assert app.run(job_with_middleware(raising(ReleaseJob(5, "full")))).outcome == Released(5, "full", started=False)
 
 
-def test_a_release_by_a_middleware_after_the_body_has_started_it(app: App):
+def test_middleware_release_after_the_body_is_marked_started(app: App):
     def layer(call_next: Callable[[], None]) -> None:
         call_next()
         raise ReleaseJob(5, "again")
 
-    assert app.run(behind(layer)).outcome == Released(5, "again", started=True)
+    assert app.run(job_with_middleware(layer)).outcome == Released(5, "again", started=True)
 
 
 def test_a_middleware_may_swallow_an_error(app: App):
@@ -324,12 +324,12 @@ def test_a_middleware_may_swallow_an_error(app: App):
         with contextlib.suppress(ValueError):
             call_next()
 
-    assert app.run(behind(layer, raising(ValueError()))).outcome == Done()
+    assert app.run(job_with_middleware(layer, raising(ValueError()))).outcome == Done()
 
 
-@pytest.mark.parametrize(("cut", "kind"), [(JobTimeout(), TimedOut), (JobInterrupted(), Interrupted)])
+@pytest.mark.parametrize(("abort", "kind"), [(JobTimeout(), TimedOut), (JobInterrupted(), Interrupted)])
 def test_no_middleware_can_swallow_or_replace_a_timeout_or_an_interruption(
-    app: App, cut: BaseException, kind: type[Outcome]
+    app: App, abort: BaseException, kind: type[Outcome]
 ):
     def swallow(call_next: Callable[[], None]) -> None:
         with contextlib.suppress(BaseException):
@@ -341,34 +341,34 @@ def test_no_middleware_can_swallow_or_replace_a_timeout_or_an_interruption(
         except BaseException as error:
             raise ReleaseJob(1) from error
 
-    assert isinstance(app.run(behind(swallow, raising(cut))).outcome, kind)
-    assert isinstance(app.run(behind(replace, raising(cut))).outcome, kind)
+    assert isinstance(app.run(job_with_middleware(swallow, raising(abort))).outcome, kind)
+    assert isinstance(app.run(job_with_middleware(replace, raising(abort))).outcome, kind)
 
 
-def test_the_body_starts_once_in_an_attempt_also_if_a_middleware_calls_it_twice(app: App):
+def test_body_runs_once_even_if_middleware_calls_call_next_twice(app: App):
     starts: list[int] = []
 
     def layer(call_next: Callable[[], None]) -> None:
         call_next()
         call_next()
 
-    attempt = app.run(behind(layer, lambda self: starts.append(1)))
+    attempt = app.run(job_with_middleware(layer, lambda self: starts.append(1)))
 
     assert isinstance(attempt.outcome, Raised)
     assert "call_next() twice" in str(attempt.outcome.error)
     assert starts == [1]
 
 
-def test_an_async_middleware_is_an_error_and_no_silent_skip(app: App):
+def test_async_middleware_is_an_error(app: App):
     async def layer(call_next: Callable[[], None]) -> None: ...
 
-    attempt = app.run(behind(layer))
+    attempt = app.run(job_with_middleware(layer))
 
     assert isinstance(attempt.outcome, Raised)
     assert "coroutine" in str(attempt.outcome.error)
 
 
-def test_the_timer_stands_around_middleware_and_body_only(app: App):
+def test_timer_covers_only_middleware_and_body(app: App):
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         app.calls.append(f"timer {limit:g}")
         body()
@@ -384,7 +384,7 @@ def test_the_timer_stands_around_middleware_and_body_only(app: App):
 # current_job
 
 
-def test_current_job_says_what_runs(app: App):
+def test_current_job_describes_the_running_job(app: App):
     seen: list[object] = []
 
     def handle(self: Job) -> None:
@@ -417,11 +417,11 @@ def test_current_job_is_stopping_shortly_before_the_time_limit(
     app: App, limit: float, elapsed: float, is_near: bool, monkeypatch: pytest.MonkeyPatch
 ):
     seen: list[bool] = []
-    present = [100.0]
-    monkeypatch.setattr("flask_jobs.clock.monotonic", lambda: present[0])
+    now_holder = [100.0]
+    monkeypatch.setattr("flask_jobs.clock.monotonic", lambda: now_holder[0])
 
     def handle(self: Job) -> None:
-        present[0] += elapsed
+        now_holder[0] += elapsed
         seen.append(current_job.stopping)
 
     app.run(job(handle, timeout=limit))
@@ -430,20 +430,20 @@ def test_current_job_is_stopping_shortly_before_the_time_limit(
 
 
 def test_progress_goes_to_the_reporter(app: App):
-    told: list[Progress] = []
+    reports: list[Progress] = []
 
-    app.run(job(lambda self: current_job.progress(1, 2, "half")), report=told.append)
+    app.run(job(lambda self: current_job.progress(1, 2, "half")), report=reports.append)
 
-    assert told == [Progress(1, 2, "half")]
+    assert reports == [Progress(1, 2, "half")]
 
 
-# Nothing of one job is visible to the next
+# Isolation between jobs
 
 locale: ContextVar[str] = ContextVar("locale")
 
 
 @pytest.mark.parametrize("end", [None, ValueError(), ReleaseJob(), JobTimeout()])
-def test_context_variables_and_decimal_context_end_with_the_job(app: App, end: BaseException | None):
+def test_context_variables_and_decimal_context_do_not_leak_between_jobs(app: App, end: BaseException | None):
     found: list[object] = []
 
     def write(self: Job) -> None:
@@ -462,7 +462,7 @@ def test_context_variables_and_decimal_context_end_with_the_job(app: App, end: B
     assert set(found) == {(None, decimal.DefaultContext.prec)}
 
 
-def test_a_job_sees_nothing_of_the_context_that_its_worker_runs_in(app: App):
+def test_job_does_not_inherit_the_workers_context_variables(app: App):
     found: list[object] = []
     token = locale.set("fr")
     try:
@@ -476,7 +476,7 @@ def test_a_job_sees_nothing_of_the_context_that_its_worker_runs_in(app: App):
 # Signals
 
 
-def test_processing_is_told_within_the_app_context_before_the_body(app: App):
+def test_job_processing_is_sent_inside_the_app_context_before_the_body(app: App):
     def receive(sender: App, job: Job, **facts: object) -> None:
         sender.calls.append("processing")
 
@@ -486,7 +486,7 @@ def test_processing_is_told_within_the_app_context_before_the_body(app: App):
     assert app.calls == ["enter", "decode", "processing", "handle", "cleanup", "teardown"]
 
 
-def test_a_raising_receiver_changes_nothing(app: App, caplog: pytest.LogCaptureFixture):
+def test_receiver_error_does_not_affect_the_outcome(app: App, caplog: pytest.LogCaptureFixture):
     def receive(sender: App, **facts: object) -> None:
         raise SystemExit("receiver")
 
@@ -500,7 +500,7 @@ def test_a_raising_receiver_changes_nothing(app: App, caplog: pytest.LogCaptureF
 # Coroutines
 
 
-def test_a_coroutine_runs_in_the_same_thread_and_sees_the_context_of_its_job(app: App):
+def test_coroutine_runs_in_the_same_thread_and_job_context(app: App):
     seen: list[object] = []
 
     async def handle(self: Job) -> None:
@@ -511,7 +511,7 @@ def test_a_coroutine_runs_in_the_same_thread_and_sees_the_context_of_its_job(app
         locale.set("de")
         call_next()
 
-    attempt = app.run(behind(layer, handle))
+    attempt = app.run(job_with_middleware(layer, handle))
 
     assert attempt.outcome == Done()
     assert seen == [threading.current_thread(), "0190", "de"]
@@ -526,14 +526,14 @@ def test_a_coroutine_runs_in_the_same_thread_and_sees_the_context_of_its_job(app
         (ValueError("x"), Raised),
     ],
 )
-def test_what_comes_out_of_a_coroutine_counts_as_from_plain_code(app: App, error: BaseException, outcome: object):
+def test_coroutine_exceptions_map_to_the_same_outcomes(app: App, error: BaseException, outcome: object):
     async def handle(self: Job) -> None:
         await asyncio.sleep(0)
         raise error
 
-    got = app.run(job(handle)).outcome
+    actual = app.run(job(handle)).outcome
 
-    assert got == (Raised(error) if outcome is Raised else outcome)
+    assert actual == (Raised(error) if outcome is Raised else outcome)
 
 
 @pytest.mark.parametrize(
@@ -545,10 +545,10 @@ def test_what_comes_out_of_a_coroutine_counts_as_from_plain_code(app: App, error
         ([ValueError("x")], Raised),
     ],
 )
-def test_what_a_task_of_a_group_says_of_the_job_holds_if_nothing_else_went_wrong(
+def test_control_flow_from_a_task_group_applies_unless_another_task_failed(
     app: App, errors: list[BaseException], outcome: object
 ):
-    async def say(error: BaseException) -> None:
+    async def raise_error(error: BaseException) -> None:
         raise error
 
     async def handle(self: Job) -> None:
@@ -558,11 +558,11 @@ def test_what_a_task_of_a_group_says_of_the_job_holds_if_nothing_else_went_wrong
     async def within() -> None:
         async with asyncio.TaskGroup() as group:
             for error in errors:
-                group.create_task(say(error))
+                group.create_task(raise_error(error))
 
-    got = app.run(job(handle)).outcome
+    actual = app.run(job(handle)).outcome
 
-    assert isinstance(got, Raised) if outcome is Raised else got == outcome
+    assert isinstance(actual, Raised) if outcome is Raised else actual == outcome
 
 
 async def wait_long() -> None:
@@ -582,7 +582,7 @@ async def swallow() -> None:
 
 
 @pytest.mark.parametrize("body", [wait_long, hide_behind_another_error, swallow])
-def test_a_coroutine_is_cancelled_at_its_limit_also_if_it_catches_the_cancellation(app: App, body: Callable[[], Any]):
+def test_coroutine_times_out_even_if_it_catches_the_cancellation(app: App, body: Callable[[], Any]):
     attempt = app.run(job(lambda self: body(), timeout=0.05))
 
     assert isinstance(attempt.outcome, TimedOut)
@@ -590,7 +590,7 @@ def test_a_coroutine_is_cancelled_at_its_limit_also_if_it_catches_the_cancellati
     assert attempt.seconds < 5
 
 
-def test_what_a_coroutine_leaves_running_is_closed(app: App):
+def test_leftover_tasks_and_async_generators_are_closed(app: App):
     closed: list[str] = []
 
     async def numbers() -> AsyncIterator[int]:
@@ -620,7 +620,7 @@ def test_what_a_coroutine_leaves_running_is_closed(app: App):
     assert sorted(closed) == ["generator", "task"]
 
 
-def test_a_coroutine_job_can_run_where_a_loop_runs_already(app: App):
+def test_coroutine_job_can_run_inside_a_running_event_loop(app: App):
     seen: list[object] = []
 
     async def handle(self: Job) -> None:
@@ -641,21 +641,21 @@ def test_a_task_may_be_a_coroutine_function(app: App):
         await asyncio.sleep(0)
         seen.append(day)
 
-    made: TaskJob = Task(nightly, task_job(nightly, {"timeout": 5}))(3)
+    instance: TaskJob = Task(nightly, task_job(nightly, {"timeout": 5}))(3)
 
-    assert app.run(made).outcome == Done()
+    assert app.run(instance).outcome == Done()
     assert seen == [3]
 
 
 # failed()
 
 
-def hook(app: App, made: Job | Callable[[], Job], error: BaseException, **given: Any) -> Hook:
-    app.jobs["demo"] = (lambda: made) if isinstance(made, Job) else made
-    return app.run_hook(error, **given)
+def hook(app: App, instance: Job | Callable[[], Job], error: BaseException, **overrides: Any) -> Hook:
+    app.jobs["demo"] = (lambda: instance) if isinstance(instance, Job) else instance
+    return app.run_hook(error, **overrides)
 
 
-def test_the_hook_is_given_the_error_in_a_context_of_its_own(app: App):
+def test_failed_hook_receives_the_error_in_its_own_app_context(app: App):
     seen: list[object] = []
     error = ValueError("x")
 
@@ -679,15 +679,15 @@ def test_a_hook_may_be_a_coroutine_function(app: App):
 
 
 @pytest.mark.parametrize("error", [RuntimeError(), SystemExit(), ReleaseJob(), KeyboardInterrupt(), JobTimeout()])
-def test_a_raising_hook_is_logged(app: App, error: BaseException, caplog: pytest.LogCaptureFixture):
-    made = job(lambda self: None, failed=lambda self, _: raising(error)())
+def test_hook_error_is_logged(app: App, error: BaseException, caplog: pytest.LogCaptureFixture):
+    instance = job(lambda self: None, failed=lambda self, _: raising(error)())
 
-    assert hook(app, made, ValueError()) is Hook.RAISED
+    assert hook(app, instance, ValueError()) is Hook.RAISED
     assert "failed()" in caplog.text
     assert app.calls[-2:] == ["cleanup", "teardown"]
 
 
-def test_a_job_without_a_hook_has_none(app: App):
+def test_job_without_a_failed_method_reports_no_hook(app: App):
     assert hook(app, job(lambda self: None), ValueError()) is Hook.NONE
 
 
@@ -695,7 +695,7 @@ def test_a_job_that_cannot_be_rebuilt_has_no_hook(app: App):
     assert hook(app, raising(ModelNotFound("gone")), ValueError()) is Hook.NONE
 
 
-def test_a_hook_without_a_context_is_logged(app: App, caplog: pytest.LogCaptureFixture):
+def test_error_entering_the_hook_context_is_logged(app: App, caplog: pytest.LogCaptureFixture):
     app.on_enter = raising(RuntimeError("no app"))
 
     assert hook(app, job(lambda self: None, failed=lambda self, e: None), ValueError()) is Hook.RAISED
@@ -714,11 +714,11 @@ def test_a_hook_runs_within_the_time_limit_of_its_job(app: App):
     assert limits == [4]
 
 
-def test_nothing_of_an_attempt_is_kept_alive_by_the_executor(app: App):
-    made = job(lambda self: None)
+def test_executor_keeps_no_reference_to_a_finished_job(app: App):
+    instance = job(lambda self: None)
 
-    app.run(made)
+    app.run(instance)
     app.jobs.clear()
 
-    # The local name and the call's own argument.
-    assert sys.getrefcount(made) <= 2
+    # One reference for the local variable and one for the argument of `getrefcount()`.
+    assert sys.getrefcount(instance) <= 2

@@ -1,4 +1,4 @@
-"""A job that forks: the process that comes back out of the body is not a second worker."""
+"""When a job forks, the child must not continue as a second worker."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.job import Job
-from tests.unit.support.worker_harness import Bench
+from tests.unit.support.worker_harness import WorkerHarness
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
@@ -33,23 +33,23 @@ def raising() -> None:
     ("last", "code"),
     [(nothing, 0), (exiting(None), 0), (exiting(7), 7), (exiting("a complaint"), 1), (raising, 1)],
 )
-def test_a_forked_process_ends_with_the_body_and_its_parent_goes_on(
-    bench: Bench, last: Callable[[], None], code: int
+def test_forked_child_exits_after_the_body_and_the_parent_continues(
+    harness: WorkerHarness, last: Callable[[], None], code: int
 ) -> None:
-    ended: list[int] = []
+    exit_codes: list[int] = []
 
     def fork(self: Job) -> None:
         child = os.fork()
         if not child:
             last()
             return
-        ended.append(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+        exit_codes.append(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
-    bench.knows("demo", fork)
-    bench.store.add("demo")
+    harness.register("demo", fork)
+    harness.store.add("demo")
 
-    bench.work()
+    harness.work()
 
-    assert ended == [code]
-    assert bench.store.size("default") == Sizes()
-    assert bench.signals() == ["job-processing", "job-processed"]
+    assert exit_codes == [code]
+    assert harness.store.size("default") == Sizes()
+    assert harness.signals() == ["job-processing", "job-processed"]

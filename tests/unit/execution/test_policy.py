@@ -44,9 +44,9 @@ BOOM = ValueError("boom")
 
 
 def decide(
-    held: Reservation, outcome: Outcome, given: JobOptions | None = None, *, now: float = NOW, jitter: float = 1.0
+    held: Reservation, outcome: Outcome, job_options: JobOptions | None = None, *, now: float = NOW, jitter: float = 1.0
 ) -> Settlement:
-    return policy.decide(held, outcome, given or options(), now=now, jitter=jitter)
+    return policy.decide(held, outcome, job_options or options(), now=now, jitter=jitter)
 
 
 def released(settlement: Settlement) -> Release:
@@ -59,34 +59,34 @@ def failed(settlement: Settlement) -> Fail:
     return settlement
 
 
-# Ended well
+# Success
 
 
 @pytest.mark.parametrize("outcome", [Done(), Skipped("by a middleware")])
-def test_a_job_that_ended_leaves_the_store(outcome: Outcome):
+def test_successful_or_skipped_job_is_acked(outcome: Outcome):
     held = reservation()
 
     assert decide(held, outcome) == Ack(held, skipped=isinstance(outcome, Skipped))
 
 
-# A worker that died
+# Worker deaths
 
 DIED = Died(WorkerDied("The worker process was ended by signal 9 (SIGKILL) while the job ran."))
 
 
-def test_a_job_whose_worker_died_is_tried_again_at_once_and_after_another_death_with_its_backoff():
-    given = options(max_attempts=5, backoff=(30.0,))
+def test_first_worker_death_retries_immediately_and_the_second_backs_off():
+    job_options = options(max_attempts=5, backoff=(30.0,))
 
-    first = released(decide(reservation(attempts=1), DIED, given))
-    second = released(decide(reservation(attempts=2, history=(first.entry,)), DIED, given))
-    after_an_error = released(decide(reservation(attempts=2, history=entries(Event.ERROR, 1)), DIED, given))
+    first = released(decide(reservation(attempts=1), DIED, job_options))
+    second = released(decide(reservation(attempts=2, history=(first.entry,)), DIED, job_options))
+    after_an_error = released(decide(reservation(attempts=2, history=entries(Event.ERROR, 1)), DIED, job_options))
 
     assert (first.due, first.counters.attempts) == (After(0), 1)
     assert second.due == After(30)
     assert after_an_error.due == After(0)
 
 
-def test_a_job_whose_host_died_before_its_worker_waits_for_its_backoff():
+def test_worker_death_after_an_expired_lease_backs_off():
     history = (Entry(Event.LEASE_EXPIRED, NOW, 1, "the lease expired"),)
 
     again = released(decide(reservation(attempts=2, history=history), DIED, options(backoff=(30.0,))))
@@ -94,55 +94,55 @@ def test_a_job_whose_host_died_before_its_worker_waits_for_its_backoff():
     assert again.due == After(30)
 
 
-# Put back
+# Releases
 
 
-def test_a_release_before_the_body_gives_the_attempt_back_and_is_counted_apart():
-    got = released(
+def test_release_before_the_body_refunds_the_attempt_and_counts_as_a_release():
+    result = released(
         decide(reservation(attempts=1), Released(30, "rate limited", started=False), options(max_attempts=1))
     )
 
-    assert got.counters == Counters(attempts=0, releases=1)
-    assert got.due == After(30)
-    assert got.entry == Entry(Event.RELEASED, NOW, 1, "rate limited", NOW + 30)
+    assert result.counters == Counters(attempts=0, releases=1)
+    assert result.due == After(30)
+    assert result.entry == Entry(Event.RELEASED, NOW, 1, "rate limited", NOW + 30)
 
 
-def test_a_release_from_the_body_has_spent_the_attempt_and_is_no_put_back():
-    got = released(decide(reservation(attempts=1), Released(30, "not yet", started=True)))
+def test_release_from_the_body_counts_as_an_attempt_and_not_as_a_release():
+    result = released(decide(reservation(attempts=1), Released(30, "not yet", started=True)))
 
-    assert got.counters == Counters(attempts=1, releases=0)
-
-
-def test_a_release_from_the_body_of_the_last_attempt_fails():
-    got = failed(decide(reservation(attempts=3), Released(0, "not yet", started=True), options(max_attempts=3)))
-
-    assert got.error.type.endswith("MaxAttemptsExceeded")
-    assert "max_attempts is 3" in got.error.message
-    assert got.entry == Entry(Event.RELEASED, NOW, 3, "not yet")
+    assert result.counters == Counters(attempts=1, releases=0)
 
 
-def test_a_release_that_is_to_cost_an_attempt_costs_one_and_is_counted_as_a_release():
-    got = released(
+def test_release_from_the_body_on_the_last_attempt_fails_the_job():
+    result = failed(decide(reservation(attempts=3), Released(0, "not yet", started=True), options(max_attempts=3)))
+
+    assert result.error.type.endswith("MaxAttemptsExceeded")
+    assert "max_attempts is 3" in result.error.message
+    assert result.entry == Entry(Event.RELEASED, NOW, 3, "not yet")
+
+
+def test_release_with_spends_counts_as_both_an_attempt_and_a_release():
+    result = released(
         decide(reservation(attempts=1), Released(30, "busy", started=False, spends=True), options(max_attempts=2))
     )
 
-    assert (got.counters.attempts, got.counters.releases) == (1, 1)
+    assert (result.counters.attempts, result.counters.releases) == (1, 1)
 
 
-def test_a_job_that_is_put_back_in_its_last_attempt_fails_where_that_costs_one():
-    got = failed(
+def test_release_with_spends_on_the_last_attempt_fails_the_job():
+    result = failed(
         decide(reservation(attempts=2), Released(30, "busy", started=False, spends=True), options(max_attempts=2))
     )
 
-    assert "it was released in its last attempt, and max_attempts is 2" in got.error.message
+    assert "it was released in its last attempt, and max_attempts is 2" in result.error.message
 
 
-def test_more_releases_than_max_releases_fail_and_say_so():
-    given = options(max_releases=2)
+def test_exceeding_max_releases_fails_the_job_with_the_reason():
+    job_options = options(max_releases=2)
     outcome = Released(1, "rate limited", started=False)
 
-    within = decide(reservation(releases=1), outcome, given)
-    beyond = failed(decide(reservation(releases=2), outcome, given))
+    within = decide(reservation(releases=1), outcome, job_options)
+    beyond = failed(decide(reservation(releases=2), outcome, job_options))
 
     assert isinstance(within, Release)
     assert "released 3 times" in beyond.error.message
@@ -150,10 +150,10 @@ def test_more_releases_than_max_releases_fail_and_say_so():
     assert beyond.error.causes[-1] == "attempt 1 released: rate limited"
 
 
-def test_forty_thousand_releases_overflow_nothing():
-    got = released(decide(reservation(releases=40_000), Released(1, "rate limited", started=False)))
+def test_release_counter_does_not_overflow_at_forty_thousand():
+    result = released(decide(reservation(releases=40_000), Released(1, "rate limited", started=False)))
 
-    assert got.counters.releases == 40_001
+    assert result.counters.releases == 40_001
 
 
 def test_a_deadline_bounds_releases():
@@ -169,60 +169,60 @@ def test_a_deadline_bounds_releases():
 # Errors
 
 
-def test_an_error_is_counted_recorded_and_tried_again():
-    got = released(decide(reservation(), Raised(BOOM), options(backoff=(7.0,))))
+def test_error_is_counted_recorded_and_retried():
+    result = released(decide(reservation(), Raised(BOOM), options(backoff=(7.0,))))
 
-    assert got.counters == Counters(attempts=1, errors=1)
-    assert got.due == After(7)
-    assert got.entry == Entry(Event.ERROR, NOW, 1, "ValueError: boom", NOW + 7)
+    assert result.counters == Counters(attempts=1, errors=1)
+    assert result.due == After(7)
+    assert result.entry == Entry(Event.ERROR, NOW, 1, "ValueError: boom", NOW + 7)
 
 
-def test_the_error_of_the_last_attempt_fails_with_the_original_error():
-    got = failed(decide(reservation(attempts=3), Raised(BOOM), options(max_attempts=3)))
+def test_error_on_the_last_attempt_fails_the_job_with_the_original_error():
+    result = failed(decide(reservation(attempts=3), Raised(BOOM), options(max_attempts=3)))
 
-    assert (got.error.type, got.error.message) == ("ValueError", "boom")
-    assert got.counters == Counters(attempts=3, errors=1)
-    assert got.entry == Entry(Event.ERROR, NOW, 3, "ValueError: boom")
+    assert (result.error.type, result.error.message) == ("ValueError", "boom")
+    assert result.counters == Counters(attempts=3, errors=1)
+    assert result.entry == Entry(Event.ERROR, NOW, 3, "ValueError: boom")
 
 
 def test_max_exceptions_fails_before_the_attempts_are_spent():
-    given = options(max_attempts=10, max_exceptions=2)
+    job_options = options(max_attempts=10, max_exceptions=2)
 
-    assert isinstance(decide(reservation(attempts=5, errors=0), Raised(BOOM), given), Release)
-    assert isinstance(decide(reservation(attempts=6, errors=1), Raised(BOOM), given), Fail)
-
-
-def test_max_attempts_of_0_never_ends():
-    got = decide(reservation(attempts=5_000, errors=4_999), Raised(BOOM), options(max_attempts=0))
-
-    assert isinstance(got, Release)
+    assert isinstance(decide(reservation(attempts=5, errors=0), Raised(BOOM), job_options), Release)
+    assert isinstance(decide(reservation(attempts=6, errors=1), Raised(BOOM), job_options), Fail)
 
 
-def test_a_deadline_and_an_attempt_limit_that_the_job_sets_both_hold():
-    given = options(max_attempts=3, backoff=(1.0, 2.0, 4.0))
+def test_max_attempts_of_0_retries_forever():
+    result = decide(reservation(attempts=5_000, errors=4_999), Raised(BOOM), options(max_attempts=0))
+
+    assert isinstance(result, Release)
+
+
+def test_deadline_and_explicit_max_attempts_both_apply():
+    job_options = options(max_attempts=3, backoff=(1.0, 2.0, 4.0))
     deadline = NOW + 3600
 
-    first = released(decide(reservation(attempts=1, retry_until=deadline), Raised(BOOM), given))
-    second = released(decide(reservation(attempts=2, errors=1, retry_until=deadline), Raised(BOOM), given))
-    third = failed(decide(reservation(attempts=3, errors=2, retry_until=deadline), Raised(BOOM), given))
+    first = released(decide(reservation(attempts=1, retry_until=deadline), Raised(BOOM), job_options))
+    second = released(decide(reservation(attempts=2, errors=1, retry_until=deadline), Raised(BOOM), job_options))
+    third = failed(decide(reservation(attempts=3, errors=2, retry_until=deadline), Raised(BOOM), job_options))
 
     assert (first.due, second.due) == (After(1), After(2))
     assert third.error.type == "ValueError"
 
 
-def test_a_deadline_alone_replaces_the_attempt_limit_also_the_workers():
-    given = JobOptions(max_attempts=2, sets_attempts=False, backoff=(1.0,))
+def test_deadline_alone_overrides_the_default_attempt_limit():
+    job_options = JobOptions(max_attempts=2, sets_attempts=False, backoff=(1.0,))
 
-    got = decide(reservation(attempts=50, retry_until=NOW + 60), Raised(BOOM), given)
+    result = decide(reservation(attempts=50, retry_until=NOW + 60), Raised(BOOM), job_options)
 
-    assert isinstance(got, Release)
+    assert isinstance(result, Release)
 
 
 def test_a_retry_that_would_start_after_the_deadline_fails_now_with_the_original_error():
-    given = options(max_attempts=10, backoff=(30.0,))
+    job_options = options(max_attempts=10, backoff=(30.0,))
 
-    within = decide(reservation(retry_until=NOW + 30), Raised(BOOM), given)
-    beyond = failed(decide(reservation(retry_until=NOW + 29), Raised(BOOM), given))
+    within = decide(reservation(retry_until=NOW + 30), Raised(BOOM), job_options)
+    beyond = failed(decide(reservation(retry_until=NOW + 29), Raised(BOOM), job_options))
 
     assert isinstance(within, Release)
     assert beyond.error.type == "ValueError"
@@ -230,7 +230,7 @@ def test_a_retry_that_would_start_after_the_deadline_fails_now_with_the_original
     assert "after the deadline" in beyond.entry.reason
 
 
-def test_an_error_that_cannot_be_shown_is_decided_all_the_same():
+def test_unprintable_error_still_fails_the_job():
     class Mute(Exception):
         def __str__(self) -> str:
             raise RuntimeError
@@ -242,65 +242,68 @@ def test_an_error_that_cannot_be_shown_is_decided_all_the_same():
 
 
 @pytest.mark.parametrize(("attempt", "pause"), [(1, 5), (2, 10), (3, 20), (4, 20), (99, 20)])
-def test_a_list_goes_by_attempt_and_its_last_number_repeats(attempt: int, pause: float):
-    given = options(max_attempts=0, backoff=(5.0, 10.0, 20.0))
+def test_backoff_list_is_indexed_by_attempt_and_repeats_its_last_value(attempt: int, pause: float):
+    job_options = options(max_attempts=0, backoff=(5.0, 10.0, 20.0))
 
-    assert released(decide(reservation(attempts=attempt), Raised(BOOM), given)).due == After(pause)
+    assert released(decide(reservation(attempts=attempt), Raised(BOOM), job_options)).due == After(pause)
 
 
-def test_a_number_is_taken_as_it_is_without_jitter():
-    given = options(backoff=(7200.0,))
+def test_fixed_backoff_has_no_jitter():
+    job_options = options(backoff=(7200.0,))
 
-    assert {released(decide(reservation(), Raised(BOOM), given, jitter=j / 10)).due for j in range(10)} == {After(7200)}
+    assert {released(decide(reservation(), Raised(BOOM), job_options, jitter=j / 10)).due for j in range(10)} == {
+        After(7200)
+    }
 
 
 @pytest.mark.parametrize(("attempt", "longest"), [(1, 10), (2, 20), (3, 40), (6, 320), (7, 600), (5_000, 600)])
-def test_the_default_doubles_up_to_its_cap_and_never_overflows(attempt: int, longest: float):
+def test_default_backoff_doubles_up_to_its_cap_without_overflow(attempt: int, longest: float):
     assert policy.default_backoff(attempt, 1.0) == longest
     assert policy.default_backoff(attempt, 0.0) == longest / 4
 
 
-def test_jobs_that_failed_together_come_back_over_more_than_half_of_the_interval():
-    given = options()
+def test_jitter_spreads_retries_over_more_than_half_the_interval():
+    job_options = options()
 
     dues = [
-        instant(released(decide(reservation(), Raised(BOOM), given, jitter=i / 200)).due, NOW) - NOW for i in range(200)
+        instant(released(decide(reservation(), Raised(BOOM), job_options, jitter=i / 200)).due, NOW) - NOW
+        for i in range(200)
     ]
 
     assert max(dues) <= 10
     assert max(dues) - min(dues) > 5
 
 
-def test_a_backoff_method_can_be_given_unasked():
-    given = options(backoff=lambda attempt: attempt * 3)
+def test_unresolved_backoff_callable_is_called_with_the_attempt():
+    job_options = options(backoff=lambda attempt: attempt * 3)
 
-    assert released(decide(reservation(attempts=2), Raised(BOOM), given)).due == After(6)
-
-
-# Timeouts, interruptions, hopeless cases
+    assert released(decide(reservation(attempts=2), Raised(BOOM), job_options)).due == After(6)
 
 
-def test_a_timeout_is_tried_again_like_an_error():
-    got = released(decide(reservation(), TimedOut(1.5, JobTimeout()), options(backoff=(9.0,))))
-
-    assert got.counters == Counters(attempts=1, errors=1)
-    assert got.entry == Entry(Event.TIMED_OUT, NOW, 1, "reached its limit of 1.5 s", NOW + 9)
+# Timeouts, interruptions and unretryable errors
 
 
-def test_a_timeout_fails_a_job_that_wants_it_so():
-    got = failed(decide(reservation(), TimedOut(1, JobTimeout("slow")), options(fail_on_timeout=True)))
+def test_timeout_is_retried_like_an_error():
+    result = released(decide(reservation(), TimedOut(1.5, JobTimeout()), options(backoff=(9.0,))))
 
-    assert got.error.type.endswith("JobTimeout")
-    assert got.entry is not None
-    assert got.entry.event is Event.TIMED_OUT
+    assert result.counters == Counters(attempts=1, errors=1)
+    assert result.entry == Entry(Event.TIMED_OUT, NOW, 1, "reached its limit of 1.5 s", NOW + 9)
 
 
-def test_an_interruption_is_not_charged_and_comes_back_at_once():
-    got = released(decide(reservation(attempts=3), Interrupted("a stop"), options(max_attempts=3)))
+def test_timeout_fails_the_job_with_fail_on_timeout():
+    result = failed(decide(reservation(), TimedOut(1, JobTimeout("slow")), options(fail_on_timeout=True)))
 
-    assert got.counters == Counters(attempts=2, interruptions=1)
-    assert got.due == After(0)
-    assert got.entry.event is Event.INTERRUPTED
+    assert result.error.type.endswith("JobTimeout")
+    assert result.entry is not None
+    assert result.entry.event is Event.TIMED_OUT
+
+
+def test_interruption_refunds_the_attempt_and_requeues_immediately():
+    result = released(decide(reservation(attempts=3), Interrupted("a stop"), options(max_attempts=3)))
+
+    assert result.counters == Counters(attempts=2, interruptions=1)
+    assert result.due == After(0)
+    assert result.entry.event is Event.INTERRUPTED
 
 
 def test_interruptions_are_bounded():
@@ -311,15 +314,15 @@ def test_interruptions_are_bounded():
     assert "max_interruptions is 20" in beyond.error.message
 
 
-def test_a_hopeless_job_fails_at_once():
-    got = failed(decide(reservation(), Unretryable(MalformedEnvelope("cut"))))
+def test_unretryable_error_fails_immediately():
+    result = failed(decide(reservation(), Unretryable(MalformedEnvelope("cut"))))
 
-    assert got.error.message == "cut"
-    assert got.entry is not None
-    assert got.entry.event is Event.ERROR
+    assert result.error.message == "cut"
+    assert result.entry is not None
+    assert result.entry.event is Event.ERROR
 
 
-# Unknown and newer
+# Unknown jobs and newer versions
 
 
 @pytest.mark.parametrize(
@@ -329,13 +332,13 @@ def test_a_hopeless_job_fails_at_once():
         (NewerThanWorker(NewerVersion("version 3")), Event.NEWER_VERSION, policy.NEWER_VERSION_DELAYS),
     ],
 )
-def test_a_job_for_another_worker_is_put_back_uncharged_with_growing_pauses_then_fails(
+def test_unknown_or_newer_job_is_released_with_growing_delays_then_fails(
     outcome: Outcome, event: Event, pauses: tuple[float, ...]
 ):
     before = entries(Event.ERROR, 2)
     for waited, pause in enumerate(pauses):
-        got = released(decide(reservation(history=(*before, *entries(event, waited))), outcome))
-        assert (got.due, got.counters.attempts, got.entry.event) == (After(pause), 0, event)
+        result = released(decide(reservation(history=(*before, *entries(event, waited))), outcome))
+        assert (result.due, result.counters.attempts, result.entry.event) == (After(pause), 0, event)
 
     last = failed(decide(reservation(history=(*before, *entries(event, len(pauses)))), outcome))
 
@@ -344,25 +347,25 @@ def test_a_job_for_another_worker_is_put_back_uncharged_with_growing_pauses_then
     assert last.entry.event is event
 
 
-def test_a_newer_job_is_given_more_patience_than_an_unknown_one():
+def test_newer_job_is_retried_for_longer_than_an_unknown_one():
     assert sum(policy.NEWER_VERSION_DELAYS) > 3 * sum(policy.UNKNOWN_JOB_DELAYS)
 
 
-def test_a_job_that_workers_of_two_ages_cannot_build_fails_in_the_end():
-    life = Life(options(), None)
+def test_job_alternating_between_unknown_and_newer_eventually_fails():
+    lifecycle = Lifecycle(options(), None)
     outcomes = (UnknownJobName(UnknownJob("?")), NewerThanWorker(NewerVersion("!")))
 
     for turn in range(20):
-        if life.end is None:
-            life.deliver(outcomes[turn % 2])
+        if lifecycle.end is None:
+            lifecycle.deliver(outcomes[turn % 2])
 
-    assert isinstance(life.end, Fail)
-
-
-# Refusal
+    assert isinstance(lifecycle.end, Fail)
 
 
-def test_a_job_whose_attempts_are_spent_is_refused_with_the_causes():
+# Rejection before running
+
+
+def test_job_with_exhausted_attempts_is_rejected_with_the_causes():
     expired = Entry(Event.LEASE_EXPIRED, NOW - 5, 3, "the worker fell silent")
     held = reservation(attempts=4, history=(*entries(Event.ERROR, 1), expired))
 
@@ -370,10 +373,10 @@ def test_a_job_whose_attempts_are_spent_is_refused_with_the_causes():
 
     assert refused is not None
     assert "attempted 3 times, and max_attempts is 3" in str(refused.error)
-    got = failed(decide(held, refused, options(max_attempts=3)))
-    assert got.error.type.endswith("MaxAttemptsExceeded")
-    assert got.error.causes == ("attempt 1 error: as before", "attempt 3 lease-expired: the worker fell silent")
-    assert got.counters.attempts == 3
+    result = failed(decide(held, refused, options(max_attempts=3)))
+    assert result.error.type.endswith("MaxAttemptsExceeded")
+    assert result.error.causes == ("attempt 1 error: as before", "attempt 3 lease-expired: the worker fell silent")
+    assert result.counters.attempts == 3
 
 
 @pytest.mark.parametrize(
@@ -388,16 +391,16 @@ def test_only_the_first_attempt_may_start_after_the_deadline(
     assert (refused is not None) is is_refused
 
 
-def test_the_error_that_a_failed_job_is_told_of_is_the_one_that_failed_it():
+def test_final_error_is_the_error_that_failed_the_job():
     assert policy.final_error(Raised(BOOM), history.describe(BOOM)) is BOOM
-    told = policy.final_error(
+    error = policy.final_error(
         Released(1, "", started=False), history.describe(MaxAttemptsExceeded("put back too often"))
     )
-    assert isinstance(told, MaxAttemptsExceeded)
-    assert str(told) == "put back too often"
+    assert isinstance(error, MaxAttemptsExceeded)
+    assert str(error) == "put back too often"
 
 
-# Over any sequence of outcomes
+# Properties of any sequence of outcomes
 
 OUTCOMES = st.one_of(
     st.builds(Raised, st.just(BOOM)),
@@ -420,8 +423,8 @@ LIMITS = st.builds(
 )
 
 
-class Life:
-    """A job's deliveries, as a store would make them."""
+class Lifecycle:
+    """Simulates the store's successive deliveries of one job."""
 
     def __init__(self, limits: JobOptions, deadline: float | None) -> None:
         self.limits = limits
@@ -465,26 +468,26 @@ class Life:
 
 
 @given(LIMITS, st.none() | st.floats(NOW, NOW + 500), st.lists(OUTCOMES, max_size=80))
-def test_the_body_never_starts_more_often_than_the_job_allows(limits, deadline, outcomes):
-    life = Life(limits, deadline)
+def test_body_never_starts_more_often_than_max_attempts_allows(limits, deadline, outcomes):
+    lifecycle = Lifecycle(limits, deadline)
     for outcome in outcomes:
-        if life.end is None:
-            life.deliver(outcome)
+        if lifecycle.end is None:
+            lifecycle.deliver(outcome)
 
-    uncharged = life.held.counters.interruptions + (1 if isinstance(life.end, Fail) else 0)
-    assert life.bodies <= limits.max_attempts + uncharged
+    uncharged = lifecycle.held.counters.interruptions + (1 if isinstance(lifecycle.end, Fail) else 0)
+    assert lifecycle.bodies <= limits.max_attempts + uncharged
 
 
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(LIMITS, st.none() | st.floats(NOW, NOW + 500), st.lists(OUTCOMES, min_size=200, max_size=200))
-def test_a_job_with_limits_ends_in_a_failure_however_long_it_goes_badly(limits, deadline, outcomes):
-    life = Life(limits, deadline)
+def test_job_with_limits_that_never_succeeds_eventually_fails(limits, deadline, outcomes):
+    lifecycle = Lifecycle(limits, deadline)
     for outcome in outcomes:
-        if life.end is None:
-            life.deliver(outcome)
+        if lifecycle.end is None:
+            lifecycle.deliver(outcome)
 
-    assert isinstance(life.end, Fail)
-    assert life.end.counters.attempts <= limits.max_attempts
+    assert isinstance(lifecycle.end, Fail)
+    assert lifecycle.end.counters.attempts <= limits.max_attempts
 
 
 @given(
@@ -495,20 +498,20 @@ def test_a_job_with_limits_ends_in_a_failure_however_long_it_goes_badly(limits, 
     LIMITS | st.just(JobOptions(max_attempts=0)),
     st.floats(0, 1),
 )
-def test_every_outcome_has_a_decision_about_the_same_delivery(counters, deadline, outcome, limits, jitter):
+def test_every_outcome_yields_a_settlement_for_the_same_reservation(counters, deadline, outcome, limits, jitter):
     held = replace(reservation(retry_until=deadline), counters=counters)
 
-    got = policy.decide(held, outcome, limits, now=NOW, jitter=jitter)
+    result = policy.decide(held, outcome, limits, now=NOW, jitter=jitter)
 
-    assert got.reservation is held
-    if isinstance(got, Release):
-        assert NOW <= instant(got.due, NOW) <= NOW + max(policy.LONGEST_DELAY, 100)
-    if isinstance(got, Fail) and not isinstance(outcome, Refused):
-        assert got.entry is not None
+    assert result.reservation is held
+    if isinstance(result, Release):
+        assert NOW <= instant(result.due, NOW) <= NOW + max(policy.LONGEST_DELAY, 100)
+    if isinstance(result, Fail) and not isinstance(outcome, Refused):
+        assert result.entry is not None
 
 
-def test_deadlines_are_instants_of_the_store(monkeypatch: pytest.MonkeyPatch):
-    # The host's clock may say what it likes.
+def test_deadlines_use_the_store_clock(monkeypatch: pytest.MonkeyPatch):
+    # The host clock must not matter.
     monkeypatch.setattr("time.time", lambda: dt.datetime(1999, 1, 1, tzinfo=dt.UTC).timestamp())
 
     refused = policy.refuse(reservation(attempts=2, retry_until=NOW - 1), options(), NOW)

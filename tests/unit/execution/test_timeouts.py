@@ -27,12 +27,12 @@ def alarm() -> Iterator[SignalTimer]:
 
 
 def spin(seconds: float) -> None:
-    ends = clock.monotonic() + seconds
-    while clock.monotonic() < ends:
+    deadline = clock.monotonic() + seconds
+    while clock.monotonic() < deadline:
         pass
 
 
-def test_a_body_is_cut_short_at_its_limit(alarm: SignalTimer):
+def test_body_is_aborted_at_its_time_limit(alarm: SignalTimer):
     began = clock.monotonic()
 
     with pytest.raises(JobTimeout, match="time limit"):
@@ -41,7 +41,7 @@ def test_a_body_is_cut_short_at_its_limit(alarm: SignalTimer):
     assert 0.05 <= clock.monotonic() - began < 5
 
 
-def test_the_grace_comes_on_top_of_the_limit(alarm: SignalTimer):
+def test_grace_period_extends_the_limit(alarm: SignalTimer):
     began = clock.monotonic()
 
     with pytest.raises(JobTimeout):
@@ -50,23 +50,23 @@ def test_the_grace_comes_on_top_of_the_limit(alarm: SignalTimer):
     assert clock.monotonic() - began >= 0.1
 
 
-def test_a_limit_of_0_is_none(alarm: SignalTimer):
+def test_limit_of_0_disables_the_timeout(alarm: SignalTimer):
     alarm(0, lambda: spin(0.02))
 
 
-def test_no_limit_outlasts_its_body(alarm: SignalTimer):
+def test_timer_is_cancelled_when_the_body_returns(alarm: SignalTimer):
     alarm(0.02, lambda: None)
 
     spin(0.06)
     assert signal.getitimer(signal.ITIMER_REAL)[0] > 1 or signal.getitimer(signal.ITIMER_REAL)[0] == 0
 
 
-def test_an_error_of_the_body_passes(alarm: SignalTimer):
+def test_error_from_the_body_propagates(alarm: SignalTimer):
     with pytest.raises(ZeroDivisionError):
         alarm(10, lambda: print(1 / 0))
 
 
-def test_what_a_body_raises_in_return_does_not_hide_its_timeout(alarm: SignalTimer):
+def test_error_raised_while_handling_a_timeout_does_not_hide_it(alarm: SignalTimer):
     def body() -> None:
         try:
             time.sleep(10)
@@ -79,7 +79,7 @@ def test_what_a_body_raises_in_return_does_not_hide_its_timeout(alarm: SignalTim
     assert isinstance(caught.value.__cause__, ValueError)
 
 
-def test_a_body_that_swallows_its_timeout_is_told_again(alarm: SignalTimer, monkeypatch: pytest.MonkeyPatch):
+def test_swallowed_timeout_is_raised_again(alarm: SignalTimer, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(alarm_module, "REPEAT_AFTER", 0.05)
 
     def body() -> None:
@@ -96,7 +96,7 @@ def run_a_loop() -> None:
 
 
 @pytest.mark.parametrize("wait", [lambda: time.sleep(10), run_a_loop], ids=["plain", "event loop"])
-def test_a_body_that_waits_for_a_greenlet_is_cut_short(alarm: SignalTimer, wait: Callable[[], None]):
+def test_body_waiting_on_a_greenlet_times_out(alarm: SignalTimer, wait: Callable[[], None]):
     greenlet = pytest.importorskip("greenlet")  # Playwright's sync API runs its event loop in one
 
     began = clock.monotonic()
@@ -106,9 +106,9 @@ def test_a_body_that_waits_for_a_greenlet_is_cut_short(alarm: SignalTimer, wait:
     assert clock.monotonic() - began < 5
 
 
-def test_no_timeout_leaks_out_of_the_region_however_close_it_strikes(alarm: SignalTimer):
-    """Limits that end just when the body does, over and over, with everything around watched."""
-    cut = survived = 0
+def test_timeout_never_escapes_the_timed_region(alarm: SignalTimer):
+    """Repeatedly races the limit against the end of the body, and checks for a late timeout."""
+    timed_out = survived = 0
     for turn in range(1_500):
         length = 0.0003 + (turn % 50) * 0.000004
         try:
@@ -116,17 +116,17 @@ def test_no_timeout_leaks_out_of_the_region_however_close_it_strikes(alarm: Sign
                 alarm(0.0004, lambda length=length: spin(length))
                 survived += 1
             except JobTimeout:
-                cut += 1
+                timed_out += 1
         except JobTimeout:  # pragma: no cover - between the two handlers
             pytest.fail("The timeout came late.")
         spin(0.0001)
 
-    assert cut > 20
+    assert timed_out > 20
     assert survived > 20
 
 
-def test_what_strikes_comes_out_of_the_body_however_short_the_limit_is(alarm: SignalTimer):
-    ways: list[list[str]] = []
+def test_timeout_is_raised_inside_the_body_however_short_the_limit(alarm: SignalTimer):
+    stacks: list[list[str]] = []
 
     def body() -> None:
         spin(0.0002)
@@ -135,13 +135,13 @@ def test_what_strikes_comes_out_of_the_body_however_short_the_limit_is(alarm: Si
         try:
             alarm(0.00001, body)
         except JobTimeout as error:
-            ways.append([frame.name for frame in traceback.extract_tb(error.__traceback__)])
+            stacks.append([frame.name for frame in traceback.extract_tb(error.__traceback__)])
 
-    assert len(ways) > 100
-    assert all("_inside" in way for way in ways)
+    assert len(stacks) > 100
+    assert all("_inside" in stack for stack in stacks)
 
 
-def test_an_alarm_that_comes_after_the_body_changes_nothing(alarm: SignalTimer):
+def test_alarm_after_the_body_is_ignored(alarm: SignalTimer):
     with pytest.raises(JobTimeout):
         alarm(0.001, lambda: spin(1))
     before = signal.getitimer(signal.ITIMER_REAL)
@@ -155,7 +155,7 @@ def test_an_alarm_that_comes_after_the_body_changes_nothing(alarm: SignalTimer):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_timeout_that_a_finalizer_swallowed_is_told_again(alarm: SignalTimer, monkeypatch: pytest.MonkeyPatch):
+def test_timeout_swallowed_by_a_finalizer_is_raised_again(alarm: SignalTimer, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(alarm_module, "REPEAT_AFTER", 0.4)
     finalized: list[float] = []
 
@@ -175,7 +175,7 @@ def test_a_timeout_that_a_finalizer_swallowed_is_told_again(alarm: SignalTimer, 
     assert finalized
 
 
-def test_an_interruption_cuts_short_a_body_without_a_limit(alarm: SignalTimer):
+def test_interrupt_aborts_a_body_without_a_limit(alarm: SignalTimer):
     timer = threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1))
     previous = signal.signal(signal.SIGUSR1, lambda number, frame: alarm.interrupt())
     try:
@@ -187,7 +187,7 @@ def test_an_interruption_cuts_short_a_body_without_a_limit(alarm: SignalTimer):
         signal.signal(signal.SIGUSR1, previous)
 
 
-def test_after_an_interruption_nothing_starts_any_more(alarm: SignalTimer):
+def test_no_body_starts_after_an_interrupt(alarm: SignalTimer):
     ran: list[int] = []
     alarm.interrupt()
 
@@ -197,7 +197,7 @@ def test_after_an_interruption_nothing_starts_any_more(alarm: SignalTimer):
     assert ran == []
 
 
-def test_the_handler_and_timer_from_before_are_given_back():
+def test_previous_handler_and_timer_are_restored():
     fired: list[int] = []
 
     def mine(number: int, frame: FrameType | None) -> None:
@@ -219,7 +219,7 @@ def test_the_handler_and_timer_from_before_are_given_back():
 
 
 @pytest.mark.alone
-def test_an_alarm_from_before_goes_off_between_two_bodies():
+def test_previously_set_alarm_fires_between_jobs():
     fired: list[int] = []
     handler = signal.signal(signal.SIGALRM, lambda number, frame: fired.append(number))
     timer = signal.setitimer(signal.ITIMER_REAL, 0.05)
@@ -234,7 +234,7 @@ def test_an_alarm_from_before_goes_off_between_two_bodies():
         signal.setitimer(signal.ITIMER_REAL, *timer)
 
 
-def test_a_job_that_takes_the_alarm_for_itself_does_not_keep_it(alarm: SignalTimer):
+def test_reinstall_restores_a_handler_that_a_job_replaced(alarm: SignalTimer):
     alarm(5, lambda: signal.signal(signal.SIGALRM, signal.SIG_IGN) and None)
     alarm.reinstall()
 
@@ -248,7 +248,7 @@ def off_the_main_thread(call: Callable[[], None]) -> None:
     thread.join()
 
 
-def test_off_the_main_thread_a_limit_is_not_accepted_silently(caplog: pytest.LogCaptureFixture):
+def test_time_limit_outside_the_main_thread_logs_one_warning(caplog: pytest.LogCaptureFixture):
     ran: list[int] = []
 
     def work() -> None:
@@ -263,7 +263,7 @@ def test_off_the_main_thread_a_limit_is_not_accepted_silently(caplog: pytest.Log
     assert "Time limits cannot be enforced in this thread" in caplog.text
 
 
-def test_off_the_main_thread_a_job_without_a_limit_needs_no_warning(caplog: pytest.LogCaptureFixture):
+def test_no_warning_outside_the_main_thread_without_a_limit(caplog: pytest.LogCaptureFixture):
     def work() -> None:
         with SignalTimer() as alarm:
             alarm(0, lambda: None)

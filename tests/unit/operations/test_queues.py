@@ -33,11 +33,11 @@ def found(*queues: QueueStatus, late_after: float = 300.0) -> list[str]:
         queue(waiting=100, is_served=None),
     ],
 )
-def test_a_queue_in_order_gives_no_finding(quiet: QueueStatus) -> None:
+def test_healthy_queue_produces_no_finding(quiet: QueueStatus) -> None:
     assert found(quiet) == []
 
 
-def test_findings_say_what_is_wrong_and_what_to_do_the_worst_first() -> None:
+def test_findings_give_problem_and_advice_sorted_by_severity() -> None:
     paused = queue("letters", waiting=7_200, is_paused=True)
     unserved = queue("reports", waiting=60, is_served=False)
 
@@ -58,7 +58,7 @@ def test_findings_say_what_is_wrong_and_what_to_do_the_worst_first() -> None:
     ]
 
 
-def test_a_queue_without_workers_that_is_named_like_one_with_workers_is_probably_misspelt() -> None:
+def test_unserved_queue_with_a_similar_name_suggests_a_typo() -> None:
     status = read_queue(MemoryDriver(), "dfault", [SupervisorReport("web-1", 7, ("default", "mail"), 1.0)])
 
     assert found(replace(status, waiting=60)) == [
@@ -70,7 +70,7 @@ def test_a_queue_without_workers_that_is_named_like_one_with_workers_is_probably
     ]
 
 
-def test_what_a_person_must_mend_comes_before_what_is_late() -> None:
+def test_urgent_findings_are_listed_before_late_queues() -> None:
     kinds = ["paused-queue", "late-queue", "rising-failure", "old-code", "clock"]
 
     findings = worst_first([Finding(kind, "") for kind in kinds])
@@ -84,19 +84,19 @@ def test_what_a_person_must_mend_comes_before_what_is_late() -> None:
     ]
 
 
-def test_a_queue_whose_workers_are_paused_says_how_to_let_them_go_on() -> None:
+def test_paused_workers_finding_explains_how_to_resume() -> None:
     (finding,) = found(queue(waiting=60, has_paused_workers=True))
 
     assert finding.startswith("All workers of queue mail are paused: its oldest job has been due for 60 s.")
     assert "flask jobs workers resume" in finding
 
 
-def test_a_queue_is_late_when_the_app_says_so() -> None:
+def test_late_threshold_is_configurable() -> None:
     assert found(queue(waiting=31), late_after=30)
     assert not found(queue(waiting=400), late_after=500)
 
 
-def test_a_queue_that_drains_after_a_burst_is_not_called_growing() -> None:
+def test_queue_draining_after_a_burst_is_not_reported_as_growing() -> None:
     snapshots = {60.0 * minute: {"mail": Sizes(ready)} for minute, ready in enumerate([0, 900, 700, 500, 300])}
     queue = QueueStatus("mail", Sizes(300), waiting=200, is_served=True)
 

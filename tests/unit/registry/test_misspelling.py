@@ -16,7 +16,7 @@ class Mail(Job):
 
 
 def register(cls: type[Job]) -> list[str]:
-    """What is warned of when the class is registered."""
+    """Register the class and return the warning messages."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         Jobs().register("mail")(cls)
@@ -41,10 +41,10 @@ def mail_with(**members: Any) -> type[Job]:
         ("after_comit", "after_commit"),
     ],
 )
-def test_an_attribute_that_is_nearly_an_option_is_warned_of_by_the_name_of_the_option(name: str, option: str) -> None:
-    said = register(mail_with(**{name: 3}))
+def test_misspelled_option_warns_with_a_suggestion(name: str, option: str) -> None:
+    messages = register(mail_with(**{name: 3}))
 
-    assert [line.partition("?")[0] for line in said] == [
+    assert [line.partition("?")[0] for line in messages] == [
         f"Mail.{name} is not an option of a job. Did you mean {option!r}"
     ]
 
@@ -53,22 +53,22 @@ HOOKS = [("midleware", "middleware"), ("unqiue_id", "unique_id"), ("faled", "fai
 
 
 @pytest.mark.parametrize(("name", "hook"), HOOKS)
-def test_a_method_that_is_nearly_a_hook_is_warned_of_too(name: str, hook: str) -> None:
-    (said,) = register(mail_with(**{name: lambda job: ()}))
+def test_misspelled_hook_warns_with_a_suggestion(name: str, hook: str) -> None:
+    (message,) = register(mail_with(**{name: lambda job: ()}))
 
-    assert said.startswith(f"Mail.{name} is not a method of a job. Did you mean {hook!r}?")
+    assert message.startswith(f"Mail.{name} is not a method of a job. Did you mean {hook!r}?")
 
 
-def test_what_a_base_class_has_misspelt_is_said_of_it() -> None:
+def test_warning_names_the_base_class_with_the_misspelling() -> None:
     class Patient(Mail):
         max_atempts = 9
 
     class Letter(Patient):
         max_attempts = 3
 
-    (said,) = register(Letter)
+    (message,) = register(Letter)
 
-    assert "Patient.max_atempts is not an option" in said
+    assert "Patient.max_atempts is not an option" in message
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_an_attribute_unlike_any_option_causes_no_warning(name: str) -> None:
     assert register(mail_with(**{name: "x"})) == []
 
 
-def test_the_data_of_a_job_may_have_any_name() -> None:
+def test_instance_fields_may_have_any_name() -> None:
     @dataclass
     class Plain(Mail):
         time_out: float = 1.0
@@ -106,14 +106,14 @@ def test_the_data_of_a_job_may_have_any_name() -> None:
     assert [register(cls) for cls in (Plain, Slotted, ByHand)] == [[], [], []]
 
 
-def test_a_class_that_holds_what_cannot_be_looked_at_is_registered_all_the_same() -> None:
+def test_class_with_an_unbound_proxy_attribute_can_be_registered() -> None:
     def nothing() -> Iterator[object]:
         raise RuntimeError("outside of an app context")
 
     assert len(register(mail_with(quue="mail", session=LocalProxy(nothing)))) == 1
 
 
-def test_a_task_has_no_such_attributes() -> None:
+def test_task_causes_no_misspelling_warning() -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         Jobs().task("mail", queue="mail", unique_id=lambda: 1)(lambda: None)

@@ -31,6 +31,6 @@ def test_the_next_tick_follows_the_time_zone_and_is_in_utc(after: str, expected:
         *({"after": after} for after in (dt.datetime(2030, 1, 1), 0)),
     ],
 )
-def test_invalid_input_is_refused(invalid: dict[str, object]) -> None:
+def test_invalid_input_is_rejected(invalid: dict[str, object]) -> None:
     with pytest.raises(InvalidArgument):
         next_tick(**{"cron": "@daily", "after": dt.datetime.now(dt.UTC), "timezone": "UTC", **invalid})

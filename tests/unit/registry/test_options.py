@@ -34,7 +34,7 @@ def job_with(**members: Any) -> type[Job]:
     return type("Invoice", (Plain,), members)
 
 
-def test_a_job_that_sets_nothing_has_the_documented_options():
+def test_job_without_options_has_the_documented_defaults():
     assert resolve(Plain(), PLAIN) == JobOptions(
         max_attempts=3,
         sets_attempts=False,
@@ -47,16 +47,16 @@ def test_a_job_that_sets_nothing_has_the_documented_options():
     )
 
 
-def test_a_job_keeps_what_its_class_sets_against_the_workers_defaults():
-    got = resolve(Careful(), WorkerDefaults(tries=1, timeout=1, backoff=99))
+def test_class_options_override_worker_defaults():
+    resolved = resolve(Careful(), WorkerDefaults(tries=1, timeout=1, backoff=99))
 
-    assert got == JobOptions(7, True, 2, 4, 1, 5.0, True, (1.0, 2.0))
+    assert resolved == JobOptions(7, True, 2, 4, 1, 5.0, True, (1.0, 2.0))
 
 
-def test_what_the_worker_says_stands_in_for_what_a_job_does_not_set():
-    got = resolve(Plain(), WorkerDefaults(tries=9, timeout=8, backoff=(3, 4)))
+def test_worker_defaults_apply_to_unset_options():
+    resolved = resolve(Plain(), WorkerDefaults(tries=9, timeout=8, backoff=(3, 4)))
 
-    assert (got.max_attempts, got.timeout, got.backoff) == (9, 8.0, (3.0, 4.0))
+    assert (resolved.max_attempts, resolved.timeout, resolved.backoff) == (9, 8.0, (3.0, 4.0))
 
 
 def test_an_option_set_on_the_instance_wins_over_the_class():
@@ -64,12 +64,12 @@ def test_an_option_set_on_the_instance_wins_over_the_class():
     job.max_attempts = 1
     job.backoff = 30
 
-    got = resolve(job, PLAIN)
+    resolved = resolve(job, PLAIN)
 
-    assert (got.max_attempts, got.backoff) == (1, (30.0,))
+    assert (resolved.max_attempts, resolved.backoff) == (1, (30.0,))
 
 
-def test_an_instance_may_set_the_very_value_of_the_default():
+def test_instance_option_equal_to_the_default_overrides_worker_defaults():
     resolver, defaults = Resolver(), WorkerDefaults(tries=9)
     resolver(Plain(), defaults)
     job = Plain()
@@ -96,22 +96,22 @@ def test_a_worker_without_a_timeout_means_no_limit(timeout: float | None):
     assert resolve(Plain(), WorkerDefaults(timeout=timeout)).timeout == 0
 
 
-def test_a_job_may_have_no_timeout_although_the_worker_has_one():
+def test_job_can_disable_the_worker_timeout():
     assert resolve(job_with(timeout=0)(), PLAIN).timeout == 0
 
 
 def test_a_job_that_cannot_be_rebuilt_has_the_defaults():
-    got = resolve(None, WorkerDefaults(tries=2, timeout=9, backoff=5))
+    resolved = resolve(None, WorkerDefaults(tries=2, timeout=9, backoff=5))
 
-    assert got == JobOptions(max_attempts=2, timeout=9.0, backoff=(5.0,))
+    assert resolved == JobOptions(max_attempts=2, timeout=9.0, backoff=(5.0,))
 
 
-def test_a_timedelta_is_seconds():
+def test_timedelta_options_are_converted_to_seconds():
     job = job_with(timeout=dt.timedelta(minutes=2), backoff=[dt.timedelta(seconds=3), 4])()
 
-    got = resolve(job, PLAIN)
+    resolved = resolve(job, PLAIN)
 
-    assert (got.timeout, got.backoff) == (120.0, (3.0, 4.0))
+    assert (resolved.timeout, resolved.backoff) == (120.0, (3.0, 4.0))
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_a_timedelta_is_seconds():
         ("retry_until", dt.timedelta(seconds=-1)),
     ],
 )
-def test_a_bad_value_is_refused_by_the_name_of_job_and_option(option: str, value: object):
+def test_invalid_option_error_names_the_job_and_option(option: str, value: object):
     cls = job_with(**{option: value})
 
     with pytest.raises(InvalidArgument, match=rf"^Invoice\.{option}\b"):
@@ -151,7 +151,7 @@ def test_a_bad_value_is_refused_by_the_name_of_job_and_option(option: str, value
 
 
 @pytest.mark.parametrize("cls", [Plain, Careful])
-def test_good_options_pass_the_check(cls: type[Job]):
+def test_valid_options_pass_the_check(cls: type[Job]):
     options.check(cls)
     options.check(cls())
 
@@ -181,18 +181,18 @@ def in_an_hour(self: Job) -> dt.timedelta:
         (dt.datetime(2030, 1, 1, 2, tzinfo=dt.timezone(dt.timedelta(hours=2))), At(1893456000.0)),
     ],
 )
-def test_the_deadline_is_fixed_from_what_the_job_says(retry_until: object, expected: object):
+def test_deadline_is_computed_from_retry_until(retry_until: object, expected: object):
     assert options.deadline(job_with(retry_until=retry_until)()) == expected
 
 
-def test_a_method_that_returns_a_naive_deadline_is_refused():
+def test_naive_deadline_from_a_method_is_rejected():
     cls = job_with(retry_until=lambda self: dt.datetime(2030, 1, 1))
 
     with pytest.raises(InvalidArgument, match=r"^Invoice\.retry_until is a datetime without a time zone"):
         options.deadline(cls())
 
 
-def test_a_backoff_method_is_asked_with_the_attempt():
+def test_backoff_method_is_called_with_the_attempt():
     class Growing(Plain):
         step = 10
 
@@ -202,17 +202,17 @@ def test_a_backoff_method_is_asked_with_the_attempt():
     assert resolve(Growing(), PLAIN).with_backoff_for(3).backoff == (30.0,)
 
 
-@pytest.mark.parametrize("answer", [lambda self, n: 1 / 0, lambda self, n: "soon", lambda self, n: -1, lambda self: 1])
-def test_a_backoff_method_that_gives_no_seconds_is_logged_and_the_default_taken(
-    answer: Callable[..., object], caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("method", [lambda self, n: 1 / 0, lambda self, n: "soon", lambda self, n: -1, lambda self: 1])
+def test_invalid_backoff_method_is_logged_and_the_default_is_used(
+    method: Callable[..., object], caplog: pytest.LogCaptureFixture
 ):
-    got = resolve(job_with(backoff=answer)(), PLAIN).with_backoff_for(1)
+    resolved = resolve(job_with(backoff=method)(), PLAIN).with_backoff_for(1)
 
-    assert got.backoff is None
+    assert resolved.backoff is None
     assert "failed; using the default backoff" in caplog.text
 
 
-def test_a_change_of_the_class_is_seen_although_options_are_remembered(monkeypatch: pytest.MonkeyPatch):
+def test_cached_options_reflect_changes_to_the_class(monkeypatch: pytest.MonkeyPatch):
     resolver = Resolver()
     before = resolver(Careful(), PLAIN)
     monkeypatch.setattr(Careful, "max_attempts", 1)
@@ -222,15 +222,15 @@ def test_a_change_of_the_class_is_seen_although_options_are_remembered(monkeypat
     assert (before.max_attempts, after.max_attempts) == (7, 1)
 
 
-def test_options_are_remembered_for_each_set_of_defaults():
+def test_options_are_cached_per_set_of_defaults():
     resolver = Resolver()
 
-    got = [resolver(Plain(), WorkerDefaults(tries=tries)).max_attempts for tries in (1, 2, 1)]
+    resolved = [resolver(Plain(), WorkerDefaults(tries=tries)).max_attempts for tries in (1, 2, 1)]
 
-    assert got == [1, 2, 1]
+    assert resolved == [1, 2, 1]
 
 
-def test_two_jobs_of_one_class_with_a_backoff_method_ask_their_own():
+def test_backoff_method_is_bound_to_each_instance():
     class Own(Plain):
         def __init__(self, wait: float) -> None:
             self.wait = wait
@@ -240,6 +240,6 @@ def test_two_jobs_of_one_class_with_a_backoff_method_ask_their_own():
 
     resolver = Resolver()
 
-    got = [resolver(Own(wait), PLAIN).with_backoff_for(1).backoff for wait in (1, 2)]
+    resolved = [resolver(Own(wait), PLAIN).with_backoff_for(1).backoff for wait in (1, 2)]
 
-    assert got == [(1.0,), (2.0,)]
+    assert resolved == [(1.0,), (2.0,)]

@@ -45,15 +45,15 @@ def registry() -> Registry:
     return Registry()
 
 
-def made_again(cls: type) -> type:
-    """The class as it is after its module was reloaded."""
+def reloaded(cls: type) -> type:
+    """A copy of the class, as reloading its module would create."""
     return type(cls.__name__, cls.__bases__, {"__module__": cls.__module__, "__qualname__": cls.__qualname__})
 
 
 # Jobs
 
 
-def test_a_job_is_found_by_its_name_and_knows_it(registry: Registry) -> None:
+def test_job_and_name_can_be_looked_up_in_both_directions(registry: Registry) -> None:
     assert registry.register("billing.send-invoice")(SendInvoice) is SendInvoice
 
     assert registry.job_class("billing.send-invoice") is SendInvoice
@@ -62,7 +62,7 @@ def test_a_job_is_found_by_its_name_and_knows_it(registry: Registry) -> None:
     assert registry.jobs() == {"billing.send-invoice": SendInvoice}
 
 
-def test_a_handle_that_no_worker_can_call_is_refused(registry: Registry) -> None:
+def test_handle_with_an_invalid_signature_is_rejected(registry: Registry) -> None:
     class Mail(Job):
         def handle(self, mailer: object) -> None: ...  # type: ignore[override]
 
@@ -104,7 +104,7 @@ def test_a_handle_that_can_be_called_without_arguments_is_accepted(registry: Reg
         registry.register(cls.__name__)(cls)
 
 
-def test_an_alias_finds_the_job_and_is_none_of_its_names(registry: Registry) -> None:
+def test_alias_resolves_to_the_job_but_is_not_listed(registry: Registry) -> None:
     registry.register("new", aliases=["old", "older"])(SendInvoice)
 
     assert registry.job_class("older") is SendInvoice
@@ -112,7 +112,7 @@ def test_an_alias_finds_the_job_and_is_none_of_its_names(registry: Registry) -> 
     assert list(registry.jobs()) == ["new"]
 
 
-def test_a_name_given_twice_is_an_error_that_names_both_classes(registry: Registry) -> None:
+def test_duplicate_name_error_names_both_classes(registry: Registry) -> None:
     registry.register("mail")(SendInvoice)
 
     with pytest.raises(ConfigurationError) as failure:
@@ -122,16 +122,16 @@ def test_a_name_given_twice_is_an_error_that_names_both_classes(registry: Regist
     assert registry.job_class("mail") is SendInvoice
 
 
-def test_a_class_has_one_name(registry: Registry) -> None:
+def test_class_cannot_be_registered_under_two_names(registry: Registry) -> None:
     registry.register("mail")(SendMail)
 
     with pytest.raises(ConfigurationError, match=r"registered as 'mail' and cannot also be 'post'.*aliases"):
         registry.register("post")(SendMail)
 
 
-def test_a_reloaded_class_takes_the_place_of_the_old_one(registry: Registry) -> None:
+def test_reloaded_class_replaces_the_old_one(registry: Registry) -> None:
     registry.register("mail", aliases=["post"])(SendMail)
-    again = made_again(SendMail)
+    again = reloaded(SendMail)
 
     registry.register("mail", aliases=["letter"])(again)
 
@@ -151,14 +151,14 @@ def test_an_alias_that_is_taken_is_an_error(registry: Registry, name: str, alias
     assert registry.jobs() == {"mail": SendMail}
 
 
-def test_aliases_given_as_one_text_are_refused(registry: Registry) -> None:
+def test_aliases_passed_as_a_string_are_rejected(registry: Registry) -> None:
     with pytest.raises(InvalidArgument, match=r"aliases=\['old'\]"):
         registry.register("new", aliases="old")(SendMail)
 
 
 @pytest.mark.parametrize("name", ["", "a b", "ä", "x" * 121, None, 7])
 @pytest.mark.parametrize("kind", ["job", "alias", "task", "model", "codec", "upcast"])
-def test_a_name_that_cannot_be_stored_is_refused(registry: Registry, name: Any, kind: str) -> None:
+def test_invalid_name_is_rejected(registry: Registry, name: Any, kind: str) -> None:
     registrations: dict[str, Callable[[], object]] = {
         "job": lambda: registry.register(name)(SendMail),
         "alias": lambda: registry.register("mail", aliases=[name])(SendMail),
@@ -173,45 +173,45 @@ def test_a_name_that_cannot_be_stored_is_refused(registry: Registry, name: Any, 
 
 
 @pytest.mark.parametrize(
-    ("bare", "said"),
+    ("bare", "message"),
     [
         (lambda registry: registry.register(SendMail), r"@jobs\.register above SendMail needs the name"),
         (lambda registry: registry.task(nightly), r"@jobs\.task above nightly needs the name"),
         (lambda registry: registry.model(Order), r"@jobs\.model above Order needs the name"),
     ],
 )
-def test_a_decorator_without_its_name_is_refused_where_it_stands(
-    registry: Registry, bare: Callable[[Registry], object], said: str
+def test_decorator_without_a_name_is_rejected(
+    registry: Registry, bare: Callable[[Registry], object], message: str
 ) -> None:
-    with pytest.raises(InvalidArgument, match=said):
+    with pytest.raises(InvalidArgument, match=message):
         bare(registry)
 
 
 @pytest.mark.parametrize("thing", [Order, SendMail(), 7, lambda: None])
-def test_only_a_job_class_is_registered(registry: Registry, thing: Any) -> None:
+def test_only_job_subclasses_can_be_registered(registry: Registry, thing: Any) -> None:
     with pytest.raises(InvalidArgument, match="is not a subclass of Job"):
         registry.register("mail")(thing)
 
 
 @pytest.mark.parametrize("version", [0, -1, True, 1.0, "1", None])
-def test_a_version_is_a_whole_number_from_1(registry: Registry, version: Any) -> None:
+def test_version_must_be_a_positive_integer(registry: Registry, version: Any) -> None:
     cls = type("Versioned", (Job,), {"version": version})
 
     with pytest.raises(InvalidArgument, match=r"Versioned.version must be a whole number of 1 or more"):
         registry.register("versioned")(cls)
 
 
-def test_an_unknown_name_says_what_may_be_wrong(registry: Registry) -> None:
+def test_unknown_name_error_suggests_aliases(registry: Registry) -> None:
     with pytest.raises(UnknownJob, match=r"No job is registered under 'lost'.*aliases"):
         registry.job_class("lost")
 
 
-def test_a_job_without_a_name_says_what_to_write(registry: Registry) -> None:
+def test_unregistered_job_error_suggests_the_decorator(registry: Registry) -> None:
     with pytest.raises(NotRegistered, match=r'SendInvoice has no job name. Add @jobs.register\("send-invoice"\) above'):
         registry.name_of(SendInvoice())
 
 
-def test_a_subclass_does_not_go_by_the_name_of_its_parent(registry: Registry) -> None:
+def test_subclass_does_not_inherit_its_parents_name(registry: Registry) -> None:
     registry.register("mail")(SendMail)
 
     class SendLetter(SendMail):
@@ -222,12 +222,12 @@ def test_a_subclass_does_not_go_by_the_name_of_its_parent(registry: Registry) ->
 
 
 @pytest.mark.parametrize("thing", [Order, 7, None, "mail"])
-def test_what_is_no_job_has_no_name(registry: Registry, thing: Any) -> None:
+def test_name_of_rejects_non_jobs(registry: Registry, thing: Any) -> None:
     with pytest.raises(InvalidArgument, match="is not a job"):
         registry.name_of(thing)
 
 
-def test_a_dataclass_is_registered_above_its_decorator(registry: Registry) -> None:
+def test_register_works_above_the_dataclass_decorator(registry: Registry) -> None:
     @registry.register("frozen")
     @dataclass(frozen=True, slots=True)
     class Frozen(Job):
@@ -236,7 +236,7 @@ def test_a_dataclass_is_registered_above_its_decorator(registry: Registry) -> No
     assert registry.name_of(Frozen(1)) == "frozen"
 
 
-def test_below_a_decorator_that_makes_the_class_again_the_error_says_so(registry: Registry) -> None:
+def test_register_below_a_class_replacing_decorator_gives_a_helpful_error(registry: Registry) -> None:
     @dataclass(slots=True)
     @registry.register("slotted")
     class Slotted(Job):
@@ -248,7 +248,7 @@ def test_below_a_decorator_that_makes_the_class_again_the_error_says_so(registry
         registry.name_of(Slotted(1))
 
 
-def test_below_a_decorator_that_keeps_the_class_it_works_all_the_same(registry: Registry) -> None:
+def test_register_works_below_a_decorator_that_keeps_the_class(registry: Registry) -> None:
     @dataclass(frozen=True)
     @registry.register("plain")
     class Plain(Job):
@@ -278,7 +278,7 @@ def test_a_function_becomes_a_task(registry: Registry) -> None:
     assert registry.job_class("nightly") is task.job
 
 
-def test_the_job_of_a_task_runs_its_function(registry: Registry) -> None:
+def test_task_job_calls_its_function(registry: Registry) -> None:
     calls = []
 
     @registry.task("plain")
@@ -296,7 +296,7 @@ def test_the_job_of_a_task_runs_its_function(registry: Registry) -> None:
     assert calls == [1, 2]
 
 
-def test_a_call_that_the_function_would_not_take_is_refused_at_once(registry: Registry) -> None:
+def test_task_call_with_missing_arguments_raises_immediately(registry: Registry) -> None:
     task: Any = registry.task("reports.nightly")(nightly)
 
     with pytest.raises(TypeError, match=r"^nightly\(\): missing a required argument: 'day'$"):
@@ -322,7 +322,7 @@ def mixed(first: int, /, *rest: int, last: int = 9, **named: int) -> tuple[Any, 
         (mixed, (1, 2, 3), {"last": 4, "more": 5}),
     ],
 )
-def test_a_task_stores_the_arguments_in_the_order_of_its_parameters_and_passes_them_on(
+def test_task_stores_arguments_in_parameter_order_and_forwards_them(
     registry: Registry, function: Any, args: Any, kwargs: Any
 ) -> None:
     job = registry.task("some.task")(function)(*args, **kwargs)
@@ -335,7 +335,7 @@ def test_a_task_stores_the_arguments_in_the_order_of_its_parameters_and_passes_t
 @pytest.mark.parametrize(
     ("args", "kwargs"), [((), {}), ((1, 2, 3, 4), {}), ((1,), {"first": 1}), ((1,), {"fourth": 1}), ((), {"second": 1})]
 )
-def test_a_call_of_a_task_is_refused_in_the_words_of_python(registry: Registry, args: Any, kwargs: Any) -> None:
+def test_invalid_task_call_raises_pythons_own_error_message(registry: Registry, args: Any, kwargs: Any) -> None:
     with pytest.raises(TypeError) as words:
         inspect.signature(plain).bind(*args, **kwargs)
 
@@ -343,13 +343,13 @@ def test_a_call_of_a_task_is_refused_in_the_words_of_python(registry: Registry, 
         registry.task("some.task")(plain)(*args, **kwargs)
 
 
-def test_stored_arguments_are_passed_on_in_any_stored_order(registry: Registry) -> None:
+def test_stored_arguments_are_forwarded_regardless_of_order(registry: Registry) -> None:
     cls = registry.task("some.task")(plain).job
 
     assert rebuild(cls, {"third": 3, "first": 1, "second": 2}).call_with_arguments(plain) == (1, 2, 3)
 
 
-def test_an_unknown_option_is_named_with_the_nearest_one(registry: Registry) -> None:
+def test_unknown_option_error_suggests_the_closest_match(registry: Registry) -> None:
     with pytest.raises(
         InvalidArgument, match=r"no option 'max_atempts'. Did you mean 'max_attempts'\? The choices are max_a"
     ):
@@ -357,7 +357,7 @@ def test_an_unknown_option_is_named_with_the_nearest_one(registry: Registry) -> 
 
 
 @pytest.mark.parametrize("thing", [Order, SendMail, 7, partial(nightly, "monday")])
-def test_only_a_function_is_a_task(registry: Registry, thing: Any) -> None:
+def test_only_functions_can_be_tasks(registry: Registry, thing: Any) -> None:
     with pytest.raises(InvalidArgument, match="is not a function"):
         registry.task("task")(thing)
 
@@ -379,7 +379,7 @@ def test_an_upcaster_is_found_by_the_name_and_every_alias_of_its_job(registry: R
 
 
 @pytest.mark.parametrize("version", [0, -1, True, "1", 1.0, None])
-def test_the_version_of_an_upcaster_is_a_whole_number_from_1(registry: Registry, version: Any) -> None:
+def test_upcaster_version_must_be_a_positive_integer(registry: Registry, version: Any) -> None:
     with pytest.raises(InvalidArgument, match="from_version"):
         registry.upcast("mail", version)
 
@@ -394,7 +394,7 @@ def test_two_upcasters_for_one_step_are_an_error(registry: Registry) -> None:
 # Models
 
 
-def test_a_model_is_found_by_its_name_and_its_rows(registry: Registry) -> None:
+def test_model_is_found_by_name_class_or_instance(registry: Registry) -> None:
     registry.model("order", delete_when_missing=True)(Order)
 
     model = registry.model_named("order")
@@ -404,7 +404,7 @@ def test_a_model_is_found_by_its_name_and_its_rows(registry: Registry) -> None:
     assert registry.model_of(Money()) is None
 
 
-def test_a_subclass_goes_by_the_nearest_registered_model(registry: Registry) -> None:
+def test_subclass_resolves_to_the_nearest_registered_model(registry: Registry) -> None:
     registry.model("order")(Order)
     assert registry.model_of(Voucher()) is registry.model_named("order")
 
@@ -412,7 +412,7 @@ def test_a_subclass_goes_by_the_nearest_registered_model(registry: Registry) -> 
     assert registry.model_of(Voucher()) is registry.model_named("voucher")
 
 
-def test_two_models_of_one_name_and_two_names_for_one_model_are_errors(registry: Registry) -> None:
+def test_duplicate_model_name_or_class_is_rejected(registry: Registry) -> None:
     registry.model("order")(Order)
 
     with pytest.raises(ConfigurationError, match=r"model name 'order' is used twice: .*Order and .*Money"):
@@ -421,12 +421,12 @@ def test_two_models_of_one_name_and_two_names_for_one_model_are_errors(registry:
         registry.model("purchase")(Order)
 
 
-def test_a_stored_name_of_no_model_is_told(registry: Registry) -> None:
+def test_unknown_model_name_raises_unrebuildable_job(registry: Registry) -> None:
     with pytest.raises(UnrebuildableJob, match="No model is registered under 'lost'"):
         registry.model_named("lost")
 
 
-def test_only_a_class_is_a_model(registry: Registry) -> None:
+def test_only_classes_can_be_models(registry: Registry) -> None:
     with pytest.raises(InvalidArgument, match="is not a class"):
         registry.model("order")(Order())  # type: ignore[arg-type]
 
@@ -444,7 +444,7 @@ def test_a_codec_is_found_by_its_name_and_exact_class(registry: Registry) -> Non
     assert registry.codec_named("lost") is None
 
 
-def test_two_codecs_of_one_name_and_two_names_for_one_class_are_errors(registry: Registry) -> None:
+def test_duplicate_codec_name_or_class_is_rejected(registry: Registry) -> None:
     registry.codec(Money, "money", repr, eval)
 
     with pytest.raises(ConfigurationError, match="codec name 'money' is used twice"):
@@ -454,7 +454,7 @@ def test_two_codecs_of_one_name_and_two_names_for_one_class_are_errors(registry:
 
 
 @pytest.mark.parametrize("cls", [str, dict, int, 7])
-def test_a_codec_for_what_is_stored_plainly_is_refused(registry: Registry, cls: Any) -> None:
+def test_codec_for_a_builtin_type_is_rejected(registry: Registry, cls: Any) -> None:
     with pytest.raises(InvalidArgument, match="A codec needs a class of the application"):
         registry.codec(cls, "text", repr, eval)
 
@@ -464,7 +464,7 @@ def test_a_codec_needs_two_functions(registry: Registry) -> None:
         registry.codec(Money, "money", repr, None)  # type: ignore[arg-type]
 
 
-def test_an_option_set_on_the_job_of_a_task_is_refused_at_once(registry: Registry) -> None:
+def test_setting_an_option_on_a_task_job_raises(registry: Registry) -> None:
     @registry.task("reports.daily")
     def daily(day: int) -> None: ...
 

@@ -52,7 +52,7 @@ def test_a_class_a_task_and_an_instance_can_be_scheduled(jobs: Jobs) -> None:
     assert [type(schedule.make()) for schedule in found.values()] == [fetch.job, Report, CleanUp]
 
 
-def test_a_name_is_used_once(jobs: Jobs) -> None:
+def test_duplicate_schedule_name_is_rejected(jobs: Jobs) -> None:
     for region in ("eu", "us"):
         jobs.schedule("@daily", job=CleanUp(region), name=f"cleanup.{region}")
 
@@ -60,7 +60,7 @@ def test_a_name_is_used_once(jobs: Jobs) -> None:
         jobs.schedule("@daily", job=CleanUp("asia"), name="cleanup.eu")
 
 
-def test_the_same_schedule_may_come_again_with_a_second_app_or_a_reloaded_module(jobs: Jobs) -> None:
+def test_identical_schedule_can_be_declared_twice(jobs: Jobs) -> None:
     jobs.schedule("@daily", job=CleanUp("eu"))
     jobs.schedule("@daily", job=CleanUp("eu"))
 
@@ -68,7 +68,7 @@ def test_the_same_schedule_may_come_again_with_a_second_app_or_a_reloaded_module
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         ({"job": CleanUp, "every": 60}, "CleanUp cannot be scheduled without arguments.*'region'.*job=CleanUp"),
         ({"job": Report}, "needs either a cron expression.* or every="),
@@ -85,11 +85,11 @@ def test_the_same_schedule_may_come_again_with_a_second_app_or_a_reloaded_module
         ({"job": print, "every": 60}, "above @jobs.register.*'print'"),
     ],
 )
-def test_what_cannot_work_is_refused_where_it_is_declared(jobs: Jobs, options: dict[str, Any], said: str) -> None:
-    with pytest.raises(InvalidArgument, match=said):
+def test_invalid_schedule_is_rejected_at_declaration(jobs: Jobs, options: dict[str, Any], message: str) -> None:
+    with pytest.raises(InvalidArgument, match=message):
         jobs.schedule(**options)
 
 
-def test_a_class_without_a_name_is_told_the_order_of_its_decorators(jobs: Jobs) -> None:
+def test_unregistered_class_error_explains_the_decorator_order(jobs: Jobs) -> None:
     with pytest.raises(NotRegistered, match=r"jobs.register.* Put @jobs.schedule above that line"):
         jobs.schedule(every=60)(Nameless)

@@ -1,4 +1,4 @@
-"""What the thread of the schedules does when it cannot fire them."""
+"""The scheduler thread when it cannot fire schedules."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from flask_jobs.scheduling import scheduler
 from flask_jobs.scheduling.scheduler import Scheduler
 
 
-def test_tables_without_room_for_schedules_are_named_once_until_they_are_updated(
+def test_outdated_schema_is_logged_once_until_it_is_upgraded(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(scheduler, "LOOK_EVERY", 0.01)
-    answers = iter([False] * 5)
+    schema_checks = iter([False] * 5)
     fired = threading.Event()
 
     def fire(timeout: float) -> bool:
-        if not next(answers, True):
+        if not next(schema_checks, True):
             raise SchemaMissing("Run `flask jobs upgrade`.")
         fired.set()
         return True

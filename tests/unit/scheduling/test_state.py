@@ -12,7 +12,7 @@ AT_7, AT_8 = Cron("0 7 * * *"), Cron("0 8 * * *")
 
 
 def at(text: str) -> int:
-    """An instant of March 2026 in UTC: day, hour and minute."""
+    """Parse a day, hour and minute of March 2026 (UTC) into a timestamp."""
     return int(dt.datetime.strptime(f"2026-03-{text}", "%Y-%m-%d %H:%M").replace(tzinfo=dt.UTC).timestamp())
 
 
@@ -39,7 +39,7 @@ def test_a_new_schedule_never_fires_for_the_past() -> None:
         ("none", None, "02 07:02", []),
     ],
 )
-def test_missed_ticks_are_made_up_for_by_a_stated_rule(
+def test_missed_ticks_follow_the_catch_up_policy(
     missed: str, grace: float | None, now: str, expected: list[str]
 ) -> None:
     schedule, ticks = next_state(stored(), AT_7, now=at(now), started_at=at("05 12:00"), missed=missed, grace=grace)
@@ -49,7 +49,7 @@ def test_missed_ticks_are_made_up_for_by_a_stated_rule(
     assert [tick.result for tick in schedule.ticks] == ([] if at("02 07:00") in ticks else [TickResult.MISSED])
 
 
-def test_a_night_without_workers_ends_in_no_flood() -> None:
+def test_catch_up_after_long_downtime_is_capped() -> None:
     often = Interval(1)
     night = stored(often, "02 20:00")
 
@@ -57,14 +57,14 @@ def test_a_night_without_workers_ends_in_no_flood() -> None:
     assert next_state(night, often, now=at("03 08:00"), started_at=0)[1] == [at("03 08:00")]
 
 
-def test_ticks_during_a_pause_are_noted_and_not_made_up_for() -> None:
+def test_ticks_during_a_pause_are_recorded_and_skipped() -> None:
     paused, ticks = next_state(stored(paused_since=at("01 12:00")), AT_7, now=at("04 12:00"), started_at=0)
 
     assert (ticks, paused.ticks) == ((), (Tick(at("02 07:00"), TickResult.PAUSED),))
     assert next_state(replace(paused, paused_since=None), AT_7, now=at("04 12:01"), started_at=0)[1] == ()
 
 
-def test_newer_code_replaces_the_timing_and_older_code_does_not_fire_it_any_more() -> None:
+def test_newer_code_replaces_the_timing_and_older_code_stops_firing() -> None:
     new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
 
     seen, ticks = next_state(new, AT_7, now=at("02 07:00"), started_at=at("01 00:00"))
@@ -73,7 +73,7 @@ def test_newer_code_replaces_the_timing_and_older_code_does_not_fire_it_any_more
     assert (seen.timing, seen.next, ticks) == (new.timing, new.next, ())
 
 
-def test_a_rollback_makes_up_for_the_tick_that_came_meanwhile() -> None:
+def test_rollback_catches_up_on_the_tick_missed_in_between() -> None:
     new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
 
     back, _ = next_state(new, AT_7, now=at("02 07:05"), started_at=at("02 07:05"))
@@ -81,7 +81,7 @@ def test_a_rollback_makes_up_for_the_tick_that_came_meanwhile() -> None:
     assert next_state(back, AT_7, now=at("02 07:05"), started_at=at("02 07:05"))[1] == [at("02 07:00")]
 
 
-def test_a_rollback_makes_up_for_nothing_if_the_other_time_has_fired() -> None:
+def test_rollback_does_not_catch_up_if_the_new_timing_has_fired() -> None:
     new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
     fired = new.after(Tick(at("02 08:00"), TickResult.PUSHED, "id"), next_tick=at("03 08:00"))
 
@@ -90,7 +90,7 @@ def test_a_rollback_makes_up_for_nothing_if_the_other_time_has_fired() -> None:
     assert back.next == at("03 07:00")
 
 
-def test_a_timing_whose_code_is_gone_is_marked_until_a_supervisor_confirms_it_or_another_declares_its_own() -> None:
+def test_timing_stays_unclaimed_until_confirmed_or_replaced() -> None:
     newer = stored(AT_8, "02 08:00", declared_at=at("01 12:00"))
 
     marked, _ = next_state(newer, AT_7, now=at("01 13:00"), started_at=0)
@@ -103,7 +103,7 @@ def test_a_timing_whose_code_is_gone_is_marked_until_a_supervisor_confirms_it_or
     assert (replaced.timing, replaced.next) == (str(AT_7), at("02 07:00"))
 
 
-def test_what_is_stored_is_read_back_with_the_parts_of_a_newer_release() -> None:
+def test_stored_schedule_round_trips_with_unknown_fields() -> None:
     schedule = stored(replaced=(str(AT_8), at("02 08:00")), problem="ValueError: ä", rest={"later": [1]})
     for number in range(30):
         schedule = schedule.after(Tick(number, TickResult.PUSHED, f"id {number}"), next_tick=number + 1)
@@ -116,5 +116,5 @@ def test_what_is_stored_is_read_back_with_the_parts_of_a_newer_release() -> None
 
 
 @pytest.mark.parametrize("text", ["", "7", "[]", "{}", '{"timing":"x"}', '{"timing":"x","next":"soon"}'])
-def test_a_damaged_note_counts_as_none(text: str) -> None:
+def test_corrupt_schedule_loads_as_none(text: str) -> None:
     assert StoredSchedule.load(text) is None

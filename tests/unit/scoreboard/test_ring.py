@@ -8,7 +8,7 @@ from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
 from flask_jobs.scoreboard.scoreboard import Scoreboard
 
 
-def test_messages_are_read_once_in_their_order_also_across_the_end_of_the_memory() -> None:
+def test_messages_are_read_once_and_in_order_across_wraparound() -> None:
     ring = MessageRing(bytearray(RING_SIZE))
     sent, received = [], []
 
@@ -22,7 +22,7 @@ def test_messages_are_read_once_in_their_order_also_across_the_end_of_the_memory
     assert ring.read() == []
 
 
-def test_a_message_without_room_is_refused_until_others_are_read() -> None:
+def test_full_ring_rejects_writes_until_it_is_read() -> None:
     ring = MessageRing(bytearray(RING_SIZE))
 
     taken = [ring.write(bytes(100_000)) for _ in range(3)]
@@ -32,7 +32,7 @@ def test_a_message_without_room_is_refused_until_others_are_read() -> None:
     assert ring.write(bytes(100_000))
 
 
-def test_what_has_overwritten_the_memory_is_no_message() -> None:
+def test_corrupt_message_is_discarded() -> None:
     memory = bytearray(RING_SIZE)
     ring = MessageRing(memory)
     ring.write(b"first")
@@ -56,7 +56,7 @@ def test_a_supervisor_reads_what_its_worker_has_written() -> None:
     assert supervisor.messages.read() == [b"ended"]
 
 
-def test_a_worker_of_an_earlier_supervisor_has_no_room_for_messages() -> None:
+def test_scoreboard_of_an_older_supervisor_has_no_message_ring() -> None:
     with TemporaryFile() as file:
         file.write(MAGIC + bytes(HEADER_SIZE + SECTION_SIZE - len(MAGIC)))
         file.flush()

@@ -1,4 +1,4 @@
-"""A scoreboard tells the truth about a worker, whichever instruction was its last."""
+"""The scoreboard stays consistent no matter where its worker is killed."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ from tests.unit.support.values import reservation
 
 
 class Died(Exception):
-    """The process was killed amid a write."""
+    """The process was killed during a write."""
 
 
 class Memory(bytearray):
-    """Takes so many more bytes, one after the other as a copy does, and then the process is dead."""
+    """Accepts `left` more bytes, one at a time like a memory copy, then simulates the death of the process."""
 
     left = 1 << 30
 
@@ -55,15 +55,15 @@ class Memory(bytearray):
 
 
 class Interrupted(Memory):
-    """Lets something happen just before one of the reader's looks, counted from 0."""
+    """Runs a callback just before the reader's n-th read, counting from 0."""
 
-    happens: Callable[[], None] = staticmethod(lambda: None)
-    looks = -1
+    callback: Callable[[], None] = staticmethod(lambda: None)
+    reads_left = -1
 
     def __getitem__(self, where: Any) -> Any:
-        self.looks -= 1
-        if self.looks == -1:
-            self.happens()
+        self.reads_left -= 1
+        if self.reads_left == -1:
+            self.callback()
         return super().__getitem__(where)
 
 
@@ -74,15 +74,15 @@ def new_scoreboard() -> tuple[Memory, Scoreboard, ScoreboardWriter]:
     return memory, scoreboard, scoreboard.writer(0)
 
 
-def named(token: str, count: int = 1) -> list[Reservation]:
+def reservations_for(token: str, count: int = 1) -> list[Reservation]:
     return [replace(reservation(), receipt=f"{number}:{token}") for number in range(count)]
 
 
-def a_life(writer: ScoreboardWriter, note: Callable[[str], None]) -> None:
-    """Two pops, the first with a job that is done and one that fails; `note` is called when a step is complete."""
+def run_lifecycle(writer: ScoreboardWriter, on_step: Callable[[str], None]) -> None:
+    """Simulate two pops, the first with one successful and one failing job. Calls `on_step` after each step."""
     steps: list[tuple[str, Callable[[], None]]] = [
         ("asking a", lambda: writer.fetching("a")),
-        ("answered a", lambda: writer.fetched("a", named("a", 2))),
+        ("answered a", lambda: writer.fetched("a", reservations_for("a", 2))),
         ("entered 0", lambda: writer.job_entered(0)),
         ("running 0", lambda: writer.timer_started(5.0, '{"max_attempts": 3}')),
         ("started 0", writer.body_started),
@@ -100,30 +100,30 @@ def a_life(writer: ScoreboardWriter, note: Callable[[str], None]) -> None:
     ]
     for name, step in steps:
         step()
-        note(name)
+        on_step(name)
 
 
-WHOLE_LIFE = 40_000
-"""More bytes than are written in one."""
+LIFECYCLE_BYTES = 40_000
+"""More bytes than `run_lifecycle` writes."""
 
 
-@given(st.integers(0, WHOLE_LIFE))
-def test_after_a_death_at_any_write_the_scoreboard_shows_the_state_before_or_after_that_write(last: int) -> None:
-    said: dict[str, ThreadView] = {}
+@given(st.integers(0, LIFECYCLE_BYTES))
+def test_death_during_a_write_leaves_the_state_before_or_after_it(last: int) -> None:
+    seen: dict[str, ThreadView] = {}
     _, scoreboard, writer = new_scoreboard()
     order = ["nothing"]
-    said["nothing"] = scoreboard.view(0)
-    a_life(writer, lambda name: (order.append(name), said.__setitem__(name, scoreboard.view(0)))[0])  # type: ignore[func-returns-value]
+    seen["nothing"] = scoreboard.view(0)
+    run_lifecycle(writer, lambda name: (order.append(name), seen.__setitem__(name, scoreboard.view(0)))[0])  # type: ignore[func-returns-value]
     memory, dying, writer = new_scoreboard()
     memory.left = last
     reached = ["nothing"]
 
     with contextlib.suppress(Died):
-        a_life(writer, reached.append)
+        run_lifecycle(writer, reached.append)
 
     memory.left = 1 << 30
     here = order.index(reached[-1])
-    allowed = [_facts(said[name]) for name in order[here : here + 2]]
+    allowed = [_facts(seen[name]) for name in order[here : here + 2]]
     assert _facts(dying.view(0)) in [*allowed, *(facts for one in allowed for facts in _torn(one))]
 
 
@@ -134,17 +134,17 @@ def _facts(view: ThreadView) -> tuple[object, ...]:
 
 
 def _torn(facts: tuple[object, ...]) -> list[tuple[object, ...]]:
-    """Half written, a token reads as none, and so does the run; `in_use` may stand before its state."""
-    token, asking, held, in_use, limits = facts
+    """A half-written token or run reads as `None`, and `is_busy` may be set before the state is written."""
+    token, pending, held, is_busy, limits = facts
     return [
-        (token, one, held, used, run) for one in (asking, None) for used in (in_use, True) for run in (limits, None)
+        (token, one, held, used, run) for one in (pending, None) for used in (is_busy, True) for run in (limits, None)
     ]
 
 
-def test_a_view_names_what_is_under_way_and_what_the_store_has_not_been_told() -> None:
+def test_view_shows_the_current_job_and_unsettled_jobs() -> None:
     _, scoreboard, writer = new_scoreboard()
     writer.fetching("a")
-    writer.fetched("a", named("a", 3))
+    writer.fetched("a", reservations_for("a", 3))
     writer.job_entered(0)
     writer.job_settled(0)
     writer.job_entered(1)
@@ -164,10 +164,10 @@ def test_a_view_names_what_is_under_way_and_what_the_store_has_not_been_told() -
     assert after.limit == TIMER_STOPPED
 
 
-def test_a_job_that_is_taken_up_does_not_inherit_limit_and_options_of_the_one_before() -> None:
+def test_new_job_does_not_inherit_the_previous_limit_and_options() -> None:
     _, scoreboard, writer = new_scoreboard()
     for token in ("a", "b"):
-        writer.fetched(token, named(token))
+        writer.fetched(token, reservations_for(token))
         writer.job_entered(0)
         before = scoreboard.view(0).running
         writer.timer_started(5.0, '{"max_interruptions": 0}')
@@ -177,15 +177,15 @@ def test_a_job_that_is_taken_up_does_not_inherit_limit_and_options_of_the_one_be
         assert before is None
 
 
-def test_a_renewal_counts_for_what_it_was_made_of_only() -> None:
+def test_renewal_applies_only_to_the_pop_it_was_made_for() -> None:
     _, scoreboard, writer = new_scoreboard()
     writer.fetching("a")
-    writer.fetched("a", named("a"))
+    writer.fetched("a", reservations_for("a"))
     before = scoreboard.view(0)
     scoreboard.note_renewal(before, 12.5)
     of_a = writer.supervisor_renewed_at
     writer.fetching("b")
-    writer.fetched("b", named("b"))
+    writer.fetched("b", reservations_for("b"))
 
     assert of_a == 12.5
     assert writer.supervisor_renewed_at == float("-inf")
@@ -194,35 +194,33 @@ def test_a_renewal_counts_for_what_it_was_made_of_only() -> None:
 
 
 @pytest.mark.parametrize("is_known", [False, True])
-@pytest.mark.parametrize("look", range(6))
-def test_a_section_that_is_written_twice_amid_a_reading_is_not_read_half_old_half_new(
-    look: int, is_known: bool
-) -> None:
-    """After two pops the record at hand is in the same place again, with other jobs in it."""
+@pytest.mark.parametrize("read_index", range(6))
+def test_two_writes_during_a_read_do_not_cause_a_torn_read(read_index: int, is_known: bool) -> None:
+    """After two pops, the current record is back at the same offset but holds different jobs."""
     memory = Interrupted(HEADER_SIZE + SECTION_SIZE)
     scoreboard = Scoreboard(memory, 1)
     writer = scoreboard.writer(0)
 
     def pop(token: str) -> None:
         writer.fetching(token)
-        writer.fetched(token, named(token))
+        writer.fetched(token, reservations_for(token))
 
     pop("a")
     writer.job_entered(0)
     writer.job_done()
     before = _facts((scoreboard if is_known else Scoreboard(memory, 1)).view(0))
-    memory.happens = lambda: (pop("b"), pop("c"))[0]  # type: ignore[func-returns-value]
-    memory.looks = look
+    memory.callback = lambda: (pop("b"), pop("c"))[0]  # type: ignore[func-returns-value]
+    memory.reads_left = read_index
 
-    said = _facts(scoreboard.view(0))
+    seen = _facts(scoreboard.view(0))
 
-    assert memory.looks < 0
-    assert said in [before, _facts(scoreboard.view(0))]
+    assert memory.reads_left < 0
+    assert seen in [before, _facts(scoreboard.view(0))]
 
 
-def test_when_a_worker_has_renewed_itself_is_read_whole_or_not_at_all() -> None:
+def test_worker_renewal_time_is_never_read_half_written() -> None:
     memory, scoreboard, writer = new_scoreboard()
-    writer.fetched("a", named("a"))
+    writer.fetched("a", reservations_for("a"))
     before = scoreboard.view(0).renewed_at
     writer.leases_renewed(12.5)
     after = scoreboard.view(0)
@@ -232,19 +230,19 @@ def test_when_a_worker_has_renewed_itself_is_read_whole_or_not_at_all() -> None:
         writer.leases_renewed(13.5)
 
     assert (before, after.renewed_at, scoreboard.view(0).renewed_at) == (0.0, 12.5, 0.0)
-    assert after == scoreboard.view(0)  # and it is no sign of life
+    assert after == scoreboard.view(0)  # a renewal does not count as activity
 
 
-def test_more_jobs_than_a_section_holds_are_refused_before_anything_is_written() -> None:
+def test_too_many_jobs_are_rejected_before_anything_is_written() -> None:
     _, scoreboard, writer = new_scoreboard()
     writer.fetching("a")
     with pytest.raises(ValueError, match="at most 64"):
-        writer.fetched("a", named("a", MAX_JOBS + 1))
+        writer.fetched("a", reservations_for("a", MAX_JOBS + 1))
 
     assert scoreboard.view(0).pending_token == "a"
 
 
-def test_both_sides_see_the_same_memory() -> None:
+def test_supervisor_and_worker_share_the_same_memory() -> None:
     ours, memory = Scoreboard.create(2)
     program = (
         "import sys; from flask_jobs.scoreboard.layout import ControlFlag\n"
@@ -254,23 +252,23 @@ def test_both_sides_see_the_same_memory() -> None:
     )
     ours.set_flag(ControlFlag.PAUSE)
 
-    said = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program, str(memory)], pass_fds=(memory,), capture_output=True, text=True, check=True
     )
     os.close(memory)
 
-    assert said.stdout == "True\n"
+    assert result.stdout == "True\n"
     assert (ours.status, ours.stop_reason, ours.hook_calls) == (ProcessStatus.LEAVING, 3, 1)
     assert [view.pending_token for view in ours.views()] == [None, "from-there"]
     ours.close()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere memory to share is a file in a folder")
-def test_a_scoreboard_needs_no_folder_for_temporary_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scoreboard_needs_no_temporary_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", "/nowhere")
 
-    made, memory = Scoreboard.create(1)
+    scoreboard, memory = Scoreboard.create(1)
 
     os.close(memory)
-    assert made.status is ProcessStatus.STARTING
-    made.close()
+    assert scoreboard.status is ProcessStatus.STARTING
+    scoreboard.close()

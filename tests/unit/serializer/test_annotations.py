@@ -9,7 +9,7 @@ from typing import (
     Annotated,
     Any,
     Generic,
-    Literal,  # noqa: F401  # used by an annotation that is text
+    Literal,  # noqa: F401  # used by a string annotation
     NewType,
     Optional,
     TypeVar,
@@ -26,7 +26,7 @@ from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Unsigned
 
 if TYPE_CHECKING:
-    from somewhere import Missing  # noqa: F401  # used by annotations that are text
+    from somewhere import Missing  # noqa: F401  # used by string annotations
 
 
 class Status(enum.Enum):
@@ -115,7 +115,7 @@ def annotated(annotation: object) -> type[Job]:
 
 
 @pytest.mark.parametrize(("annotation", "value"), ANNOTATIONS, ids=[str(a) for a, _ in ANNOTATIONS])
-def test_enums_and_dataclasses_are_found_in_the_annotation_of_the_attribute(
+def test_enums_and_dataclasses_are_resolved_from_the_attribute_annotation(
     registry: Registry, round_trip: Callable[[Job], Any], annotation: object, value: object
 ) -> None:
     job: Any = registry.register("holder")(annotated(annotation))()
@@ -124,7 +124,7 @@ def test_enums_and_dataclasses_are_found_in_the_annotation_of_the_attribute(
     assert round_trip(job).value == value
 
 
-def test_the_annotation_of_the_constructor_parameter_counts_too_also_that_of_a_parent(
+def test_constructor_annotations_are_used_including_inherited_ones(
     registry: Registry, round_trip: Callable[[Job], Any]
 ) -> None:
     class Parent(Job):
@@ -143,7 +143,7 @@ def test_the_annotation_of_the_constructor_parameter_counts_too_also_that_of_a_p
     assert job.items == [Item("a", Status.OPEN)]
 
 
-def test_the_parameters_of_a_task_count(registry: Registry, round_trip: Callable[[Job], Any]) -> None:
+def test_task_parameter_annotations_are_used(registry: Registry, round_trip: Callable[[Job], Any]) -> None:
     @registry.task("report")
     def report(status: Status, *items: Item, **sizes: Size) -> None:
         pass
@@ -161,25 +161,25 @@ def test_the_parameters_of_a_task_count(registry: Registry, round_trip: Callable
     ("annotation", "value"),
     [("Size", Status.OPEN), ("int", Status.OPEN), ("Any", Item("a", Status.OPEN)), ("Other", Item("a", Status.OPEN))],
 )
-def test_a_class_that_the_annotation_does_not_name_is_refused_and_says_what_to_write(
+def test_class_missing_from_the_annotation_is_rejected_with_a_hint(
     registry: Registry, serializer: Serializer, annotation: str, value: object
 ) -> None:
     job: Any = registry.register("holder")(annotated(annotation))()
     job.value = [value]
     name = type(value).__name__
 
-    with pytest.raises(UnserializableJob) as refusal:
+    with pytest.raises(UnserializableJob) as excinfo:
         serializer.encode(job)
 
     assert f"value[0] is of type {name}, but the annotation of 'value' in Holder does not include it" in str(
-        refusal.value
+        excinfo.value
     )
     assert f'Annotate the field, such as `value: {name}`, or register a codec: jobs.codec({name}, "' in str(
-        refusal.value
+        excinfo.value
     )
 
 
-def test_an_annotation_that_cannot_be_resolved_spoils_its_own_field_alone(
+def test_unresolvable_annotation_affects_only_its_own_field(
     registry: Registry, serializer: Serializer, round_trip: Callable[[Job], Any]
 ) -> None:
     @registry.register("half")
@@ -196,7 +196,7 @@ def test_an_annotation_that_cannot_be_resolved_spoils_its_own_field_alone(
         serializer.encode(job)
 
 
-def test_a_member_that_its_value_does_not_lead_back_to_is_refused(registry: Registry, serializer: Serializer) -> None:
+def test_enum_member_with_an_unserializable_value_is_rejected(registry: Registry, serializer: Serializer) -> None:
     job: Any = registry.register("holder")(annotated(Strange))()
     job.value = Strange.THING
 
@@ -204,7 +204,9 @@ def test_a_member_that_its_value_does_not_lead_back_to_is_refused(registry: Regi
         serializer.encode(job)
 
 
-def test_two_classes_of_one_name_in_one_annotation_are_refused(registry: Registry, serializer: Serializer) -> None:
+def test_two_classes_with_the_same_name_in_an_annotation_are_rejected(
+    registry: Registry, serializer: Serializer
+) -> None:
     twin = enum.Enum("Status", {"OPEN": "open"})
     job: Any = registry.register("holder")(annotated(Status | twin))()
     job.value = Status.OPEN
@@ -232,7 +234,7 @@ def signer() -> Unsigned:
     return Unsigned()
 
 
-def test_a_class_that_was_renamed_is_found_when_it_is_the_only_one(registry: Registry, serializer: Serializer) -> None:
+def test_renamed_class_is_resolved_if_it_is_the_only_candidate(registry: Registry, serializer: Serializer) -> None:
     registry.register("holder")(annotated("dict[Status, Item]"))
 
     job: Any = serializer.decode(
@@ -254,7 +256,7 @@ def test_a_class_that_was_renamed_is_found_when_it_is_the_only_one(registry: Reg
         ("Slotted", '{"$data":["Slotted",{"name":"a","age":1}]}', "Slotted cannot take the stored field 'age'"),
     ],
 )
-def test_what_does_not_fit_the_annotation_any_more_is_told(
+def test_value_that_no_longer_matches_its_annotation_is_unrebuildable(
     registry: Registry, serializer: Serializer, annotation: str, value: str, message: str
 ) -> None:
     registry.register("holder")(annotated(annotation))
@@ -263,9 +265,7 @@ def test_what_does_not_fit_the_annotation_any_more_is_told(
         serializer.decode(stored(value))
 
 
-def test_a_field_that_a_dataclass_has_got_since_then_has_its_default(
-    registry: Registry, serializer: Serializer
-) -> None:
+def test_newly_added_dataclass_field_gets_its_default(registry: Registry, serializer: Serializer) -> None:
     newer = dataclasses.make_dataclass(
         "Item", [("name", str), ("size", int, 7), ("parts", list, field(default_factory=list))], slots=True
     )

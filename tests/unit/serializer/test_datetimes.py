@@ -55,7 +55,7 @@ def test_a_third_party_zone_becomes_a_standard_one_with_the_same_offset(value: A
     assert (received.isoformat(), str(received.tzinfo)) == (value.isoformat(), str(zone))
 
 
-def test_a_zone_with_unnamed_daylight_saving_rules_is_refused() -> None:
+def test_zone_with_unnamed_daylight_saving_rules_is_rejected() -> None:
     with pytest.raises(UnserializableJob, match=r"use zoneinfo\.ZoneInfo"):
         round_trip(AMBIGUOUS.replace(tzinfo=tz.tzstr("EST5EDT")))
 

@@ -84,7 +84,7 @@ def test_sensitive_fields_are_hidden(
 
 
 @pytest.mark.parametrize("sensitive", [("user",), ["user"], "user"])
-def test_what_an_instance_declares_sensitive_is_hidden_too(
+def test_fields_marked_sensitive_on_the_instance_are_hidden(
     serializer: Serializer, envelope_of: Callable[[Job], Envelope], login: type[Job], sensitive: Any
 ) -> None:
     job = login()
@@ -95,7 +95,7 @@ def test_what_an_instance_declares_sensitive_is_hidden_too(
     assert (fields["user"], fields["token"]) == ("[hidden]", "[hidden]")
 
 
-def test_all_is_hidden_when_the_class_is_unknown(signer: Signer, serializer: Serializer) -> None:
+def test_all_fields_are_hidden_when_the_class_is_unknown(signer: Signer, serializer: Serializer) -> None:
     body = signer.sign('{"v":1,"job":"lost","jv":2,"fields":{"token":"my password"}}')
 
     description = serializer.describe(Envelope("id", "lost", "default", body))
@@ -105,7 +105,7 @@ def test_all_is_hidden_when_the_class_is_unknown(signer: Signer, serializer: Ser
     assert "No job is registered under 'lost'" in str(description["problem"])
 
 
-def test_all_is_hidden_when_another_version_may_have_called_the_secret_otherwise(
+def test_all_fields_are_hidden_when_the_stored_version_differs(
     signer: Signer, serializer: Serializer, login: type[Job]
 ) -> None:
     login.version = 2
@@ -115,7 +115,7 @@ def test_all_is_hidden_when_another_version_may_have_called_the_secret_otherwise
 
 
 @pytest.mark.parametrize("body", ["", "{", "cut.off", '{"v":1}'])
-def test_a_malformed_payload_is_described_as_that(serializer: Serializer, body: str) -> None:
+def test_malformed_payload_is_described_with_its_problem(serializer: Serializer, body: str) -> None:
     description = serializer.describe(Envelope("id", "echo", "default", body))
 
     assert (description["job"], description["version"], description["fields"]) == ("echo", None, {})
@@ -134,7 +134,7 @@ def test_a_malformed_payload_is_described_as_that(serializer: Serializer, body: 
         {"$datetime": "x"},
     ],
 )
-def test_a_value_that_is_no_value_is_shown_as_unreadable(
+def test_invalid_value_is_shown_as_unreadable(
     registry: Registry, signer: Signer, serializer: Serializer, raw: object
 ) -> None:
     registry.register("echo")(Echo)
@@ -144,7 +144,7 @@ def test_a_value_that_is_no_value_is_shown_as_unreadable(
     assert serializer.describe(envelope)["fields"] == {"value": "[[unreadable]]"}
 
 
-def test_no_code_of_the_app_runs(registry: Registry, serializer: Serializer, signer: Signer) -> None:
+def test_describe_runs_no_application_code(registry: Registry, serializer: Serializer, signer: Signer) -> None:
     class Money:
         pass
 
@@ -168,7 +168,7 @@ class Tagged(Job):
         return [f"customer:{self.customer}", "mail"] if self._words is None else self._words
 
 
-def test_the_tags_of_a_job_are_fixed_at_dispatch_and_shown(
+def test_tags_are_captured_at_dispatch_and_shown(
     registry: Registry, serializer: Serializer, envelope_of: Callable[[Job], Envelope]
 ) -> None:
     registry.register("tagged")(Tagged)
@@ -177,7 +177,7 @@ def test_the_tags_of_a_job_are_fixed_at_dispatch_and_shown(
 
 
 @pytest.mark.parametrize("tags", ["mail", [7], [None]])
-def test_tags_that_are_no_list_of_strings_are_refused(registry: Registry, serializer: Serializer, tags: object) -> None:
+def test_tags_must_be_a_list_of_strings(registry: Registry, serializer: Serializer, tags: object) -> None:
     registry.register("tagged")(Tagged)
 
     with pytest.raises(UnserializableJob, match=r"tags\(\) must return strings"):

@@ -39,7 +39,7 @@ class Order(Model):
     labels: Mapped[dict[str, int]] = mapped_column(MutableDict.as_mutable(sa.JSON), default=dict)
 
     def __bool__(self) -> bool:
-        return False  # a row may say what it likes of itself
+        return False  # a model instance may be falsy
 
 
 class Item(Model):
@@ -85,7 +85,7 @@ class Forgotten(Model):
 
 
 class PartNumber(sa.types.TypeDecorator[str]):
-    """Part numbers, which once were text such as ``A-7``."""
+    """Part numbers, which used to be strings such as ``A-7``."""
 
     impl = sa.Integer
     cache_ok = True
@@ -150,7 +150,7 @@ def serializer(registry: Registry, signer: Signer, worker_session: Session) -> S
 
 @pytest.fixture
 def statements(engine: sa.Engine) -> list[str]:
-    """All statements sent from here on."""
+    """Collects the statements executed from now on."""
     sent: list[str] = []
     sa.event.listen(engine, "before_cursor_execute", lambda *arguments: sent.append(arguments[2]))
     return sent
@@ -202,7 +202,7 @@ def test_a_row_is_stored_as_its_name_and_identity_and_loaded_fresh(
     assert rebuilt.note == "new"
 
 
-def test_the_collections_of_a_row_are_stored_as_plain_ones(serializer: Serializer, saved: Saved, store: Store) -> None:
+def test_orm_collections_are_stored_as_plain_collections(serializer: Serializer, saved: Saved, store: Store) -> None:
     order = saved(Order(id=7, labels={"red": 1}), Item(order_id=7, position=1), Item(order_id=7, position=2))[0]
 
     rebuilt = value_of(serializer, store([order.items, order.as_set, order.by_position, order.labels]))
@@ -213,7 +213,7 @@ def test_the_collections_of_a_row_are_stored_as_plain_ones(serializer: Serialize
     assert rebuilt[3] == {"red": 1}
 
 
-def test_a_codec_of_the_app_for_such_a_collection_is_still_used(
+def test_custom_codec_for_an_orm_collection_takes_precedence(
     registry: Registry, serializer: Serializer, saved: Saved, store: Store
 ) -> None:
     registry.codec(orm.collections.InstrumentedList, "items", len, lambda length: f"{length} items")
@@ -225,14 +225,14 @@ def test_a_codec_of_the_app_for_such_a_collection_is_still_used(
 @pytest.mark.parametrize(
     "rows", [lambda session: session.query(Order), lambda session: session.scalars(sa.select(Order))]
 )
-def test_rows_that_are_not_read_yet_are_refused_with_what_to_write(
+def test_unevaluated_query_is_rejected_with_a_hint(
     session: Session, store: Store, rows: Callable[[Session], object]
 ) -> None:
     with pytest.raises(UnserializableJob, match=r"stored: value is of type \w+, .* Pass list\(\.\.\.\)"):
         store(rows(session))
 
 
-def test_what_stands_behind_a_proxy_is_stored(serializer: Serializer, saved: Saved, store: Store) -> None:
+def test_proxy_is_stored_as_its_target(serializer: Serializer, saved: Saved, store: Store) -> None:
     order = saved(Order(id=7, note="Ada"))
     current_order, current_page = LocalProxy(lambda: order), LocalProxy(lambda: 3)
 
@@ -242,7 +242,7 @@ def test_what_stands_behind_a_proxy_is_stored(serializer: Serializer, saved: Sav
     assert (rebuilt.note, page) == ("Ada", 3)
 
 
-def test_a_proxy_with_nothing_behind_it_is_refused(store: Store) -> None:
+def test_unbound_proxy_is_rejected(store: Store) -> None:
     def nothing() -> object:
         raise RuntimeError("outside of a request")
 
@@ -266,7 +266,7 @@ def test_all_rows_of_a_model_are_loaded_with_one_query(
     assert all("WHERE" in statement for statement in statements)
 
 
-def test_more_rows_than_a_query_takes_are_loaded_in_chunks(
+def test_many_rows_are_loaded_in_chunks(
     serializer: Serializer, saved: Saved, store: Store, statements: list[str]
 ) -> None:
     people = saved(*(Person(kind="person") for _ in range(1001)))
@@ -280,10 +280,10 @@ def test_more_rows_than_a_query_takes_are_loaded_in_chunks(
 
 
 @pytest.mark.parametrize("only_flushes", [False, True], ids=["by clause and flush", "by flush"])
-def test_rows_are_read_from_the_primary_where_a_session_reads_from_replicas(
+def test_rows_are_read_from_the_primary_when_the_session_uses_replicas(
     registry: Registry, signer: Signer, saved: Saved, store: Store, engine: sa.Engine, only_flushes: bool
 ) -> None:
-    replica = sa.create_engine("sqlite://")  # which has not received anything yet, not even its tables
+    replica = sa.create_engine("sqlite://")  # has not replicated anything yet, not even the tables
 
     class Routed(Session):
         def get_bind(self, mapper: Any = None, clause: Any = None) -> sa.Engine:  # type: ignore[override]
@@ -301,7 +301,7 @@ def test_rows_are_read_from_the_primary_where_a_session_reads_from_replicas(
     replica.dispose()
 
 
-def test_the_same_row_twice_is_one_object(serializer: Serializer, saved: Saved, store: Store) -> None:
+def test_duplicate_references_resolve_to_one_object(serializer: Serializer, saved: Saved, store: Store) -> None:
     order = saved(Order())
 
     first, second = value_of(serializer, store([order, order]))
@@ -319,7 +319,7 @@ def test_a_job_without_rows_touches_no_session(registry: Registry, signer: Signe
     assert value_of(serializer, Envelope("id", name, "default", body)) == {"$model": ["order", [7]], "engine": "none"}
 
 
-def test_keys_of_several_columns_and_of_other_types_work(serializer: Serializer, saved: Saved, store: Store) -> None:
+def test_composite_and_non_integer_keys_work(serializer: Serializer, saved: Saved, store: Store) -> None:
     key = uuid.uuid4()
     visit = saved(Visit(id=key))
     days = saved(Day(day=dt.date(2024, 2, 29), room="a"), Day(day=dt.date(2024, 2, 29), room="b"))
@@ -331,9 +331,7 @@ def test_keys_of_several_columns_and_of_other_types_work(serializer: Serializer,
     assert (second.day, second.room) == (dt.date(2024, 2, 29), "b")
 
 
-def test_an_identity_that_was_set_in_another_type_is_found(
-    serializer: Serializer, session: Session, store: Store
-) -> None:
+def test_primary_key_assigned_as_another_type_is_found(serializer: Serializer, session: Session, store: Store) -> None:
     order = Order(id="7")
     session.add(order)
     session.flush()
@@ -343,9 +341,7 @@ def test_an_identity_that_was_set_in_another_type_is_found(
     assert value_of(serializer, envelope).id == 7
 
 
-def test_a_subclass_of_a_registered_model_comes_back_as_itself(
-    serializer: Serializer, saved: Saved, store: Store
-) -> None:
+def test_subclass_of_a_registered_model_keeps_its_type(serializer: Serializer, saved: Saved, store: Store) -> None:
     worker = saved(Worker(task="sweep"))
 
     rebuilt = value_of(serializer, store(worker))
@@ -354,7 +350,7 @@ def test_a_subclass_of_a_registered_model_comes_back_as_itself(
     assert rebuilt.task == "sweep"
 
 
-def test_a_subclass_with_a_name_of_its_own_is_loaded_by_it(
+def test_registered_subclass_is_stored_under_its_own_name(
     registry: Registry, serializer: Serializer, saved: Saved, store: Store
 ) -> None:
     registry.model("worker")(Worker)
@@ -366,7 +362,7 @@ def test_a_subclass_with_a_name_of_its_own_is_loaded_by_it(
     assert type(value_of(serializer, envelope)) is Worker
 
 
-def test_nothing_is_loaded_at_dispatch_and_detached_rows_will_do(
+def test_dispatch_runs_no_queries_and_accepts_detached_rows(
     saved: Saved, store: Store, session: Session, statements: list[str]
 ) -> None:
     order, other = saved(Order(), Order())  # their attributes are expired by the commit
@@ -379,7 +375,7 @@ def test_nothing_is_loaded_at_dispatch_and_detached_rows_will_do(
 
 
 @pytest.mark.parametrize("state", ["transient", "pending"])
-def test_a_row_without_an_identity_is_refused_and_says_what_to_do(store: Store, session: Session, state: str) -> None:
+def test_row_without_an_identity_is_rejected_with_a_hint(store: Store, session: Session, state: str) -> None:
     order = Order(id=7)
     if state == "pending":
         session.add(order)
@@ -389,7 +385,7 @@ def test_a_row_without_an_identity_is_refused_and_says_what_to_do(store: Store, 
 
 
 @pytest.mark.parametrize("finish", ["flush", "commit"])
-def test_a_deleted_row_is_refused(store: Store, saved: Saved, session: Session, finish: str) -> None:
+def test_deleted_row_is_rejected(store: Store, saved: Saved, session: Session, finish: str) -> None:
     order = saved(Order())
     session.delete(order)
     getattr(session, finish)()
@@ -406,12 +402,14 @@ def test_a_flushed_row_may_be_dispatched_before_the_commit(store: Store, session
     assert '"$model":["order",[1]]' in store(order).body
 
 
-def test_a_model_without_a_name_is_refused_and_says_what_to_write(store: Store, saved: Saved) -> None:
+def test_unregistered_model_is_rejected_with_a_hint(store: Store, saved: Saved) -> None:
     with pytest.raises(NotRegistered, match=r'value\[0\] is of the model Forgotten.*@jobs.model\("forgotten"\)'):
         store([saved(Forgotten())])
 
 
-def test_a_name_on_a_parent_without_a_table_does_not_do(registry: Registry, store: Store, saved: Saved) -> None:
+def test_registering_an_unmapped_parent_does_not_register_the_model(
+    registry: Registry, store: Store, saved: Saved
+) -> None:
     registry.model("named")(Named)
 
     with pytest.raises(NotRegistered, match="'named' is the name of its parent Named, which has no table"):
@@ -419,7 +417,9 @@ def test_a_name_on_a_parent_without_a_table_does_not_do(registry: Registry, stor
 
 
 @pytest.mark.parametrize("make", [lambda session: session, lambda session: session.get_bind(), lambda session: Order])
-def test_what_only_belongs_to_sqlalchemy_is_no_row(store: Store, session: Session, make: Callable[[Any], Any]) -> None:
+def test_sqlalchemy_objects_other_than_rows_are_rejected(
+    store: Store, session: Session, make: Callable[[Any], Any]
+) -> None:
     with pytest.raises(UnserializableJob, match="value is of type"):
         store(make(session))
 
@@ -430,7 +430,7 @@ def delete(session: Session, *rows: object) -> None:
     session.commit()
 
 
-def test_a_row_that_is_gone_is_named(serializer: Serializer, saved: Saved, store: Store, session: Session) -> None:
+def test_error_names_the_missing_row(serializer: Serializer, saved: Saved, store: Store, session: Session) -> None:
     kept, gone = saved(Order(id=1), Order(id=7))
     envelope = store([kept, gone])
     delete(session, gone)
@@ -441,7 +441,7 @@ def test_a_row_that_is_gone_is_named(serializer: Serializer, saved: Saved, store
     assert not failure.value.quietly
 
 
-def test_a_row_that_is_gone_ends_the_job_quietly_where_its_model_says_so(
+def test_missing_row_discards_the_job_with_delete_when_missing(
     serializer: Serializer, saved: Saved, store: Store, session: Session
 ) -> None:
     day = saved(Visit(id=uuid.UUID(int=7)))
@@ -454,7 +454,7 @@ def test_a_row_that_is_gone_ends_the_job_quietly_where_its_model_says_so(
     assert failure.value.quietly
 
 
-def test_one_loud_model_among_the_missing_makes_it_loud(
+def test_job_fails_if_any_missing_row_lacks_delete_when_missing(
     serializer: Serializer, saved: Saved, store: Store, session: Session
 ) -> None:
     order = saved(Order(id=7, items=[Item(position=2)]))
@@ -481,16 +481,14 @@ def test_one_loud_model_among_the_missing_makes_it_loud(
         ('{"$model":"order"}', "holds an invalid reference to a row"),
     ],
 )
-def test_a_reference_that_does_not_fit_is_told(
-    serializer: Serializer, signer: Signer, stored: str, message: str
-) -> None:
+def test_invalid_reference_is_unrebuildable(serializer: Serializer, signer: Signer, stored: str, message: str) -> None:
     body = signer.sign(f'{{"v":1,"job":"echo","jv":1,"fields":{{"value":[{stored}]}}}}')
 
     with pytest.raises(UnrebuildableJob, match=message):
         serializer.decode(Envelope("id", "echo", "default", body))
 
 
-def test_an_error_of_the_database_is_not_taken_for_one_of_the_job(
+def test_database_error_while_loading_propagates_unchanged(
     serializer: Serializer, saved: Saved, store: Store, engine: sa.Engine
 ) -> None:
     envelope = store(saved(Forgotten(), Order())[1])
@@ -501,7 +499,7 @@ def test_an_error_of_the_database_is_not_taken_for_one_of_the_job(
         serializer.decode(envelope)
 
 
-def test_an_operator_sees_the_name_and_key_of_a_row(serializer: Serializer, saved: Saved, store: Store) -> None:
+def test_describe_shows_the_model_name_and_key(serializer: Serializer, saved: Saved, store: Store) -> None:
     envelope = store([saved(Order(id=7)), saved(Day(day=dt.date(2024, 2, 29), room="a"))])
 
     assert serializer.describe(envelope)["fields"] == {"value": "[order#7, day#2024-02-29,a]"}

@@ -1,4 +1,4 @@
-"""Any stored text makes the decoder raise only its documented errors."""
+"""The decoder raises only its documented errors, whatever the stored text."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.values import VALUES, Bill, Echo, Level, Line, Permission, St
 
 EXPECTED = (MalformedEnvelope, UnknownJob, UnrebuildableJob, ModelNotFound)
 SIGNER = Signer("key")
-PATIENT = settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+FUZZ_SETTINGS = settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
 class Model(orm.DeclarativeBase):
@@ -62,8 +62,8 @@ def add(one: Status, two: Line | Bill = Bill(())) -> Level | Permission:  # noqa
 
 SERIALIZER = make_serializer()
 
-PARTED = ["$tuple", "$set", "$frozenset", "$dict", "$model", "$enum", "$data", "$codec"]
-TAGS = [*SCALAR_READERS, *PARTED, "$unknown", "$"]
+COMPOUND_TAGS = ["$tuple", "$set", "$frozenset", "$dict", "$model", "$enum", "$data", "$codec"]
+TAGS = [*SCALAR_READERS, *COMPOUND_TAGS, "$unknown", "$"]
 text = st.text(st.characters(exclude_categories=()), max_size=8) | st.sampled_from(
     [
         "order",
@@ -80,7 +80,7 @@ text = st.text(st.characters(exclude_categories=()), max_size=8) | st.sampled_fr
         "NaN",
     ]
 )
-rubbish = st.recursive(
+garbage = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | text,
     lambda parts: st.one_of(
         st.lists(parts, max_size=4),
@@ -93,8 +93,8 @@ rubbish = st.recursive(
 )
 
 
-def survives(body: str, name: str = "echo") -> None:
-    """Decode and describe the body; any error that is not expected comes through."""
+def check_decoding(body: str, name: str = "echo") -> None:
+    """Decode and describe the body, letting unexpected errors propagate."""
     envelope = Envelope("id", name, "default", body)
     try:
         job = SERIALIZER.decode(envelope)
@@ -106,7 +106,7 @@ def survives(body: str, name: str = "echo") -> None:
 
 
 @given(st.text(st.characters(exclude_categories=())))
-@PATIENT
+@FUZZ_SETTINGS
 @example("")
 @example(".")
 @example("a.b")
@@ -116,20 +116,20 @@ def test_any_text_is_malformed(body: str) -> None:
     assert SERIALIZER.describe(Envelope("id", "echo", "default", body))["problem"]
 
 
-@given(rubbish)
-@PATIENT
-def test_any_signed_json_is_taken_or_refused(raw: object) -> None:
-    survives(SIGNER.sign(json.dumps(raw)))
+@given(garbage)
+@FUZZ_SETTINGS
+def test_any_signed_json_is_decoded_or_rejected(raw: object) -> None:
+    check_decoding(SIGNER.sign(json.dumps(raw)))
 
 
-@given(rubbish, rubbish, rubbish, st.sampled_from([1, 1, 1, 2, 0, True, "1", None]))
-@PATIENT
-def test_any_head_is_taken_or_refused(name: object, version: object, fields: object, layout: object) -> None:
-    survives(SIGNER.sign(json.dumps({"v": layout, "job": name, "jv": version, "fields": fields})))
+@given(garbage, garbage, garbage, st.sampled_from([1, 1, 1, 2, 0, True, "1", None]))
+@FUZZ_SETTINGS
+def test_any_header_is_decoded_or_rejected(name: object, version: object, fields: object, layout: object) -> None:
+    check_decoding(SIGNER.sign(json.dumps({"v": layout, "job": name, "jv": version, "fields": fields})))
 
 
-@given(rubbish)
-@PATIENT
+@given(garbage)
+@FUZZ_SETTINGS
 @example({"$set": [{"$codec": ["touchy", 1]}, {"$codec": ["touchy", 1]}]})
 @example({"$dict": [[{"$codec": ["touchy", 1]}, 1]]})
 @example({"$model": ["order", [float("nan")]]})
@@ -144,32 +144,32 @@ def test_any_head_is_taken_or_refused(name: object, version: object, fields: obj
 @example({"$codec": ["lost", 1]})
 @example({"$model": [[], [1]]})
 @example({"$enum": [{}, {}]})
-def test_any_field_is_taken_or_refused(raw: object) -> None:
-    survives(SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": {"value": raw}})))
+def test_any_field_is_decoded_or_rejected(raw: object) -> None:
+    check_decoding(SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": {"value": raw}})))
 
 
-@given(st.dictionaries(text | st.sampled_from(["one", "two", "__class__", "__dict__"]), rubbish, max_size=3))
-@PATIENT
-def test_any_arguments_are_taken_or_refused(fields: dict[str, object]) -> None:
-    survives(SIGNER.sign(json.dumps({"v": 1, "job": "add", "jv": 1, "fields": fields})), name="add")
-    survives(SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": fields})))
+@given(st.dictionaries(text | st.sampled_from(["one", "two", "__class__", "__dict__"]), garbage, max_size=3))
+@FUZZ_SETTINGS
+def test_any_arguments_are_decoded_or_rejected(fields: dict[str, object]) -> None:
+    check_decoding(SIGNER.sign(json.dumps({"v": 1, "job": "add", "jv": 1, "fields": fields})), name="add")
+    check_decoding(SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": fields})))
 
 
 REAL = [SERIALIZER.encode(Echo(make()))[1].rpartition(".")[0] for label, make in VALUES if "9,000" not in label]
 
 
 @given(st.sampled_from(REAL), st.data())
-@PATIENT
-def test_a_real_payload_that_was_changed_and_signed_is_taken_or_refused(payload: str, data: Any) -> None:
+@FUZZ_SETTINGS
+def test_mutated_and_signed_payload_is_decoded_or_rejected(payload: str, data: Any) -> None:
     start = data.draw(st.integers(0, len(payload)))
     end = data.draw(st.integers(start, min(len(payload), start + 10)))
     between = data.draw(st.text(st.sampled_from('[]{}",:$01e-T\\ux null'), max_size=6))
 
-    survives(SIGNER.sign(payload[:start] + between + payload[end:]))
+    check_decoding(SIGNER.sign(payload[:start] + between + payload[end:]))
 
 
 @pytest.mark.parametrize("payload", REAL, ids=range(len(REAL)))
-def test_a_payload_cut_anywhere_is_malformed(payload: str) -> None:
+def test_truncated_payload_is_malformed(payload: str) -> None:
     body = SIGNER.sign(payload)
 
     for end in {0, 1, len(payload) // 2, len(payload), len(body) - 2}:
@@ -194,7 +194,7 @@ def test_a_payload_cut_anywhere_is_malformed(payload: str) -> None:
         ("9" * 5000, "not valid JSON: it was truncated"),
     ],
 )
-def test_what_is_signed_and_no_payload_is_malformed(raw: str, message: str) -> None:
+def test_signed_text_that_is_not_a_payload_is_malformed(raw: str, message: str) -> None:
     with pytest.raises(MalformedEnvelope, match=message):
         SERIALIZER.decode(Envelope("id", "echo", "default", SIGNER.sign(raw)))
 
@@ -202,7 +202,7 @@ def test_what_is_signed_and_no_payload_is_malformed(raw: str, message: str) -> N
 @pytest.mark.parametrize(
     "opening", ["[", '{"a":', '{"$tuple":[', '{"$enum":["Status",', '{"$dict":[[1,', '{"$model":[']
 )
-def test_a_payload_nested_too_deep_is_refused(opening: str) -> None:
+def test_too_deeply_nested_payload_is_rejected(opening: str) -> None:
     closing = "".join({"[": "]", "{": "}"}[c] for c in reversed(opening) if c in "[{")
     value = opening * 200 + "1" + closing * 200
     body = SIGNER.sign(f'{{"v":1,"job":"echo","jv":1,"fields":{{"value":{value}}}}}')
@@ -215,7 +215,7 @@ def test_a_payload_nested_too_deep_is_refused(opening: str) -> None:
 @pytest.mark.parametrize(
     "raw", [{"$later": 1}, {"$tuple": [1], "more": 2}, {"more": 2, "$tuple": [1]}, {"$tuple": [1], "$set": [1]}]
 )
-def test_a_value_written_by_later_code_is_refused_and_not_half_read(raw: object) -> None:
+def test_value_in_an_unknown_format_is_rejected_entirely(raw: object) -> None:
     body = SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": {"value": [raw]}}))
 
     with pytest.raises(UnrebuildableJob, match=r"value\[0\] has a format that this release does not know"):

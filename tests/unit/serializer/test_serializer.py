@@ -27,7 +27,7 @@ from flask_jobs.serializer.serializer import Serializer
 from flask_jobs.serializer.signing import Signer
 from tests.support.values import Echo, no_session
 
-Enclose = Callable[[Job], Envelope]
+EnvelopeFactory = Callable[[Job], Envelope]
 RoundTrip = Callable[[Job], Any]
 
 
@@ -64,8 +64,8 @@ def test_the_constructor_runs_once_at_dispatch(registry: Registry, round_trip: R
     assert len(constructed) == 1
 
 
-def test_a_class_attribute_is_code_and_an_instance_attribute_travels(
-    registry: Registry, serializer: Serializer, envelope_of: Enclose
+def test_instance_attributes_are_stored_but_class_attributes_are_not(
+    registry: Registry, serializer: Serializer, envelope_of: EnvelopeFactory
 ) -> None:
     @registry.register("mail")
     class Mail(Job):
@@ -83,7 +83,7 @@ def test_a_class_attribute_is_code_and_an_instance_attribute_travels(
     assert '"fields":{"queue":"slow"}' in envelope.body
 
 
-def test_dataclass_jobs_come_back_frozen_and_slotted(registry: Registry, round_trip: RoundTrip) -> None:
+def test_frozen_slotted_dataclass_job_round_trips(registry: Registry, round_trip: RoundTrip) -> None:
     @registry.register("frozen")
     @dataclass(frozen=True, slots=True)
     class Frozen(Job):
@@ -96,7 +96,7 @@ def test_dataclass_jobs_come_back_frozen_and_slotted(registry: Registry, round_t
     assert not hasattr(job, "__dict__")
 
 
-def test_private_slots_come_back(registry: Registry, round_trip: RoundTrip) -> None:
+def test_private_slots_round_trip(registry: Registry, round_trip: RoundTrip) -> None:
     @registry.register("private")
     class Private(Job):
         __slots__ = ("__secret", "unset")
@@ -111,7 +111,7 @@ def test_private_slots_come_back(registry: Registry, round_trip: RoundTrip) -> N
     assert round_trip(Private()).secret == 7
 
 
-def test_a_stored_field_that_the_class_no_longer_has_is_an_attribute_all_the_same(
+def test_stored_field_removed_from_the_class_is_still_set(
     registry: Registry, serializer: Serializer, signer: Signer
 ) -> None:
     registry.register("echo")(Echo)
@@ -121,7 +121,7 @@ def test_a_stored_field_that_the_class_no_longer_has_is_an_attribute_all_the_sam
     assert (job.value, job.old) == (1, 2)
 
 
-def test_a_stored_field_that_has_no_slot_any_more_is_told(
+def test_stored_field_without_a_slot_is_unrebuildable(
     registry: Registry, serializer: Serializer, signer: Signer
 ) -> None:
     @registry.register("echo")
@@ -133,7 +133,7 @@ def test_a_stored_field_that_has_no_slot_any_more_is_told(
         serializer.decode(signed(signer, fields={"value": 1, "old": 2}))
 
 
-def test_a_new_field_of_a_dataclass_job_gets_its_default_and_one_without_is_told(
+def test_new_dataclass_field_gets_its_default_or_raises_without_one(
     registry: Registry, serializer: Serializer, signer: Signer
 ) -> None:
     @registry.register("echo")
@@ -148,7 +148,7 @@ def test_a_new_field_of_a_dataclass_job_gets_its_default_and_one_without_is_told
         serializer.decode(signed(signer, fields={}))
 
 
-def test_a_task_comes_back_with_its_arguments(registry: Registry, round_trip: RoundTrip) -> None:
+def test_task_round_trips_with_its_arguments(registry: Registry, round_trip: RoundTrip) -> None:
     calls = []
 
     @registry.task("add", max_attempts=1)
@@ -166,7 +166,7 @@ def test_a_task_comes_back_with_its_arguments(registry: Registry, round_trip: Ro
     ("fields", "message"),
     [({}, "needs the argument 'value'"), ({"value": 1, "dry_run": True}, "has no parameter 'dry_run'")],
 )
-def test_a_function_whose_parameters_have_changed_is_told(
+def test_task_with_changed_parameters_is_unrebuildable(
     registry: Registry, serializer: Serializer, signer: Signer, fields: object, message: str
 ) -> None:
     @registry.task("echo")
@@ -177,7 +177,7 @@ def test_a_function_whose_parameters_have_changed_is_told(
         serializer.decode(signed(signer, fields=fields))
 
 
-def test_an_unregistered_job_is_refused_and_says_what_to_write(serializer: Serializer) -> None:
+def test_unregistered_job_is_rejected_with_a_hint(serializer: Serializer) -> None:
     class SendInvoice(Job):
         pass
 
@@ -198,14 +198,14 @@ def test_only_a_job_can_be_encoded(registry: Registry, serializer: Serializer, m
 # Codecs
 
 
-def test_a_value_type_with_a_codec_comes_back(registry: Registry, round_trip: RoundTrip) -> None:
+def test_value_with_a_codec_round_trips(registry: Registry, round_trip: RoundTrip) -> None:
     registry.register("echo")(Echo)
     registry.codec(Money, "money", lambda m: (m.amount, m.currency), lambda parts: Money(*parts))
 
     assert round_trip(Echo([Money(Decimal("1.10"), "EUR")])).value == [Money(Decimal("1.10"), "EUR")]
 
 
-def test_a_codec_may_give_values_of_another(registry: Registry, round_trip: RoundTrip) -> None:
+def test_codec_may_return_a_value_that_needs_another_codec(registry: Registry, round_trip: RoundTrip) -> None:
     registry.register("echo")(Echo)
     registry.codec(Money, "money", lambda m: [m.amount, m.currency], lambda parts: Money(*parts))
     registry.codec(Cents, "cents", lambda c: Money(c.amount, c.currency), lambda m: Cents(m.amount, m.currency))
@@ -213,7 +213,7 @@ def test_a_codec_may_give_values_of_another(registry: Registry, round_trip: Roun
     assert type(round_trip(Echo(Cents(Decimal(1), "EUR"))).value) is Cents
 
 
-def test_a_codec_is_for_exactly_its_class(registry: Registry, serializer: Serializer) -> None:
+def test_codec_does_not_apply_to_subclasses(registry: Registry, serializer: Serializer) -> None:
     registry.register("echo")(Echo)
     registry.codec(Money, "money", lambda m: [m.amount, m.currency], lambda parts: Money(*parts))
 
@@ -229,7 +229,7 @@ def test_a_codec_is_for_exactly_its_class(registry: Registry, serializer: Serial
         (lambda m: m, "is nested deeper than 32 levels, or contains itself"),
     ],
 )
-def test_a_codec_that_gives_nothing_storable_is_told(
+def test_codec_that_fails_to_encode_raises_unserializable_job(
     registry: Registry, serializer: Serializer, encode: Callable[[Any], object], message: str
 ) -> None:
     registry.register("echo")(Echo)
@@ -246,16 +246,16 @@ def test_a_codec_that_gives_nothing_storable_is_told(
         ("lost", "needs the codec 'lost'"),
     ],
 )
-def test_what_a_codec_cannot_read_is_told(
+def test_failing_or_missing_codec_raises_unrebuildable_job(
     registry: Registry, serializer: Serializer, signer: Signer, name: str, message: str
 ) -> None:
     registry.register("echo")(Echo)
     registry.codec(Money, "money", lambda m: 1, lambda plain: plain.nothing)
 
-    with pytest.raises(UnrebuildableJob, match=message) as refusal:
+    with pytest.raises(UnrebuildableJob, match=message) as excinfo:
         serializer.decode(signed(signer, fields={"value": [{"$codec": [name, 1]}]}))
 
-    assert isinstance(refusal.value.__cause__, AttributeError if name == "money" else type(None))
+    assert isinstance(excinfo.value.__cause__, AttributeError if name == "money" else type(None))
 
 
 # Versions and names
@@ -270,7 +270,7 @@ def invoice(registry: Registry) -> type[Job]:
     return Invoice
 
 
-def test_old_fields_are_brought_up_step_by_step(
+def test_upcasters_are_applied_in_sequence(
     registry: Registry, serializer: Serializer, signer: Signer, invoice: type[Job]
 ) -> None:
     @registry.upcast("old-echo", 1)
@@ -286,19 +286,19 @@ def test_old_fields_are_brought_up_step_by_step(
     assert vars(job) == {"amount": Decimal("2.20"), "currency": "EUR"}
 
 
-def test_a_missing_step_is_named(
+def test_error_names_the_missing_upcaster(
     registry: Registry, serializer: Serializer, signer: Signer, invoice: type[Job]
 ) -> None:
     registry.upcast("echo", 1)(lambda fields: fields)
 
-    with pytest.raises(UnrebuildableJob, match="no upcaster from version 2 to 3") as refusal:
+    with pytest.raises(UnrebuildableJob, match="no upcaster from version 2 to 3") as excinfo:
         serializer.decode(signed(signer))
 
-    assert "@jobs.upcast('echo', 2)" in str(refusal.value)
+    assert "@jobs.upcast('echo', 2)" in str(excinfo.value)
 
 
 @pytest.mark.parametrize("step", [lambda fields: fields["lost"], lambda fields: None, lambda fields: {1: 2}])
-def test_an_upcaster_that_fails_is_told(
+def test_failing_upcaster_raises_unrebuildable_job(
     registry: Registry, serializer: Serializer, signer: Signer, invoice: type[Job], step: Any
 ) -> None:
     registry.upcast("echo", 2)(step)
@@ -307,13 +307,13 @@ def test_an_upcaster_that_fails_is_told(
         serializer.decode(signed(signer, jv=2))
 
 
-def test_a_job_of_a_newer_version_is_told_apart(serializer: Serializer, signer: Signer, invoice: type[Job]) -> None:
+def test_job_from_newer_code_raises_newer_version(serializer: Serializer, signer: Signer, invoice: type[Job]) -> None:
     with pytest.raises(NewerVersion, match="version 4, but this code has 3"):
         serializer.decode(signed(signer, jv=4))
 
 
 def test_a_job_stored_under_an_old_name_still_runs(
-    registry: Registry, serializer: Serializer, envelope_of: Enclose, signer: Signer
+    registry: Registry, serializer: Serializer, envelope_of: EnvelopeFactory, signer: Signer
 ) -> None:
     registry.register("new", aliases=["echo"])(Echo)
 
@@ -321,16 +321,14 @@ def test_a_job_stored_under_an_old_name_still_runs(
     assert envelope_of(Echo(1)).name == "new"
 
 
-def test_the_name_beside_the_payload_must_be_the_signed_one(
-    registry: Registry, serializer: Serializer, signer: Signer
-) -> None:
+def test_envelope_name_must_match_the_signed_name(registry: Registry, serializer: Serializer, signer: Signer) -> None:
     registry.register("new", aliases=["echo"])(Echo)
 
     with pytest.raises(MalformedEnvelope, match="says 'new', but its signed payload belongs to the job 'echo'"):
         serializer.decode(replace(signed(signer), name="new"))
 
 
-def test_an_unknown_name_is_told_apart_from_a_malformed_payload(serializer: Serializer, signer: Signer) -> None:
+def test_unregistered_name_raises_unknown_job(serializer: Serializer, signer: Signer) -> None:
     with pytest.raises(UnknownJob, match="No job is registered under 'echo'"):
         serializer.decode(signed(signer))
 
@@ -338,7 +336,7 @@ def test_an_unknown_name_is_told_apart_from_a_malformed_payload(serializer: Seri
 # Size
 
 
-def test_a_payload_may_be_as_large_as_allowed_and_not_a_byte_larger(registry: Registry, signer: Signer) -> None:
+def test_max_payload_is_enforced_to_the_byte(registry: Registry, signer: Signer) -> None:
     registry.register("echo")(Echo)
     references = ModelReferences(registry, no_session)
     size = len(Serializer(registry, signer=signer, references=references).encode(Echo("x" * 100))[1])
@@ -350,7 +348,7 @@ def test_a_payload_may_be_as_large_as_allowed_and_not_a_byte_larger(registry: Re
         exact.encode(Echo("x" * 101))
 
 
-def test_the_key_of_a_replaced_secret_still_opens_what_is_queued(registry: Registry) -> None:
+def test_fallback_key_verifies_jobs_queued_before_key_rotation(registry: Registry) -> None:
     registry.register("echo")(Echo)
     old = Serializer(registry, signer=Signer("old"), references=ModelReferences(registry, no_session))
     new = Serializer(registry, signer=Signer("new", ["old"]), references=ModelReferences(registry, no_session))
@@ -360,7 +358,7 @@ def test_the_key_of_a_replaced_secret_still_opens_what_is_queued(registry: Regis
     assert isinstance(new.decode(Envelope("id", name, "default", body)), Echo)
 
 
-def test_the_metadata_of_stored_jobs_stays_readable_and_a_newer_one_does_no_harm() -> None:
+def test_stored_metadata_stays_readable_and_unknown_keys_are_ignored() -> None:
     options = '{"max_attempts":1,"timeout":2.0,"backoff":[3.0],"new":4}'
     meta = f'{{"tags":["a"],"title":"invoice 17","options":{options},"new":5}}'
     stored = Envelope("id", "echo", "default", f'{{"v":1,"fields":{{"meta":{{}}}},"meta":{meta}}}.signature')
@@ -370,5 +368,5 @@ def test_the_metadata_of_stored_jobs_stays_readable_and_a_newer_one_does_no_harm
 
 
 @pytest.mark.parametrize("body", ["", "{}", '"meta":', '"meta":[1]', '"meta":{"title":7}', '"meta":{"title":"a\\nb"}'])
-def test_metadata_that_cannot_be_read_is_none(body: str) -> None:
+def test_unreadable_metadata_is_ignored(body: str) -> None:
     assert display_name(Envelope("id", "echo", "default", body)) is None

@@ -9,18 +9,18 @@ TEXT = '{"v":1}'
 SIGNED = '{"v":1}.gnJeRnz0R0lhtY1bGavTfTgFCOIWdkM78le3XfX7JtU'
 
 
-def test_what_was_signed_is_verified() -> None:
+def test_signed_text_verifies() -> None:
     signed = Signer("key").sign(TEXT)
 
     assert signed.startswith(TEXT + ".")
     assert Signer(b"key").verify(signed) == TEXT
 
 
-def test_any_changed_character_is_noticed() -> None:
+def test_any_changed_character_is_detected() -> None:
     signed = Signer("key").sign(TEXT)
 
-    for place in range(len(signed)):
-        changed = signed[:place] + ("x" if signed[place] != "x" else "y") + signed[place + 1 :]
+    for index in range(len(signed)):
+        changed = signed[:index] + ("x" if signed[index] != "x" else "y") + signed[index + 1 :]
         with pytest.raises(MalformedEnvelope, match="not signed with this app's SECRET_KEY"):
             Signer("key").verify(changed)
 
@@ -33,7 +33,7 @@ def test_a_replaced_key_is_accepted_while_it_is_a_fallback() -> None:
         Signer("new", ["older"]).verify(signed)
 
 
-def test_signatures_are_those_of_the_versions_before() -> None:
+def test_signatures_match_earlier_releases() -> None:
     assert Signer("key").sign(TEXT) == SIGNED
 
 
@@ -42,31 +42,31 @@ def test_the_newest_key_signs() -> None:
 
 
 @pytest.mark.parametrize("text", ["", ".", "é.x", "\ud800", '{"v":1}', None, b"bytes"])
-def test_what_is_no_signed_text_is_malformed(text: str) -> None:
+def test_invalid_signed_text_is_malformed(text: str) -> None:
     with pytest.raises(MalformedEnvelope):
         Signer("key").verify(text)
 
 
-def test_the_signature_differs_from_those_that_the_app_makes_itself() -> None:
+def test_signature_differs_from_the_default_itsdangerous_signature() -> None:
     import itsdangerous
 
     assert Signer("key").sign(TEXT) != itsdangerous.Signer("key").sign(TEXT).decode()
 
 
 @pytest.mark.parametrize("key", ["", b"", None, 7])
-def test_a_key_that_is_none_is_a_configuration_error(key: str) -> None:
+def test_empty_or_invalid_key_is_a_configuration_error(key: str) -> None:
     with pytest.raises(ConfigurationError, match="SECRET_KEY"):
         Signer(key)
     with pytest.raises(ConfigurationError, match="SECRET_KEY_FALLBACKS"):
         Signer("key", [key])
 
 
-def test_without_signing_jobs_that_were_queued_signed_still_run() -> None:
+def test_signed_jobs_still_run_after_signing_is_disabled() -> None:
     assert Unsigned().sign(TEXT) == TEXT
     assert Unsigned().verify(TEXT) == TEXT
     assert Unsigned().verify(Signer("key").sign(TEXT)) == TEXT
 
 
-def test_with_signing_what_was_queued_unsigned_is_malformed() -> None:
+def test_unsigned_jobs_are_malformed_after_signing_is_enabled() -> None:
     with pytest.raises(MalformedEnvelope):
         Signer("key").verify(Unsigned().sign(TEXT))

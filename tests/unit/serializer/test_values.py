@@ -70,7 +70,7 @@ ANY = make_serializer()
 
 @given(values)
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_any_value_comes_back_equal_in_value_and_type(value: object) -> None:
+def test_any_value_round_trips_with_its_type(value: object) -> None:
     name, body = ANY.encode(Echo(value))
 
     job: Any = ANY.decode(Envelope("id", name, "default", body))
@@ -110,7 +110,7 @@ STORED = [
 
 
 @pytest.mark.parametrize(("stored", "value"), STORED, ids=[stored[2:12] for stored, _ in STORED])
-def test_what_was_stored_by_the_first_release_is_written_and_read_the_same_for_ever(stored: str, value: object) -> None:
+def test_storage_format_matches_the_first_release(stored: str, value: object) -> None:
     body = f'{{"v":1,"job":"echo","jv":1,"fields":{{"value":{stored}}},"meta":{{}}}}'
 
     job: Any = ANY.decode(Envelope("id", "echo", "default", body))
@@ -119,7 +119,7 @@ def test_what_was_stored_by_the_first_release_is_written_and_read_the_same_for_e
     assert ANY.encode(Echo(value)) == ("echo", body)
 
 
-PLACES: list[tuple[object, str]] = [
+ERROR_PATHS: list[tuple[object, str]] = [
     ([{"price": 1j}], "value[0]['price'] is of type complex"),
     ({"a": (1, {2: [1j]})}, "value['a'][1][key 1][0] is of type complex"),
     ({"card": 1, "4111-1111": [1j]}, "value[key 2][0] is of type complex"),
@@ -132,22 +132,22 @@ PLACES: list[tuple[object, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("value", "message"), PLACES, ids=[message for _, message in PLACES])
-def test_a_refusal_names_the_place_and_the_type(serializer: Serializer, value: object, message: str) -> None:
-    with pytest.raises(UnserializableJob) as refusal:
+@pytest.mark.parametrize(("value", "message"), ERROR_PATHS, ids=[message for _, message in ERROR_PATHS])
+def test_error_names_the_path_and_type_of_the_value(serializer: Serializer, value: object, message: str) -> None:
+    with pytest.raises(UnserializableJob) as excinfo:
         serializer.encode(Echo(value))
 
-    assert str(refusal.value).startswith(f"echo cannot be stored: {message}")
+    assert str(excinfo.value).startswith(f"echo cannot be stored: {message}")
 
 
-def test_a_refusal_never_shows_the_value(serializer: Serializer) -> None:
-    with pytest.raises(UnserializableJob) as refusal:
+def test_error_never_shows_the_value(serializer: Serializer) -> None:
+    with pytest.raises(UnserializableJob) as excinfo:
         serializer.encode(Echo([MyText("my password")]))
 
-    assert "password" not in str(refusal.value)
+    assert "password" not in str(excinfo.value)
 
 
-def test_the_keys_of_a_sensitive_field_are_not_shown_either(registry: Registry, serializer: Serializer) -> None:
+def test_error_hides_the_keys_of_a_sensitive_field(registry: Registry, serializer: Serializer) -> None:
     @registry.register("login")
     class Login(Job):
         sensitive = ("tokens",)
@@ -155,26 +155,26 @@ def test_the_keys_of_a_sensitive_field_are_not_shown_either(registry: Registry, 
         def __init__(self, tokens: dict[str, object]) -> None:
             self.tokens = tokens
 
-    with pytest.raises(UnserializableJob) as refusal:
+    with pytest.raises(UnserializableJob) as excinfo:
         serializer.encode(Login({"my password": object()}))
 
-    assert "login cannot be stored: tokens is of type object" in str(refusal.value)
-    assert "password" not in str(refusal.value)
+    assert "login cannot be stored: tokens is of type object" in str(excinfo.value)
+    assert "password" not in str(excinfo.value)
 
 
-def test_32_levels_are_stored_and_33_refused(serializer: Serializer, round_trip: Callable[[Job], Any]) -> None:
+def test_nesting_is_limited_to_32_levels(serializer: Serializer, round_trip: Callable[[Job], Any]) -> None:
     assert same(round_trip(Echo(nested(32))).value, nested(32))
 
     with pytest.raises(UnserializableJob, match="nested deeper than 32 levels"):
         serializer.encode(Echo(nested(33)))
 
 
-def test_a_value_that_holds_itself_is_refused(serializer: Serializer) -> None:
+def test_circular_value_is_rejected(serializer: Serializer) -> None:
     with pytest.raises(UnserializableJob, match=r"contains itself"):
         serializer.encode(Echo(cycle()))
 
 
-def test_a_value_that_doubles_with_every_level_is_refused_before_it_fills_the_memory(serializer: Serializer) -> None:
+def test_exponentially_growing_value_is_rejected_before_exhausting_memory(serializer: Serializer) -> None:
     value: object = "x" * 1000
     for _ in range(30):
         value = [value, value]
@@ -183,7 +183,7 @@ def test_a_value_that_doubles_with_every_level_is_refused_before_it_fills_the_me
         serializer.encode(Echo(value))
 
 
-def test_a_time_zone_that_is_not_installed_by_that_name_is_refused(serializer: Serializer) -> None:
+def test_time_zone_with_an_unknown_key_is_rejected(serializer: Serializer) -> None:
     path = zoneinfo.TZPATH[0] if zoneinfo.TZPATH else ""
     with open(f"{path}/Europe/Berlin", "rb") as file:
         zone = zoneinfo.ZoneInfo.from_file(file, key="Mars/Phobos")
@@ -195,7 +195,7 @@ def test_a_time_zone_that_is_not_installed_by_that_name_is_refused(serializer: S
 SHALLOW = [(label, make) for label, make in VALUES if label != "32 levels"]
 
 
-def test_an_error_in_stored_values_shows_no_key_of_the_data_either() -> None:
+def test_decode_error_hides_dictionary_keys() -> None:
     body = '{"v":1,"job":"echo","jv":1,"fields":{"value":{"card":1,"4111-1111":[1e999]}},"meta":{}}'
 
     with pytest.raises(UnrebuildableJob, match=r"rebuilt: value\[key 2\]\[0\] is a number that is too large"):
@@ -203,7 +203,7 @@ def test_an_error_in_stored_values_shows_no_key_of_the_data_either() -> None:
 
 
 @pytest.mark.parametrize(("label", "make"), SHALLOW, ids=[label for label, _ in SHALLOW])
-def test_each_kind_of_value_comes_back_in_containers_too(
+def test_each_supported_type_round_trips_inside_containers(
     round_trip: Callable[[Job], Any], label: str, make: Callable[[], object]
 ) -> None:
     job = round_trip(Echo([(make(),), {"key": make(), 1: make()}]))
@@ -212,7 +212,7 @@ def test_each_kind_of_value_comes_back_in_containers_too(
 
 
 @pytest.mark.parametrize(("label", "make"), REFUSED, ids=[label for label, _ in REFUSED])
-def test_what_cannot_be_stored_is_refused_in_containers_too(
+def test_unsupported_values_are_rejected_inside_containers(
     serializer: Serializer, label: str, make: Callable[[], object]
 ) -> None:
     with pytest.raises(UnserializableJob, match=r"^echo cannot be stored: value\[0\]\['key'\]"):

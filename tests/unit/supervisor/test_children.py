@@ -1,4 +1,4 @@
-"""A supervisor beside other code in its process that has children of its own, or waits for any child."""
+"""A supervisor that shares its process with code that starts its own children or waits for any child."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ scoreboard.ready()
 WAITS_FOR_ANY_CHILD = f"""{SUPERVISOR}
 import signal
 
-# So that the supervisor does not look at once, and the other code is first.
+# Delay the supervisor's check, so that the other code reaps the child first.
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
 
 def take():
@@ -62,7 +62,7 @@ time.sleep(60)
 """
 
 
-def test_a_worker_whose_exit_code_other_code_has_taken_is_replaced_and_a_stop_is_heard(tmp_path: Path) -> None:
+def test_worker_reaped_by_other_code_is_replaced_and_shutdown_still_works(tmp_path: Path) -> None:
     starts = tmp_path / "starts"
     starts.touch()
     with subprocess.Popen(
@@ -71,12 +71,12 @@ def test_a_worker_whose_exit_code_other_code_has_taken_is_replaced_and_a_stop_is
         try:
             wait_until(lambda: starts.read_text().count("started") == 2, what="another worker", within=30)
             supervisor.send_signal(signal.SIGTERM)
-            _, said = supervisor.communicate(timeout=30)
+            _, stderr = supervisor.communicate(timeout=30)
         finally:
             supervisor.kill()
 
-    assert supervisor.returncode == 0, said
-    assert "an os.wait() call in the supervisor process consumed it" in said
+    assert supervisor.returncode == 0, stderr
+    assert "an os.wait() call in the supervisor process consumed it" in stderr
 
 
 HAS_CHILDREN = f"""{SUPERVISOR}
@@ -103,11 +103,11 @@ open(sys.argv[1], "w").write(str(time.monotonic() < ends))
 scoreboard.leaving(list(StopReason).index(StopReason.EMPTY))
 """
 
-# A process that is the first one of its own, as in a container.
+# Runs a command as PID 1 of its own namespace, as in a container.
 CONTAINER = ["unshare", "--user", "--map-root-user", "--pid", "--fork", "--mount-proc"]
 
 
-def test_the_first_process_of_a_container_ends_what_it_adopts_and_leaves_the_children_of_others_alone(
+def test_supervisor_as_pid_1_reaps_orphans_but_not_children_of_other_code(
     tmp_path: Path,
 ) -> None:
     try:

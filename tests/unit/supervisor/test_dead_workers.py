@@ -1,4 +1,4 @@
-"""How the attempts of a dead worker ended."""
+"""The outcomes assigned to the jobs of a dead worker."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ def outcome_of(thread: ThreadView, *, was_killed: bool = False, timed_out: tuple
 
 
 @pytest.mark.parametrize("was_killed", [False, True])
-def test_what_was_not_taken_up_goes_back_without_a_word(was_killed: bool) -> None:
+def test_unstarted_job_has_no_outcome(was_killed: bool) -> None:
     assert outcome_of(view(JobStage.HELD), was_killed=was_killed) is None
 
 
 @pytest.mark.parametrize("was_killed", [False, True])
 @pytest.mark.parametrize("timed_out", [(), (0,)])
 @pytest.mark.parametrize(("state", "kind"), [(JobStage.DONE, Done), (JobStage.SKIPPED, Skipped)])
-def test_what_was_finished_is_finished_however_its_worker_died(
+def test_finished_job_keeps_its_outcome_however_the_worker_died(
     state: JobStage, kind: type[Outcome], was_killed: bool, timed_out: tuple[int, ...]
 ) -> None:
     assert isinstance(outcome_of(view(state), was_killed=was_killed, timed_out=timed_out), kind)
 
 
-def test_what_ran_is_told_how_its_worker_died() -> None:
+def test_running_job_records_the_cause_of_death() -> None:
     outcome = outcome_of(view(JobStage.STARTED))
 
     assert isinstance(outcome, Died)
@@ -49,7 +49,7 @@ def test_what_ran_is_told_how_its_worker_died() -> None:
     assert "was ended by signal 9 (SIGKILL)" in str(outcome.error)
 
 
-def test_what_had_not_begun_is_interrupted() -> None:
+def test_job_whose_body_had_not_started_is_interrupted() -> None:
     outcome = outcome_of(view(JobStage.ENTERED))
 
     assert isinstance(outcome, Interrupted)
@@ -57,12 +57,12 @@ def test_what_had_not_begun_is_interrupted() -> None:
 
 
 @pytest.mark.parametrize("state", [JobStage.ENTERED, JobStage.STARTED])
-def test_what_was_ended_on_purpose_and_not_for_its_own_limit_is_interrupted(state: JobStage) -> None:
+def test_job_killed_for_a_reason_other_than_its_timeout_is_interrupted(state: JobStage) -> None:
     assert isinstance(outcome_of(view(state), was_killed=True), Interrupted)
 
 
 @pytest.mark.parametrize("state", [JobStage.ENTERED, JobStage.STARTED])
-def test_what_was_past_its_limit_has_timed_out(state: JobStage) -> None:
+def test_job_past_its_limit_has_timed_out(state: JobStage) -> None:
     outcome = outcome_of(view(state, running=running(1.5)), was_killed=True, timed_out=(0,))
 
     assert isinstance(outcome, TimedOut)
@@ -71,7 +71,7 @@ def test_what_was_past_its_limit_has_timed_out(state: JobStage) -> None:
     assert "1.5 s" in str(outcome.error)
 
 
-def test_a_worker_held_nothing_when_no_job_is_unsettled_and_no_pop_unanswered() -> None:
+def test_held_nothing_requires_no_unsettled_job_and_no_pending_pop() -> None:
     assert dead_worker(view(JobStage.SETTLED, JobStage.SETTLED), view()).held_nothing
     assert not dead_worker(view(JobStage.SETTLED, JobStage.HELD)).held_nothing
     assert not dead_worker(view(JobStage.SETTLED), view(JobStage.DONE)).held_nothing

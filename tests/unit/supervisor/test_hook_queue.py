@@ -1,4 +1,4 @@
-"""Requests to call `failed()`, sent to a worker process that does not read them yet, or dies before it is done."""
+"""Requests to call `failed()`, sent to a worker process that is not reading yet or dies partway through."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flask_jobs.supervisor.watchdog import KillReason
 from flask_jobs.supervisor.worker_process import WorkerProcess
 from flask_jobs.worker.outage import sleep
 
-# More than a pipe takes.
+# More than fits in the pipe buffer.
 IDS = [f"{number:036}" for number in range(3_000)]
 
 WORKER = """
@@ -54,52 +54,52 @@ def send_all(hooks: HookQueue, process: WorkerProcess) -> None:
     sleep(30, until=lambda: hooks.send_to(process) or not hooks)
 
 
-def has_ended(process: WorkerProcess) -> bool:
+def has_exited(process: WorkerProcess) -> bool:
     return process.poll() is not None
 
 
-def end_politely(process: WorkerProcess) -> None:
+def stop_gracefully(process: WorkerProcess) -> None:
     process.close()
-    sleep(30, until=lambda: has_ended(process))
+    sleep(30, until=lambda: has_exited(process))
 
 
-def test_more_requests_than_the_pipe_takes_do_not_block_and_all_arrive_once(tmp_path: Path) -> None:
+def test_requests_exceeding_the_pipe_buffer_do_not_block_and_arrive_once(tmp_path: Path) -> None:
     hooks, process = HookQueue(), worker(tmp_path)
     hooks.add(*IDS)
 
     did_return = returns(lambda: hooks.send_to(process))
-    waiting, given = len(hooks), len(process.pending_hooks)
+    waiting, sent = len(hooks), len(process.pending_hooks)
     (tmp_path / "read").touch()
     send_all(hooks, process)
-    end_politely(process)
+    stop_gracefully(process)
 
     assert did_return
     assert waiting > 0
-    assert waiting + given == len(IDS)
+    assert waiting + sent == len(IDS)
     assert (tmp_path / "ran").read_text().splitlines() == IDS
 
 
-def test_what_a_dead_worker_has_not_called_is_called_once_by_the_next(tmp_path: Path) -> None:
+def test_pending_hooks_of_a_dead_worker_run_once_in_its_replacement(tmp_path: Path) -> None:
     hooks, first, second = HookQueue(), worker(tmp_path, dies_after=700), worker(tmp_path)
     hooks.add(*IDS)
 
     (tmp_path / "read").touch()
-    sleep(30, until=lambda: hooks.send_to(first) or has_ended(first))
+    sleep(30, until=lambda: hooks.send_to(first) or has_exited(first))
     hooks.add(*first.pending_hooks)
     send_all(hooks, second)
-    end_politely(second)
+    stop_gracefully(second)
     first.close()
 
     ran = (tmp_path / "ran").read_text().splitlines()
     assert sorted(ran) == IDS
 
 
-def test_a_worker_that_is_gone_takes_no_request(tmp_path: Path) -> None:
+def test_requests_stay_queued_when_the_worker_is_dead(tmp_path: Path) -> None:
     hooks, process = HookQueue(), worker(tmp_path)
     hooks.add(*IDS)
 
     process.kill(KillReason.STOP)
-    sleep(30, until=lambda: has_ended(process))
+    sleep(30, until=lambda: has_exited(process))
     hooks.send_to(process)
     process.close()
 

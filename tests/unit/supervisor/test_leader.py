@@ -8,7 +8,7 @@ from flask_jobs.supervisor.leader import LeaderElection
 from tests.support.processes import wait_until
 
 
-def test_one_supervisor_is_the_leader_and_another_one_follows_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_supervisor_leads_and_another_takes_over_when_it_exits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "ROUND_EVERY", 0.001)
     driver, done = MemoryDriver(), list[str]()
     second = LeaderElection(driver, [lambda: done.append("second")], last=lambda: done.append("last of second"))
@@ -27,7 +27,7 @@ def test_one_supervisor_is_the_leader_and_another_one_follows_when_it_ends(monke
     assert done[-1] == "last of second"
 
 
-def test_a_command_that_ends_before_the_first_round_still_does_the_last_task() -> None:
+def test_final_task_runs_even_when_exiting_before_the_first_round() -> None:
     done = list[str]()
 
     with LeaderElection(MemoryDriver(), [lambda: done.append("round")], last=lambda: done.append("last")):

@@ -1,4 +1,4 @@
-"""How many worker processes a pool needs, as a table."""
+"""Table-driven tests of how many worker processes a pool needs."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ BY_NUMBER = PoolRules(0, 4, jobs_each=5)
 
 
 @pytest.mark.parametrize(
-    ("rules", "backlogs", "busy", "threads", "wanted"),
+    ("rules", "backlogs", "busy", "threads", "expected"),
     [
         # Nothing is due.
         (BY_TIME, [], [], 1, 1),
         (BY_NUMBER, [], [], 1, 0),
         (BY_TIME, [Backlog(0, 3_600)], [BusyThread(5)], 1, 1),
-        # The work of all queues together, in the given time.
+        # The combined work of all queues must finish within `clear_in`.
         (BY_TIME, [Backlog(1_000, 1.0)], [], 1, 20),
         (BY_TIME, [Backlog(300, 1.0)], [], 1, 10),
         (BY_TIME, [Backlog(301, 1.0)], [], 1, 11),
@@ -27,13 +27,13 @@ BY_NUMBER = PoolRules(0, 4, jobs_each=5)
         (BY_TIME, [Backlog(1)], [], 1, 1),
         # A job needs no more than one thread, however long it runs.
         (BY_TIME, [Backlog(3, 3_600.0)], [], 1, 3),
-        # A thread whose job runs for longer takes no part in the work.
+        # A thread whose job outlasts `clear_in` does not help with the backlog.
         (BY_TIME, [Backlog(30, 1.0)], [BusyThread(31), BusyThread(29)], 1, 2),
         (BY_TIME, [Backlog(30, 1.0)], [BusyThread(1, usual=600), BusyThread(1, usual=600)], 1, 3),
         # Threads share a process.
         (BY_TIME, [Backlog(300, 1.0)], [], 5, 2),
         (BY_TIME, [Backlog(300, 1.0)], [BusyThread(60)], 5, 3),
-        # By their number, not by the time that they take.
+        # Scaling by job count ignores run times.
         (BY_NUMBER, [Backlog(1, 600.0)], [], 1, 1),
         (BY_NUMBER, [Backlog(5), Backlog(5)], [], 1, 2),
         (BY_NUMBER, [Backlog(11)], [], 1, 3),
@@ -44,29 +44,27 @@ BY_NUMBER = PoolRules(0, 4, jobs_each=5)
         (BY_TIME, [Backlog(0, 600.0, waiting=10_000, reserved=1)], [BusyThread(60)], 1, 1),
         (BY_TIME, [Backlog(0, waiting=10_000), Backlog(30)], [], 1, 1),
         (BY_NUMBER, [Backlog(0, waiting=10_000)], [], 1, 0),
-        # Sums of fractions that exceed a whole number by a trace.
+        # Floating-point sums that slightly exceed an integer.
         (PoolRules(1, 20, clear_in=1), [Backlog(3, 0.1)] * 10, [], 1, 3),
     ],
 )
-def test_a_pool_is_as_large_as_its_work(
-    rules: PoolRules, backlogs: list[Backlog], busy: list[BusyThread], threads: int, wanted: int
+def test_pool_size_matches_the_workload(
+    rules: PoolRules, backlogs: list[Backlog], busy: list[BusyThread], threads: int, expected: int
 ) -> None:
-    assert wanted_processes(rules, backlogs, busy, threads=threads) == wanted
+    assert wanted_processes(rules, backlogs, busy, threads=threads) == expected
 
 
 @pytest.mark.parametrize("rules", [BY_TIME, BY_NUMBER, PoolRules(1, 7, clear_in=7)])
 @pytest.mark.parametrize("seconds", [0.001, 0.3, 7.0, 3_600.0])
 @pytest.mark.parametrize("threads", [1, 3])
-def test_jobs_beyond_those_that_need_the_whole_pool_change_nothing(
-    rules: PoolRules, seconds: float, threads: int
-) -> None:
+def test_enough_jobs_saturates_the_pool(rules: PoolRules, seconds: float, threads: int) -> None:
     enough = enough_jobs(rules, seconds, threads=threads)
 
     for jobs in (enough, 10 * enough):
         assert wanted_processes(rules, [Backlog(jobs, seconds)], threads=threads) == rules.most
 
 
-def test_a_job_that_has_never_run_counts_as_a_second_and_then_as_long_as_it_takes() -> None:
+def test_run_time_estimate_starts_at_one_second_and_follows_measurements() -> None:
     times = MeanRunTimes()
 
     assert (times.of_queue("mail"), times.of_name("shop.send")) == (1.0, 1.0)
@@ -83,15 +81,13 @@ def test_a_job_that_has_never_run_counts_as_a_second_and_then_as_long_as_it_take
     [
         ([], 0.01),
         (["shop.quick"], 0.01),
-        # Of a name that has never run, or not lately.
+        # Job names that have never run, or not recently.
         (["shop.new"], 1.0),
         (["shop.old"], 1.0),
         (["shop.quick", "shop.quick", "shop.quick", "shop.new"], 0.2575),
     ],
 )
-def test_waiting_jobs_are_expected_to_be_like_those_that_workers_have_just_taken(
-    names: list[str], seconds: float
-) -> None:
+def test_backlog_run_time_is_estimated_from_recently_fetched_jobs(names: list[str], seconds: float) -> None:
     times = MeanRunTimes()
     times.add([EndedAttempt("1", "shop.old", "mail", "done", 1, 0.0, 0.0, 0.01)])
     times.add([EndedAttempt("2", "shop.quick", "mail", "done", 1, 0.0, 0.0, 0.01)] * 100)
@@ -99,7 +95,7 @@ def test_waiting_jobs_are_expected_to_be_like_those_that_workers_have_just_taken
     assert times.of_queue("mail", names) == pytest.approx(seconds)
 
 
-def test_a_new_name_does_not_make_slow_jobs_quicker() -> None:
+def test_unknown_job_name_does_not_lower_the_estimate_of_a_slow_queue() -> None:
     times = MeanRunTimes()
     times.add([EndedAttempt("1", "shop.slow", "mail", "done", 1, 0.0, 0.0, 20.0)])
 
@@ -107,7 +103,7 @@ def test_a_new_name_does_not_make_slow_jobs_quicker() -> None:
 
 
 @pytest.mark.parametrize(
-    ("total", "mosts", "shares"),
+    ("total", "maximums", "shares"),
     [
         (6, {"a": 4, "b": 4, "c": 4}, {"a": 2, "b": 2, "c": 2}),
         (7, {"c": 4, "b": 4, "a": 4}, {"a": 3, "b": 2, "c": 2}),
@@ -118,7 +114,7 @@ def test_a_new_name_does_not_make_slow_jobs_quicker() -> None:
         (3, {}, {}),
     ],
 )
-def test_supervisors_divide_a_total_evenly_and_the_rest_goes_to_the_first(
-    total: int, mosts: dict[str, int], shares: dict[str, int]
+def test_total_is_divided_evenly_with_the_remainder_to_the_first_supervisors(
+    total: int, maximums: dict[str, int], shares: dict[str, int]
 ) -> None:
-    assert share(total, mosts) == shares
+    assert share(total, maximums) == shares

@@ -1,4 +1,4 @@
-"""The health port as other programs meet it."""
+"""The health check server, as seen by HTTP clients."""
 
 from __future__ import annotations
 
@@ -26,30 +26,32 @@ def port() -> Iterator[int]:
         yield int(listener.getsockname()[1])
 
 
-def ask(port: int, path: str, method: str = "GET") -> tuple[int, str]:
+def fetch(port: int, path: str, method: str = "GET") -> tuple[int, str]:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
     connection.request(method, path)
-    answer = connection.getresponse()
-    text = answer.read().decode()
+    response = connection.getresponse()
+    text = response.read().decode()
     connection.close()
-    return answer.status, text
+    return response.status, text
 
 
-def test_each_path_has_its_answer(port: int) -> None:
-    assert ask(port, "/good?now") == (200, "Fine.\n")
-    assert ask(port, "/bad") == (503, "No.\n")
-    assert ask(port, "/good", "HEAD") == (200, "")
-    assert ask(port, "/good", "DELETE")[0] == 405
-    assert ask(port, "/") == (404, "The available paths are /good, /bad, /broken.\n")
+def test_each_path_returns_its_response(port: int) -> None:
+    assert fetch(port, "/good?now") == (200, "Fine.\n")
+    assert fetch(port, "/bad") == (503, "No.\n")
+    assert fetch(port, "/good", "HEAD") == (200, "")
+    assert fetch(port, "/good", "DELETE")[0] == 405
+    assert fetch(port, "/") == (404, "The available paths are /good, /bad, /broken.\n")
 
 
-def test_an_error_in_one_answer_is_logged_and_changes_no_other(port: int, caplog: pytest.LogCaptureFixture) -> None:
-    assert ask(port, "/broken")[0] == 500
-    assert ask(port, "/good")[0] == 200
+def test_handler_error_is_logged_and_does_not_affect_other_requests(
+    port: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert fetch(port, "/broken")[0] == 500
+    assert fetch(port, "/good")[0] == 200
     assert "could not answer /broken" in caplog.text
 
 
-def test_a_client_that_sends_too_much_or_nothing_is_cut_off_and_delays_no_other(
+def test_silent_or_flooding_client_is_disconnected_without_blocking_others(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(probe_server, "_PATIENCE", 0.5)
@@ -58,13 +60,13 @@ def test_a_client_that_sends_too_much_or_nothing_is_cut_off_and_delays_no_other(
         socket.create_connection(("127.0.0.1", port), timeout=10) as chatty,
     ):
         chatty.sendall(b"GET /good HTTP/1.1\r\n" + b"X: y\r\n" * 2_000)
-        assert ask(port, "/good")[0] == 200
+        assert fetch(port, "/good")[0] == 200
 
-        assert _answer(silent) == b""
-        assert _answer(chatty) == b""
+        assert _receive(silent) == b""
+        assert _receive(chatty) == b""
 
 
-def _answer(connection: socket.socket) -> bytes:
+def _receive(connection: socket.socket) -> bytes:
     try:
         return connection.recv(100)
     except ConnectionResetError:

@@ -1,4 +1,4 @@
-"""What health probes are told of the workers of a supervisor."""
+"""What health probes report about a supervisor's workers."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from flask_jobs.supervisor.watchdog import HealthRules
 RULES = HealthRules(retry_after=90.0, timeout=60.0)
 
 
-class OneWorker:
-    """A worker process as far as probes look at it, with a real scoreboard."""
+class FakeWorker:
+    """A minimal stand-in for a worker process, with a real scoreboard."""
 
     def __init__(self) -> None:
         self.scoreboard, _ = Scoreboard.create(1)
@@ -40,128 +40,128 @@ class OneWorker:
         self.writer.body_started()
 
 
-class Watched:
-    """A supervisor with one worker, by a clock that the test moves."""
+class FakeSupervisor:
+    """A supervisor with one worker and a clock that the test advances."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 1_000.0
         monkeypatch.setattr(clock, "monotonic", lambda: self.now)
-        self.worker = OneWorker()
+        self.worker = FakeWorker()
         self.slot: Any = ProcessSlot(1, self.worker)  # type: ignore[arg-type]
         self.probes = Probes(sleep=3.0)
 
-    def turn(self, seconds: float = 1.0, *, is_stopping: bool = False) -> Watched:
+    def run_round(self, seconds: float = 1.0, *, is_stopping: bool = False) -> FakeSupervisor:
         self.now += seconds
         self.probes.note_round([self.slot], RULES, is_stopping=is_stopping)
         return self
 
 
 @pytest.fixture
-def watched(monkeypatch: pytest.MonkeyPatch) -> Watched:
-    return Watched(monkeypatch)
+def supervisor(monkeypatch: pytest.MonkeyPatch) -> FakeSupervisor:
+    return FakeSupervisor(monkeypatch)
 
 
-def test_a_supervisor_lives_while_its_loop_turns(watched: Watched) -> None:
-    probes = watched.probes
+def test_supervisor_is_live_while_its_loop_runs(supervisor: FakeSupervisor) -> None:
+    probes = supervisor.probes
     assert probes.live().is_good, "it waits for the store before its first round"
-    watched.turn()
+    supervisor.run_round()
 
-    watched.now += 10
+    supervisor.now += 10
     assert probes.live().is_good
-    watched.now += 1
+    supervisor.now += 1
     assert (probes.live().status, probes.live().text) == (503, "The supervisor has been unresponsive for 11 s.")
 
 
-def test_it_is_ready_when_a_worker_has_started_and_the_store_answers(watched: Watched) -> None:
-    watched.probes.store_answered()
-    assert watched.turn().probes.ready().text == "No worker has started yet."
-    watched.worker.fetch()
-    assert watched.turn().probes.ready().is_good
+def test_supervisor_is_ready_once_a_worker_has_started_and_the_store_responds(supervisor: FakeSupervisor) -> None:
+    supervisor.probes.store_answered()
+    assert supervisor.run_round().probes.ready().text == "No worker has started yet."
+    supervisor.worker.fetch()
+    assert supervisor.run_round().probes.ready().is_good
 
-    assert watched.turn(30).probes.ready().text == "The store has not responded for 31 s."
-    watched.probes.store_answered()
-    assert watched.probes.ready().is_good
+    assert supervisor.run_round(30).probes.ready().text == "The store has not responded for 31 s."
+    supervisor.probes.store_answered()
+    assert supervisor.probes.ready().is_good
 
 
-def test_an_idle_worker_is_healthy_while_it_fetches(watched: Watched) -> None:
-    assert watched.turn().probes.popping().text == "No worker has started yet."
-    watched.worker.fetch()
+def test_an_idle_worker_is_healthy_while_it_fetches(supervisor: FakeSupervisor) -> None:
+    assert supervisor.run_round().probes.popping().text == "No worker has started yet."
+    supervisor.worker.fetch()
 
-    assert watched.turn(13).probes.popping().is_good
+    assert supervisor.run_round(13).probes.popping().is_good
     assert (
-        watched.turn(1).probes.popping().text
+        supervisor.run_round(1).probes.popping().text
         == "Worker 1 has fetched no jobs for 14 s, and is not running a job within its time limit."
     )
 
 
-def test_a_worker_is_healthy_while_its_job_runs_within_its_limit(watched: Watched) -> None:
-    watched.worker.begin(limit=600.0)
-    assert watched.turn(599).probes.popping().is_good
+def test_a_worker_is_healthy_while_its_job_runs_within_its_limit(supervisor: FakeSupervisor) -> None:
+    supervisor.worker.begin(limit=600.0)
+    assert supervisor.run_round(599).probes.popping().is_good
 
-    assert watched.turn(5).probes.popping().is_good, "it may still fetch the next job in time"
-    assert not watched.turn(10).probes.popping().is_good
-
-
-def test_a_suspended_worker_is_not_healthy_even_amid_a_job(watched: Watched) -> None:
-    watched.worker.begin(limit=600.0)
-    watched.turn()
-    watched.worker.is_suspended = True
-
-    assert not watched.turn(14).probes.popping().is_good
+    assert supervisor.run_round(5).probes.popping().is_good, "it may still fetch the next job in time"
+    assert not supervisor.run_round(10).probes.popping().is_good
 
 
-def test_a_worker_that_pauses_is_healthy_and_named_as_long_as_it_says_so(watched: Watched) -> None:
-    watched.worker.fetch()
-    watched.turn(20)
-    watched.worker.writer.not_fetching()
+def test_suspended_worker_is_unhealthy_even_during_a_job(supervisor: FakeSupervisor) -> None:
+    supervisor.worker.begin(limit=600.0)
+    supervisor.run_round()
+    supervisor.worker.is_suspended = True
 
-    answer = watched.turn(13).probes.popping()
-    assert answer.is_good
-    assert answer.text.startswith("Worker 1 fetches no jobs for now")
-    assert not watched.turn(1).probes.popping().is_good
+    assert not supervisor.run_round(14).probes.popping().is_good
 
 
-def test_a_store_that_is_away_is_a_problem_also_while_jobs_run(watched: Watched) -> None:
-    watched.probes.store_answered()
-    watched.worker.begin(limit=0.0)
+def test_paused_worker_is_healthy_while_it_keeps_reporting(supervisor: FakeSupervisor) -> None:
+    supervisor.worker.fetch()
+    supervisor.run_round(20)
+    supervisor.worker.writer.not_fetching()
 
-    assert watched.turn(13).probes.popping().is_good
-    assert watched.turn(1).probes.popping().text == "The store has not responded for 14 s."
-
-
-def test_a_worker_has_the_same_time_when_another_one_takes_its_place(watched: Watched) -> None:
-    watched.worker.fetch()
-    watched.turn()
-    watched.slot.process = None
-    assert watched.turn(10).probes.popping().is_good
-
-    watched.slot.process = OneWorker()
-    assert not watched.turn(5).probes.popping().is_good
+    response = supervisor.run_round(13).probes.popping()
+    assert response.is_good
+    assert response.text.startswith("Worker 1 fetches no jobs for now")
+    assert not supervisor.run_round(1).probes.popping().is_good
 
 
-def test_a_worker_that_never_starts_is_not_healthy(watched: Watched) -> None:
-    watched.worker.fetch()
-    watched.turn()
-    second: Any = ProcessSlot(2, OneWorker())  # type: ignore[arg-type]
+def test_store_outage_is_unhealthy_even_while_jobs_run(supervisor: FakeSupervisor) -> None:
+    supervisor.probes.store_answered()
+    supervisor.worker.begin(limit=0.0)
 
-    answers = []
+    assert supervisor.run_round(13).probes.popping().is_good
+    assert supervisor.run_round(1).probes.popping().text == "The store has not responded for 14 s."
+
+
+def test_replacing_a_worker_does_not_reset_its_health_timeout(supervisor: FakeSupervisor) -> None:
+    supervisor.worker.fetch()
+    supervisor.run_round()
+    supervisor.slot.process = None
+    assert supervisor.run_round(10).probes.popping().is_good
+
+    supervisor.slot.process = FakeWorker()
+    assert not supervisor.run_round(5).probes.popping().is_good
+
+
+def test_a_worker_that_never_starts_is_not_healthy(supervisor: FakeSupervisor) -> None:
+    supervisor.worker.fetch()
+    supervisor.run_round()
+    second: Any = ProcessSlot(2, FakeWorker())  # type: ignore[arg-type]
+
+    results = []
     for _ in range(3):
-        watched.now += 7
-        watched.worker.fetch()
-        watched.probes.note_round([watched.slot, second], RULES, is_stopping=False)
-        second.process = OneWorker()  # type: ignore[assignment]  # the one before has died
-        answers.append(watched.probes.popping().is_good)
+        supervisor.now += 7
+        supervisor.worker.fetch()
+        supervisor.probes.note_round([supervisor.slot, second], RULES, is_stopping=False)
+        second.process = FakeWorker()  # type: ignore[assignment]  # the previous one died
+        results.append(supervisor.probes.popping().is_good)
 
-    assert answers == [True, True, False]
-    assert watched.probes.popping().text.startswith("Worker 2 has fetched no jobs for 14 s")
-
-
-def test_a_command_that_needs_no_worker_for_now_is_healthy(watched: Watched) -> None:
-    watched.slot.process, watched.slot.is_resting = None, True
-
-    assert watched.turn().probes.popping().text == "No worker is needed for now."
-    assert watched.probes.wanted_processes == 0
+    assert results == [True, True, False]
+    assert supervisor.probes.popping().text.startswith("Worker 2 has fetched no jobs for 14 s")
 
 
-def test_a_command_that_stops_is_healthy(watched: Watched) -> None:
-    assert watched.turn(is_stopping=True).probes.popping().text == "The command is stopping."
+def test_supervisor_scaled_to_zero_is_healthy(supervisor: FakeSupervisor) -> None:
+    supervisor.slot.process, supervisor.slot.is_resting = None, True
+
+    assert supervisor.run_round().probes.popping().text == "No worker is needed for now."
+    assert supervisor.probes.wanted_processes == 0
+
+
+def test_stopping_supervisor_is_healthy(supervisor: FakeSupervisor) -> None:
+    assert supervisor.run_round(is_stopping=True).probes.popping().text == "The command is stopping."

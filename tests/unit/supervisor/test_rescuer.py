@@ -1,4 +1,4 @@
-"""Rescuing the jobs of dead workers while the store comes and goes."""
+"""Rescuing the jobs of dead workers while the store is intermittently unavailable."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from flask_jobs.supervisor.rescuer import DeadWorker, Rescuer
 from flask_jobs.worker.outage import sleep
 
 
-class LosesAnswers(MemoryDriver):
-    """Does what it is asked to, but the first answer to a settlement does not arrive."""
+class LosesFirstReply(MemoryDriver):
+    """Applies every settlement, but loses the reply to the first."""
 
     has_lost = False
 
@@ -37,8 +37,8 @@ class LosesAnswers(MemoryDriver):
         return settled
 
 
-class Chokes(MemoryDriver):
-    """Cannot settle the job of this id, for no known reason."""
+class FailsToSettle(MemoryDriver):
+    """Raises an unexpected error when settling the job with this id."""
 
     def __init__(self, job_id: str) -> None:
         super().__init__()
@@ -52,14 +52,14 @@ class Chokes(MemoryDriver):
 
 class Hooks(list[str]):
     def __init__(self) -> None:
-        self.came = threading.Event()
+        self.requested = threading.Event()
 
     def add(self, job_id: str) -> None:
         self.append(job_id)
-        self.came.set()
+        self.requested.set()
 
 
-def taken(driver: MemoryDriver, job_id: str = "a") -> HeldEntry:
+def reserve(driver: MemoryDriver, job_id: str = "a") -> HeldEntry:
     driver.push([Push(Envelope(job_id, "demo", "default", body="{}"))])
     (held,) = driver.pop(["default"], job_id, Room()).reservations
     return HeldEntry(job_id, held.receipt, "default", "demo", held.attempt, JobStage.STARTED)
@@ -95,31 +95,31 @@ def start_rescuer(driver: MemoryDriver, hooks: Hooks, app: object = None) -> Res
     return rescuer
 
 
-def test_a_job_that_is_failed_by_a_settlement_whose_answer_is_lost_gets_its_hook_all_the_same() -> None:
-    driver, hooks = LosesAnswers(), Hooks()
-    held = taken(driver)
+def test_failed_hook_is_requested_even_if_the_settlement_reply_is_lost() -> None:
+    driver, hooks = LosesFirstReply(), Hooks()
+    held = reserve(driver)
 
     start_rescuer(driver, hooks).rescue(dead_with(held))
 
-    assert hooks.came.wait(10)
+    assert hooks.requested.wait(10)
     assert hooks == ["a"]
     assert driver.count_failed() == 1
 
 
-def test_a_job_that_its_worker_has_failed_just_before_it_died_gets_its_hook() -> None:
+def test_failed_hook_is_requested_if_the_worker_died_just_after_failing_the_job() -> None:
     driver, hooks = MemoryDriver(), Hooks()
-    held = taken(driver)
+    held = reserve(driver)
     fail_it(driver)
 
     start_rescuer(driver, hooks).rescue(dead_with(held))
 
-    assert hooks.came.wait(10)
+    assert hooks.requested.wait(10)
     assert hooks == ["a"]
 
 
-def test_the_hook_of_a_job_that_has_failed_in_another_worker_since_is_left_to_that_one() -> None:
+def test_failed_hook_is_not_requested_if_another_worker_failed_the_job() -> None:
     driver, hooks = MemoryDriver(), Hooks()
-    held = taken(driver)
+    held = reserve(driver)
     for token in ("a", "b"):
         (reservation,) = driver.held("a") or driver.pop(["default"], token, Room()).reservations
         died = Died(WorkerDied("killed"))
@@ -134,11 +134,9 @@ def test_the_hook_of_a_job_that_has_failed_in_another_worker_since_is_left_to_th
 
 
 @pytest.mark.parametrize(("limit", "expected"), [(TIMER_STOPPED, ["a"]), (60.0, []), (0.0, [])])
-def test_of_a_job_that_was_settled_and_not_told_of_the_hook_is_called_unless_it_was_begun(
-    limit: float, expected: list[str]
-) -> None:
+def test_failed_hook_of_a_settled_job_is_requested_unless_it_had_started(limit: float, expected: list[str]) -> None:
     driver, hooks = MemoryDriver(), Hooks()
-    held = taken(driver)
+    held = reserve(driver)
     fail_it(driver)
     settled = HeldEntry(held.id, held.receipt, held.queue, held.name, held.attempt, JobStage.SETTLED)
 
@@ -156,10 +154,10 @@ def fail_it(driver: MemoryDriver, token: str = "a") -> None:
     driver.settle([fail])
 
 
-def test_what_a_driver_cannot_settle_for_one_thread_keeps_no_other_thread_and_no_token_from_its_end() -> None:
-    driver, hooks = Chokes("a"), Hooks()
-    first, second = taken(driver, "a"), taken(driver, "b")
-    settled, _ = taken(driver, "c"), taken(driver, "d")
+def test_settlement_error_for_one_thread_does_not_block_other_rescues() -> None:
+    driver, hooks = FailsToSettle("a"), Hooks()
+    first, second = reserve(driver, "a"), reserve(driver, "b")
+    settled, _ = reserve(driver, "c"), reserve(driver, "d")
     fail_it(driver, "c")
     threads = (
         thread(first, token="a"),
@@ -179,8 +177,8 @@ def test_what_a_driver_cannot_settle_for_one_thread_keeps_no_other_thread_and_no
 
 
 @pytest.mark.parametrize("others_die", [False, True])
-def test_what_a_dead_workers_last_pop_takes_when_it_was_recovered_already_is_recovered_again(others_die: bool) -> None:
-    """A server carries out what was sent to it, also when the client is gone."""
+def test_pop_applied_after_its_token_was_recovered_is_recovered_again(others_die: bool) -> None:
+    """A server executes a command that it has received, even if the client has disconnected."""
     driver, hooks = MemoryDriver(), Hooks()
     rescuer = start_rescuer(driver, hooks)
 
@@ -191,17 +189,17 @@ def test_what_a_dead_workers_last_pop_takes_when_it_was_recovered_already_is_rec
 
     rescuer.rescue(dead_worker(thread(pending_token="late")))
     sleep(10, until=lambda: not rescuer.dead_workers)
-    taken(driver, "late")
+    reserve(driver, "late")
     sleep(5, until=is_recovered)
 
     (popped,) = driver.pop(["default"], "next", Room()).reservations
     assert (popped.envelope.id, popped.attempt) == ("late", 1)
 
 
-def test_a_receiver_that_does_not_return_keeps_nothing_else_from_being_settled() -> None:
+def test_hanging_receiver_does_not_block_other_settlements() -> None:
     driver, hooks = MemoryDriver(), Hooks()
     is_over = threading.Event()
-    first, second = taken(driver, "a"), taken(driver, "b")
+    first, second = reserve(driver, "a"), reserve(driver, "b")
     app = object()
 
     def hang(sender: object, **facts: object) -> None:
@@ -210,10 +208,10 @@ def test_a_receiver_that_does_not_return_keeps_nothing_else_from_being_settled()
     with job_failed.connected_to(hang, app):
         rescuer = start_rescuer(driver, hooks, app)
         rescuer.rescue(dead_with(first, token="a"))
-        assert hooks.came.wait(10)
-        hooks.came.clear()
+        assert hooks.requested.wait(10)
+        hooks.requested.clear()
         rescuer.rescue(dead_with(second, token="b"))
-        was_settled = hooks.came.wait(10)
+        was_settled = hooks.requested.wait(10)
         is_over.set()
 
     assert was_settled
@@ -221,10 +219,10 @@ def test_a_receiver_that_does_not_return_keeps_nothing_else_from_being_settled()
 
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 0, 2)])
-def test_what_one_pop_has_brought_several_threads_goes_back_only_as_far_as_none_of_them_has_begun_it(
+def test_only_unstarted_jobs_of_a_shared_pop_are_requeued(
     order: tuple[int, ...],
 ) -> None:
-    """One thread has begun its job, one has not, one has ended its own, and the answer has not reached the last one."""
+    """One thread has started its job, one has not, one has finished, and the last has not received the reply."""
     driver, hooks = MemoryDriver(), Hooks()
     driver.push([Push(Envelope(job_id, "demo", "default", body="{}")) for job_id in "abcd"])
     room = Room(4, means={"demo": 0.0})
@@ -234,10 +232,10 @@ def test_what_one_pop_has_brought_several_threads_goes_back_only_as_far_as_none_
         thread(HeldEntry(of.envelope.id, of.receipt, "default", "demo", of.attempt, state), number=number, token="one")
         for number, (of, state) in enumerate(states)
     ]
-    unheard = ThreadView(3, 1, "one", "before", clock.monotonic())
+    awaiting_reply = ThreadView(3, 1, "one", "before", clock.monotonic())
 
     rescuer = start_rescuer(driver, hooks)
-    rescuer.rescue(dead_worker(unheard, *(threads[number] for number in order)))
+    rescuer.rescue(dead_worker(awaiting_reply, *(threads[number] for number in order)))
     sleep(10, until=lambda: not rescuer.dead_workers)
 
     assert hooks == ["a"]

@@ -1,4 +1,4 @@
-"""What follows in a slot whose process has ended."""
+"""Restarting a slot's process after it exits."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from flask_jobs.worker.stopping import StopReason
         (False, 60.0, False, Restart.LATER),
     ],
 )
-def test_a_worker_that_died_is_replaced_at_once_unless_it_may_die_again_with_no_job_to_blame(
+def test_dead_worker_restarts_immediately_unless_it_may_be_crash_looping(
     was_ready: bool, lived: float, had_work: bool, expected: Restart
 ) -> None:
     assert next_restart(stop_reason=None, was_ready=was_ready, lived=lived, had_work=had_work) is expected
 
 
 @pytest.mark.parametrize("stop", list(StopReason))
-def test_a_worker_that_said_why_it_leaves_is_replaced_if_its_place_is_to_be_taken(stop: StopReason) -> None:
-    goes_on = {
+def test_stop_reason_determines_whether_a_worker_is_replaced(stop: StopReason) -> None:
+    replaced_after = {
         StopReason.MEMORY,
         StopReason.RECYCLED,
         StopReason.TIMED_OUT,
@@ -42,12 +42,12 @@ def test_a_worker_that_said_why_it_leaves_is_replaced_if_its_place_is_to_be_take
         StopReason.CODE_CHANGED,
     }
 
-    follows = next_restart(stop_reason=stop, was_ready=True, lived=0.1, had_work=False)
+    restart = next_restart(stop_reason=stop, was_ready=True, lived=0.1, had_work=False)
 
-    assert follows is (Restart.AT_ONCE if stop in goes_on else Restart.NEVER)
+    assert restart is (Restart.AT_ONCE if stop in replaced_after else Restart.NEVER)
 
 
-def test_pauses_after_instant_deaths_grow_to_half_a_minute_and_a_good_life_makes_them_short_again() -> None:
+def test_restart_delay_grows_to_30_seconds_and_resets_after_a_healthy_run() -> None:
     slot = ProcessSlot(1)
     pauses = []
     for _ in range(12):
@@ -62,7 +62,7 @@ def test_pauses_after_instant_deaths_grow_to_half_a_minute_and_a_good_life_makes
     assert slot.not_before == 300.5
 
 
-def test_a_slot_whose_worker_was_to_end_is_closed() -> None:
+def test_slot_is_closed_when_its_worker_is_not_to_be_restarted() -> None:
     slot = ProcessSlot(1)
 
     slot.schedule(Restart.NEVER, 100.0)
@@ -70,7 +70,7 @@ def test_a_slot_whose_worker_was_to_end_is_closed() -> None:
     assert slot.is_closed
 
 
-def test_code_that_cannot_be_loaded_is_tried_again_after_a_change_and_else_seldom() -> None:
+def test_failed_start_in_reload_mode_is_retried_after_30_seconds() -> None:
     slot, settings = ProcessSlot(1), WorkSettings(WorkerSettings(("default",)), reload=True)
     hooks, shutdown = create_autospec(HookQueue), create_autospec(Shutdown)
     starter = WorkerStarter([slot], [], settings, fork_server=None, hook_queue=hooks, shutdown=shutdown)

@@ -1,4 +1,4 @@
-"""The supervisor with worker processes that run nothing, and only say what they are told to."""
+"""The supervisor, with scripted worker processes that run no jobs."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ scoreboard.leaving(list(StopReason).index(StopReason[sys.argv[1]]))
 """
 
 
-class Away(MemoryDriver):
-    """Does not answer when it is to recover what a dead worker may have popped."""
+class UnavailableDriver(MemoryDriver):
+    """Loses the connection when asked to recover the jobs that a dead worker may have popped."""
 
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
         raise ConnectionLost("away")
 
 
-def ends(driver: MemoryDriver, stop: StopReason) -> tuple[int, float]:
-    """The exit code after the only worker has left with this reason, and after how many seconds it was known."""
+def run_until_exit(driver: MemoryDriver, stop: StopReason) -> tuple[int, float]:
+    """Run a supervisor whose only worker exits with this reason. Return the exit code and the elapsed seconds."""
     command = [sys.executable, "-c", WORKER, stop.name]
     supervisor = Supervisor(driver, JobEvents(object()), WorkSettings(SETTINGS), command=command)
     began = clock.monotonic()
@@ -62,13 +62,13 @@ def ends(driver: MemoryDriver, stop: StopReason) -> tuple[int, float]:
 
 
 @pytest.mark.timeout(60)
-def test_what_cannot_be_settled_keeps_a_command_that_has_done_its_work_for_a_while_only(
+def test_unsettled_jobs_delay_exit_only_for_a_limited_time(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     usual = module.RESCUE_SECONDS
     monkeypatch.setattr(module, "RESCUE_SECONDS", 0.5)
 
-    code, seconds = ends(Away(), StopReason.EMPTY)
+    code, seconds = run_until_exit(UnavailableDriver(), StopReason.EMPTY)
 
     assert code == 1
     assert 0.5 < seconds < usual
@@ -76,16 +76,16 @@ def test_what_cannot_be_settled_keeps_a_command_that_has_done_its_work_for_a_whi
 
 
 @pytest.mark.timeout(60)
-def test_a_store_that_was_given_up_is_waited_for_no_longer(caplog: pytest.LogCaptureFixture) -> None:
-    code, seconds = ends(Away(), StopReason.STORE_AWAY)
+def test_supervisor_does_not_wait_for_a_store_that_its_worker_gave_up_on(caplog: pytest.LogCaptureFixture) -> None:
+    code, seconds = run_until_exit(UnavailableDriver(), StopReason.STORE_AWAY)
 
     assert code == 3
     assert seconds < module.RESCUE_SECONDS
     assert "Could not settle the jobs of dead workers" in caplog.text
 
 
-def test_the_command_ends_at_once_when_all_is_settled(caplog: pytest.LogCaptureFixture) -> None:
-    code, seconds = ends(MemoryDriver(), StopReason.EMPTY)
+def test_supervisor_exits_immediately_when_everything_is_settled(caplog: pytest.LogCaptureFixture) -> None:
+    code, seconds = run_until_exit(MemoryDriver(), StopReason.EMPTY)
 
     assert code == 0
     assert seconds < module.RESCUE_SECONDS
@@ -118,7 +118,7 @@ scoreboard.leaving(list(StopReason).index(StopReason.SIGNAL))
 
 
 @pytest.mark.timeout(60)
-def test_workers_that_leave_failed_hooks_uncalled_follow_each_other_more_and_more_slowly(
+def test_restarts_back_off_when_workers_exit_without_calling_failed_hooks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "RESCUE_SECONDS", 0.5)
@@ -139,8 +139,8 @@ def test_workers_that_leave_failed_hooks_uncalled_follow_each_other_more_and_mor
     pauses = [after - before for before, after in pairwise(starts()[1:])]
     assert code == 0
     assert driver.count_failed() == 1
-    # The first of them may be gone before a hook is requested.
-    assert all(pause >= least for pause, least in zip(pauses, (0.0, 0.5, 1.0), strict=False)), pauses
+    # The first replacement may exit before a hook is requested.
+    assert all(pause >= minimum for pause, minimum in zip(pauses, (0.0, 0.5, 1.0), strict=False)), pauses
     assert "failed() was not called for 1 failed job(s)" in caplog.text
 
 
@@ -165,14 +165,14 @@ def note(what):
 
 @pytest.fixture
 def notes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """What the workers write, and a supervisor that asks often whether to leave."""
+    """The file that the workers write to. Also makes the supervisor poll its stop reason frequently."""
     monkeypatch.setattr(module, "ASK_EVERY", 0.05)
     file = tmp_path / "notes"
     file.touch()
     return file
 
 
-# Each worker after the first one becomes ready only when the others that may start beside it have started.
+# Each worker after the first becomes ready only once all that may start concurrently with it have started.
 IN_TURN = f"""{MANY}
 start, cores = note(b"starts"), int(sys.argv[2])
 while start > 1 and count(b"starts") < min(4, start + cores - 1):
@@ -185,7 +185,7 @@ time.sleep(60)
 
 
 @pytest.mark.parametrize("cores", [1, 2])
-def test_as_many_workers_start_at_a_time_as_there_are_cores(
+def test_concurrent_worker_starts_are_limited_to_the_number_of_cores(
     notes: Path, monkeypatch: pytest.MonkeyPatch, cores: int
 ) -> None:
     monkeypatch.setattr(slots, "usable_cores", lambda: cores)
@@ -202,7 +202,7 @@ def test_as_many_workers_start_at_a_time_as_there_are_cores(
     assert max(starting) == cores
 
 
-# The first worker starts alone, and is gone when the six after it die before they are ready.
+# The first worker starts alone, and has exited by the time the next six die during startup.
 DIE_TOGETHER = f"""{MANY}
 start = note(b"starts")
 if start == 1:
@@ -221,7 +221,7 @@ time.sleep(60)
 """
 
 
-def test_workers_that_die_together_count_as_one_start_that_came_to_nothing(
+def test_workers_that_die_together_count_as_one_failed_start(
     notes: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(slots, "usable_cores", lambda: 6)
@@ -245,51 +245,56 @@ time.sleep(60)
 
 
 @pytest.mark.parametrize("is_restart", [True, False], ids=["restart", "signal"])
-def test_a_service_manager_hears_of_a_stop_only_if_its_time_is_limited(
+def test_systemd_is_notified_of_a_stop_only_if_it_has_a_time_limit(
     notes: Path, monkeypatch: pytest.MonkeyPatch, is_restart: bool
 ) -> None:
-    def leave() -> StopReason | None:
+    def request_stop() -> StopReason | None:
         if not notes.read_text():
             return None
         if not is_restart:
             os.kill(os.getpid(), signal.SIGTERM)
         return StopReason.RESTART if is_restart else None
 
-    told: list[bytes] = []
+    notifications: list[bytes] = []
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"{folder}/notify")
         manager.setblocking(False)
         monkeypatch.setenv("NOTIFY_SOCKET", f"{folder}/notify")
         command = [sys.executable, "-c", SERVES, str(notes)]
         settings = WorkSettings(SETTINGS, grace=40)
-        code = Supervisor(MemoryDriver(), JobEvents(object()), settings, command=command, stop_reason=leave).run()
+        code = Supervisor(
+            MemoryDriver(), JobEvents(object()), settings, command=command, stop_reason=request_stop
+        ).run()
         with contextlib.suppress(BlockingIOError):
             while True:
-                told.append(manager.recv(100))
+                notifications.append(manager.recv(100))
 
     more_time = b"EXTEND_TIMEOUT_USEC="
     assert code == 0
-    assert told[0].startswith(more_time)  # a start may take longer than its limit
-    assert b"READY=1" in told
-    assert (b"STOPPING=1" in told, more_time + b"53000000" in told) == (not is_restart, not is_restart)
+    assert notifications[0].startswith(more_time)  # startup may exceed the service's start timeout
+    assert b"READY=1" in notifications
+    assert (b"STOPPING=1" in notifications, more_time + b"53000000" in notifications) == (
+        not is_restart,
+        not is_restart,
+    )
 
 
-def test_receivers_hear_in_the_supervisors_process_that_its_workers_pause_and_are_told_to_stop(notes: Path) -> None:
-    app, heard = object(), []
+def test_pause_resume_and_interrupt_signals_are_sent_in_the_supervisor_process(notes: Path) -> None:
+    app, received = object(), []
     left = [signal.SIGUSR2, signal.SIGCONT, signal.SIGTERM]
 
-    def hear(sender: object, **facts: object) -> None:
-        heard.append(facts)
+    def receive(sender: object, **facts: object) -> None:
+        received.append(facts)
 
     def signal_next() -> None:
-        if notes.read_text() and len(heard) == 3 - len(left):
+        if notes.read_text() and len(received) == 3 - len(left):
             os.kill(os.getpid(), left.pop(0))
 
     command = [sys.executable, "-c", SERVES, str(notes)]
     with (
-        worker_paused.connected_to(hear, app),
-        worker_resumed.connected_to(hear, app),
-        worker_interrupted.connected_to(hear, app),
+        worker_paused.connected_to(receive, app),
+        worker_resumed.connected_to(receive, app),
+        worker_interrupted.connected_to(receive, app),
     ):
         supervisor = Supervisor(
             MemoryDriver(), JobEvents(app, "jobs"), WorkSettings(SETTINGS), command=command, stop_reason=signal_next
@@ -298,7 +303,7 @@ def test_receivers_hear_in_the_supervisors_process_that_its_workers_pause_and_ar
 
     common = {"connection": "jobs", "queues": ("default",)}
     assert code == 0
-    assert heard == [{**common, "reason": "SIGUSR2"}, common, {**common, "signal": "SIGTERM", "running": 0}]
+    assert received == [{**common, "reason": "SIGUSR2"}, common, {**common, "signal": "SIGTERM", "running": 0}]
 
 
 BUSY = """
@@ -323,7 +328,7 @@ def test_a_supervisor_reports_its_workers_their_jobs_and_their_deaths(monkeypatc
     monkeypatch.setattr(module, "ASK_EVERY", 0.05)
     seen: list[SupervisorReport] = []
 
-    def look() -> StopReason | None:
+    def poll() -> StopReason | None:
         seen.append(report := supervisor.report(host="web-1", version="4f2c1e"))
         if report.deaths:
             return StopReason.RESTART
@@ -334,7 +339,7 @@ def test_a_supervisor_reports_its_workers_their_jobs_and_their_deaths(monkeypatc
 
     settings = WorkSettings(SETTINGS, name="w1")
     command = [sys.executable, "-c", BUSY]
-    supervisor = Supervisor(MemoryDriver(), JobEvents(object()), settings, command=command, stop_reason=look)
+    supervisor = Supervisor(MemoryDriver(), JobEvents(object()), settings, command=command, stop_reason=poll)
     supervisor.run()
 
     (worker,) = next(report.workers for report in seen if report.workers and report.workers[0].jobs)

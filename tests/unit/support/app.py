@@ -1,4 +1,4 @@
-"""An app as far as jobs can see it: a context, sessions to remove, a sender of signals, jobs to rebuild."""
+"""A minimal app for running jobs: a context, session cleanup, a signal sender and a job registry."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class NoResumption:
 
 
 class App:
-    """Writes into `calls` what is called in which order. Jobs are known by the name in their envelope."""
+    """Records the order of calls in `calls`. Jobs are looked up by the name in their envelope."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -89,13 +89,13 @@ class App:
         self.calls.append("cleanup")
         self.on_cleanup()
 
-    def run(self, job: Job | Callable[[], Job], **given: Any) -> Attempt:
-        """One attempt of the job; `given` overrides the arguments of `Executor.run` and `WorkerRuntime`."""
+    def run(self, job: Job | Callable[[], Job], **overrides: Any) -> Attempt:
+        """Run one attempt of the job. `overrides` replaces arguments of `Executor.run` and `WorkerRuntime`."""
         self.jobs["demo"] = (lambda: job) if isinstance(job, Job) else job
-        held = given.pop("held", None) or reservation()
-        report, now = given.pop("report", lambda progress: None), given.pop("now", held.now)
+        held = overrides.pop("held", None) or reservation()
+        report, now = overrides.pop("report", lambda progress: None), overrides.pop("now", held.now)
         worker = WorkerRuntime(MemoryDriver(), WorkerDefaults(), untimed, never, NullWriter())
-        return self.executor.run(held, replace(worker, **given), report=report, now=now)
+        return self.executor.run(held, replace(worker, **overrides), report=report, now=now)
 
     def run_hook(self, error: BaseException, **overrides: Any) -> Hook:
         """Call `failed()` of the job, by default without a time limit."""
@@ -104,5 +104,5 @@ class App:
 
 
 def job(handle: Callable[..., object], **members: Any) -> Job:
-    """A job with this body, which is given the job, and these attributes of its class."""
+    """Create a job with this `handle` method and these class attributes."""
     return type("Demo", (Job,), {"handle": handle, **members})()

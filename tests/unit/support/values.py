@@ -1,4 +1,4 @@
-"""Values that tests start from."""
+"""Factories for test values."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ def reservation(
     return Reservation(envelope(name=name), counters, "receipt", now, now, retry_until, history)
 
 
-def options(**given: Any) -> JobOptions:
-    """Options as a job that sets these would have them."""
-    return JobOptions(sets_attempts="max_attempts" in given, **given)
+def options(**values: Any) -> JobOptions:
+    """The options of a job that sets these values explicitly."""
+    return JobOptions(sets_attempts="max_attempts" in values, **values)
 
 
 def entries(event: Event, number: int) -> tuple[Entry, ...]:

@@ -1,4 +1,4 @@
-"""What tests of the worker need: an app, a store in memory, and workers on it."""
+"""A harness for worker tests: an app, an in-memory store and a worker factory."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from .values import NOW
 
 
 class Store(MemoryDriver):
-    """The memory driver with a clock that tests set, a list of calls, and failures on demand.
+    """A memory driver with a settable clock, a call log and injectable failures.
 
-    `before[call]` and `after[call]` hold errors to raise instead of the call, or after it was done: a request
-    that never arrived, a reply that was lost.
+    `before[call]` holds errors to raise instead of the call, simulating a request that never arrived. `after[call]`
+    holds errors to raise after it, simulating a lost reply.
     """
 
     def __init__(self, *, retry_after: float = 90.0, now: Callable[[], float] | None = None) -> None:
@@ -41,10 +41,10 @@ class Store(MemoryDriver):
         self.after: dict[str, list[Exception]] = {}
         self.waits: list[float] = []
 
-    def add(self, name: str, *, queue: str = "default", **given: Any) -> str:
+    def add(self, name: str, *, queue: str = "default", **options: Any) -> str:
         """Push a job of this name and return its id."""
         job_id = new_id()
-        self.push([Push(Envelope(job_id, name, queue, "{}.signature"), **given)])
+        self.push([Push(Envelope(job_id, name, queue, "{}.signature"), **options)])
         return job_id
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
@@ -76,29 +76,29 @@ class Store(MemoryDriver):
     def _called(self, name: str, call: Callable[[], Any]) -> Any:
         self.calls.append(name)
         self._fail(self.before, name)
-        answer = call()
+        result = call()
         self._fail(self.after, name)
-        return answer
+        return result
 
     def _fail(self, planned: dict[str, list[Exception]], name: str) -> None:
         if planned.get(name):
             raise planned[name].pop(0)
 
 
-def lost() -> ConnectionLost:
+def connection_lost() -> ConnectionLost:
     return ConnectionLost("The store did not answer.")
 
 
-class Bench:
-    """What a test of the worker needs, and the signals it hears meanwhile, as pairs of name and facts."""
+class WorkerHarness:
+    """An app and a store for worker tests. Records the signals sent as pairs of name and keyword arguments."""
 
-    def __init__(self, **given: Any) -> None:
+    def __init__(self, **options: Any) -> None:
         self.app = App()
-        self.store = Store(**given)
-        self.heard: list[tuple[str, dict[str, Any]]] = []
+        self.store = Store(**options)
+        self.received: list[tuple[str, dict[str, Any]]] = []
         self._listening = ExitStack()
 
-    def __enter__(self) -> Bench:
+    def __enter__(self) -> WorkerHarness:
         for signal in vars(events).values():
             if isinstance(signal, NamedSignal):
                 self._listening.enter_context(signal.connected_to(self._receiver(signal.name), sender=self.app))
@@ -107,11 +107,11 @@ class Bench:
     def __exit__(self, *exception: object) -> None:
         self._listening.close()
 
-    def knows(self, name: str, handle: Callable[..., object], **members: Any) -> Job:
+    def register(self, name: str, handle: Callable[..., object], **members: Any) -> Job:
         """Register a job whose body is `handle`."""
-        made = job(handle, **members)
-        self.app.jobs[name] = lambda: made
-        return made
+        instance = job(handle, **members)
+        self.app.jobs[name] = lambda: instance
+        return instance
 
     def worker(
         self,
@@ -121,7 +121,7 @@ class Bench:
         fetcher: Fetcher | None = None,
         **settings: Any,
     ) -> Worker:
-        """A worker that ends when nothing is due, unless it is told otherwise."""
+        """Create a worker that by default stops when no job is due."""
         settings = {"queues": ("default",), "stop_when_empty": True, **settings}
         return build_worker(
             self.store,
@@ -135,16 +135,16 @@ class Bench:
         )
 
     def work(self, **settings: Any) -> StopReason:
-        """Run such a worker to its end."""
+        """Create a worker and run it until it stops."""
         return self.worker(**settings).run()
 
     def signals(self) -> list[str]:
-        """The names of the signals about jobs, in order."""
-        return [name for name, _ in self.heard if not name.startswith("worker")]
+        """The names of the job signals received, in order."""
+        return [name for name, _ in self.received if not name.startswith("worker")]
 
     def _receiver(self, name: str) -> Callable[..., None]:
         def receive(sender: object, **facts: Any) -> None:
-            self.heard.append((name, facts))
+            self.received.append((name, facts))
 
         return receive
 
@@ -153,10 +153,12 @@ def fail(self: Job) -> None:
     raise ValueError("boom")
 
 
-def aside(bench: Bench, **settings: object) -> tuple[threading.Thread, list[StopReason], Callable[[], None]]:
-    """A worker in a thread of its own: the thread, where its reason goes, and what stops it."""
-    worker = bench.worker(stop_when_empty=False, **settings)
-    ends: list[StopReason] = []
-    thread = threading.Thread(target=lambda: ends.append(worker.run()))
+def start_in_thread(
+    harness: WorkerHarness, **settings: object
+) -> tuple[threading.Thread, list[StopReason], Callable[[], None]]:
+    """Start a worker in a thread. Return the thread, a list that receives its stop reason, and a stop function."""
+    worker = harness.worker(stop_when_empty=False, **settings)
+    stop_reasons: list[StopReason] = []
+    thread = threading.Thread(target=lambda: stop_reasons.append(worker.run()))
     thread.start()
-    return thread, ends, worker.stop
+    return thread, stop_reasons, worker.stop

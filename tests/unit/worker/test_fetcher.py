@@ -1,4 +1,4 @@
-"""What the threads of one process want at the same time goes in one exchange, and each gets its own jobs."""
+"""Concurrent fetches by the threads of one process share one exchange, and each thread gets its own jobs."""
 
 from __future__ import annotations
 
@@ -17,51 +17,51 @@ from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.fetcher import Fetcher, FetchRequest, FetchResult
 from flask_jobs.worker.stopping import StopReason
 from tests.support.processes import wait_until
-from tests.unit.support.worker_harness import Bench, Store, lost
+from tests.unit.support.worker_harness import Store, WorkerHarness, connection_lost
 
 QUEUES = ("default",)
 
 
 class Gate(Store):
-    """Holds up each call for jobs until it is let through, and keeps how much room there was in each."""
+    """Blocks each fetch until the test releases it, and records the `Room` of each."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.came = threading.Semaphore(0)
+        self.entered = threading.Semaphore(0)
         self.go = threading.Semaphore(0)
         self.rooms: list[Room] = []
         self.settled: list[Sequence[Settlement]] = []
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        self._stand(room)
+        self._block(room)
         return super().pop(queues, token, room)
 
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
-        self._stand(room)
+        self._block(room)
         self.settled.append(settlements)
         return super().exchange(settlements, queues, token, room)
 
-    def _stand(self, room: Room) -> None:
+    def _block(self, room: Room) -> None:
         self.rooms.append(room)
-        self.came.release()
+        self.entered.release()
         assert self.go.acquire(timeout=30)
 
 
 class Requester(threading.Thread):
-    """Sends a fetch request, in a thread of its own, and keeps what came of it."""
+    """Sends a fetch request from its own thread and stores the result or error."""
 
-    def __init__(self, fetcher: Fetcher, *settlements: Settlement, most: int = 1, alone: bool = False) -> None:
+    def __init__(self, fetcher: Fetcher, *settlements: Settlement, limit: int = 1, alone: bool = False) -> None:
         super().__init__(daemon=True)
-        self._carrier = fetcher
+        self._fetcher = fetcher
         self.tokens: list[str] = []
-        self.request = FetchRequest(settlements, most, self.tokens.append, alone=alone)
+        self.request = FetchRequest(settlements, limit, self.tokens.append, alone=alone)
         self.result: FetchResult | None = None
         self.error: Exception | None = None
         self.start()
 
     def run(self) -> None:
         try:
-            self.result = self._carrier.fetch(self.request)
+            self.result = self._fetcher.fetch(self.request)
         except Exception as error:
             self.error = error
 
@@ -78,39 +78,39 @@ def store() -> Gate:
 
 @pytest.fixture
 def fetcher(store: Gate) -> Fetcher:
-    made = Fetcher(store, QUEUES)
-    made.run_times.note([("demo", 10.0)])
-    return made
+    instance = Fetcher(store, QUEUES)
+    instance.run_times.note([("demo", 10.0)])
+    return instance
 
 
-def gathered(fetcher: Fetcher, store: Gate, *given: Sequence[Settlement]) -> list[Requester]:
-    """One under way, who finds nothing, and behind it some who wait, in this order, each with these settlements."""
+def queue_requests(fetcher: Fetcher, store: Gate, *settlement_lists: Sequence[Settlement]) -> list[Requester]:
+    """Start one fetch that stays in flight, then queue one request behind it for each list of settlements."""
     requesters = [Requester(fetcher)]
-    assert store.came.acquire(timeout=10)
-    for settlements in given:
+    assert store.entered.acquire(timeout=10)
+    for settlements in settlement_lists:
         requesters.append(Requester(fetcher, *settlements))
         wait_until(lambda: bool(requesters[-1].tokens))
     return requesters
 
 
-def ended(requesters: Sequence[Requester], store: Gate, fetches: int) -> None:
+def finish(requesters: Sequence[Requester], store: Gate, fetches: int) -> None:
     store.go.release(fetches)
     for requester in requesters:
         requester.join(10)
         assert not requester.is_alive()
 
 
-def taken(store: Gate, name: str = "demo") -> Reservation:
+def reserve(store: Gate, name: str = "demo") -> Reservation:
     store.add(name)
     (reservation,) = Store.pop(store, QUEUES, f"t{name}", Room()).reservations
     return reservation
 
 
-def test_what_is_wanted_while_one_is_under_way_goes_in_one_exchange(store: Gate, fetcher: Fetcher) -> None:
-    first, *others = gathered(fetcher, store, [], [], [])
-    ended([first], store, 1)
+def test_requests_made_during_a_fetch_are_combined_into_one_exchange(store: Gate, fetcher: Fetcher) -> None:
+    first, *others = queue_requests(fetcher, store, [], [], [])
+    finish([first], store, 1)
     ids = [store.add("demo") for _ in range(5)]
-    ended(others, store, 1)
+    finish(others, store, 1)
 
     assert sorted(job_id for one in others for job_id in one.ids) == ids[:3]
     assert [len(one.ids) for one in others] == [1, 1, 1]
@@ -120,63 +120,63 @@ def test_what_is_wanted_while_one_is_under_way_goes_in_one_exchange(store: Gate,
     assert [room.limit for room in store.rooms] == [1, 3]
 
 
-def test_a_single_worker_fetches_at_once(store: Gate, fetcher: Fetcher) -> None:
+def test_single_worker_fetches_immediately(store: Gate, fetcher: Fetcher) -> None:
     job_id = store.add("demo")
 
     one = Requester(fetcher)
-    ended([one], store, 1)
+    finish([one], store, 1)
 
     assert one.ids == [job_id]
     assert store.calls == ["pop"]
 
 
-def test_each_hears_of_his_own_settlements_that_came_too_late(store: Gate, fetcher: Fetcher) -> None:
-    mine, late = taken(store), taken(store, "late")
+def test_each_requester_receives_only_its_own_stale_settlements(store: Gate, fetcher: Fetcher) -> None:
+    mine, late = reserve(store), reserve(store, "late")
     store.settle([Ack(late)])
-    again = taken(store, "again")
+    again = reserve(store, "again")
     store.recover("tagain")
-    first, *others = gathered(fetcher, store, [Ack(mine)], [Ack(again)])
+    first, *others = queue_requests(fetcher, store, [Ack(mine)], [Ack(again)])
 
-    ended([first, *others], store, 2)
+    finish([first, *others], store, 2)
 
     assert [one.result.settled.stale for one in others if one.result] == [(), (Ack(again),)]
     assert store.settled == [[Ack(mine), Ack(again)]]
 
 
 @pytest.mark.parametrize(
-    "error", [lost(), StoreRefused("no"), RuntimeError("a bug")], ids=lambda error: type(error).__name__
+    "error", [connection_lost(), StoreRefused("no"), RuntimeError("a bug")], ids=lambda error: type(error).__name__
 )
-def test_what_goes_wrong_goes_wrong_for_all_who_took_part(store: Gate, fetcher: Fetcher, error: Exception) -> None:
-    first, *others = gathered(fetcher, store, [], [])
-    ended([first], store, 1)
+def test_fetch_error_is_raised_in_every_combined_request(store: Gate, fetcher: Fetcher, error: Exception) -> None:
+    first, *others = queue_requests(fetcher, store, [], [])
+    finish([first], store, 1)
     store.before["pop"] = [error]
 
-    ended(others, store, 1)
+    finish(others, store, 1)
     after = Requester(fetcher)
-    ended([after], store, 1)
+    finish([after], store, 1)
 
     assert [one.error for one in others] == [error, error]
     assert first.result is not None
     assert after.result is not None
 
 
-def test_one_who_goes_alone_goes_at_once_beside_the_others(store: Gate, fetcher: Fetcher) -> None:
-    gathered(fetcher, store, [])
+def test_request_marked_alone_does_not_wait_for_others(store: Gate, fetcher: Fetcher) -> None:
+    queue_requests(fetcher, store, [])
 
     alone = Requester(fetcher, alone=True)
 
-    assert store.came.acquire(timeout=10)
+    assert store.entered.acquire(timeout=10)
     assert [room.limit for room in store.rooms] == [1, 1]
-    ended([alone], store, 3)
+    finish([alone], store, 3)
 
 
-def test_who_gets_nothing_because_others_got_it_all_knows_that_there_may_be_more(store: Gate, fetcher: Fetcher) -> None:
-    first, *others = gathered(fetcher, store, [], [], [])
-    ended([first], store, 1)
+def test_empty_result_reports_when_other_threads_took_all_jobs(store: Gate, fetcher: Fetcher) -> None:
+    first, *others = queue_requests(fetcher, store, [], [], [])
+    finish([first], store, 1)
     store.add("of an unknown name")
     store.add("demo")
 
-    ended(others, store, 1)
+    finish(others, store, 1)
 
     assert sorted(len(one.ids) for one in others) == [0, 0, 1]
     assert sorted(one.result.others_took_all for one in others if one.result) == [False, True, True]
@@ -184,27 +184,27 @@ def test_who_gets_nothing_because_others_got_it_all_knows_that_there_may_be_more
     assert not first.result.others_took_all
 
 
-def test_short_jobs_are_dealt_out_evenly_and_none_is_put_behind_a_long_one(store: Gate, fetcher: Fetcher) -> None:
+def test_short_jobs_are_distributed_evenly_and_never_behind_a_long_job(store: Gate, fetcher: Fetcher) -> None:
     fetcher.run_times.note([("short", 0.004)])
-    first, *others = gathered(fetcher, store, [], [])
+    first, *others = queue_requests(fetcher, store, [], [])
     for one in others:
         one.request.limit = 50
-    ended([first], store, 1)
+    finish([first], store, 1)
     ids = [store.add("demo"), *(store.add("short") for _ in range(9))]
 
-    ended(others, store, 1)
+    finish(others, store, 1)
 
     assert sorted([one.ids for one in others], key=len) == [ids[:1], ids[1:6]]
 
 
 @pytest.fixture
-def held_up(bench: Bench) -> Gate:
-    bench.store = Gate()
-    return bench.store
+def gate(harness: WorkerHarness) -> Gate:
+    harness.store = Gate()
+    return harness.store
 
 
-def test_what_one_puts_back_is_not_what_the_same_pop_brought_another(bench: Bench, held_up: Gate) -> None:
-    """Both jobs have the token of one pop. One runs; the other comes to a worker that was told to stop meanwhile."""
+def test_stopping_worker_returns_only_its_own_job_from_a_shared_pop(harness: WorkerHarness, gate: Gate) -> None:
+    """Both jobs share one pop token. One runs, while the other goes to a worker that has since been stopped."""
     ran: list[str] = []
     begun, may_end = threading.Event(), threading.Event()
 
@@ -213,13 +213,13 @@ def test_what_one_puts_back_is_not_what_the_same_pop_brought_another(bench: Benc
         begun.set()
         assert may_end.wait(30)
 
-    bench.knows("demo", wait)
-    fetcher = Fetcher(held_up, QUEUES)
+    harness.register("demo", wait)
+    fetcher = Fetcher(gate, QUEUES)
     fetcher.run_times.note([("demo", 10.0)])
     board = Scoreboard(bytearray(HEADER_SIZE + 2 * SECTION_SIZE), 2)
-    (first,) = gathered(fetcher, held_up)
+    (first,) = queue_requests(fetcher, gate)
     workers = [
-        bench.worker(context=WorkerContext(scoreboard=board.writer(number)), fetcher=fetcher, max_jobs=1)
+        harness.worker(context=WorkerContext(scoreboard=board.writer(number)), fetcher=fetcher, max_jobs=1)
         for number in range(2)
     ]
     stops: list[StopReason] = []
@@ -227,73 +227,73 @@ def test_what_one_puts_back_is_not_what_the_same_pop_brought_another(bench: Benc
     for number, thread in enumerate(threads):
         thread.start()
         wait_until(lambda number=number: board.view(number).pending_token is not None)
-    ended([first], held_up, 1)
-    assert held_up.came.acquire(timeout=10)
-    ids = [bench.store.add("demo") for _ in range(2)]
+    finish([first], gate, 1)
+    assert gate.entered.acquire(timeout=10)
+    ids = [harness.store.add("demo") for _ in range(2)]
 
     workers[1].stop()
-    held_up.go.release(9)
+    gate.go.release(9)
     threads[1].join(10)
     assert begun.wait(10)
-    wait_until(lambda: held_up.calls.count("recover") > 0)
-    sizes = bench.store.size("default")
+    wait_until(lambda: gate.calls.count("recover") > 0)
+    sizes = harness.store.size("default")
     may_end.set()
     threads[0].join(10)
 
     assert sizes == Sizes(ready=1, delayed=0, reserved=1)
     assert ran == ids[:1]
-    assert bench.store.size("default") == Sizes(ready=1, delayed=0, reserved=0)
-    assert bench.signals() == ["job-processing", "job-processed"]
+    assert harness.store.size("default") == Sizes(ready=1, delayed=0, reserved=0)
+    assert harness.signals() == ["job-processing", "job-processed"]
 
 
-def test_of_those_who_wait_for_work_one_watches_the_store(bench: Bench) -> None:
-    fetcher, ends = Fetcher(bench.store, QUEUES), threading.Event()
+def test_only_one_idle_thread_waits_on_the_store(harness: WorkerHarness) -> None:
+    fetcher, stop = Fetcher(harness.store, QUEUES), threading.Event()
     threads = [
-        threading.Thread(target=fetcher.wait, kwargs={"timeout": 60.0, "stopping": ends.is_set}, daemon=True)
+        threading.Thread(target=fetcher.wait, kwargs={"timeout": 60.0, "stopping": stop.is_set}, daemon=True)
         for _ in range(3)
     ]
     for thread in threads:
         thread.start()
-    wait_until(lambda: bench.store.calls == ["wait"])
+    wait_until(lambda: harness.store.calls == ["wait"])
 
-    bench.store.add("demo")
+    harness.store.add("demo")
     for thread in threads:
         thread.join(10)
         assert not thread.is_alive()
 
-    # Each after the other, for there is work left.
-    assert bench.store.calls == ["wait"] * 3
+    # The threads wait in turn, because the job is still there.
+    assert harness.store.calls == ["wait"] * 3
 
 
-def test_who_waits_behind_the_one_who_watches_ends_in_time_and_when_told(bench: Bench) -> None:
-    fetcher, ends = Fetcher(bench.store, QUEUES), threading.Event()
-    watching = threading.Thread(target=fetcher.wait, kwargs={"timeout": 60.0, "stopping": ends.is_set}, daemon=True)
+def test_queued_waiter_honors_its_timeout_and_stop_requests(harness: WorkerHarness) -> None:
+    fetcher, stop = Fetcher(harness.store, QUEUES), threading.Event()
+    watching = threading.Thread(target=fetcher.wait, kwargs={"timeout": 60.0, "stopping": stop.is_set}, daemon=True)
     watching.start()
-    wait_until(lambda: bench.store.calls == ["wait"])
+    wait_until(lambda: harness.store.calls == ["wait"])
 
     fetcher.wait(timeout=0.05, stopping=lambda: False)
     fetcher.wait(timeout=60.0, stopping=iter([False, True]).__next__)
 
-    assert bench.store.calls == ["wait"]
-    ends.set()
+    assert harness.store.calls == ["wait"]
+    stop.set()
     watching.join(10)
 
 
 @pytest.mark.parametrize(
-    ("is_watched", "settings", "shares"),
+    ("is_supervised", "settings", "shares"),
     [(True, {}, True), (True, {"prefetch": 1}, False), (True, {"once": True}, False), (False, {}, False)],
     ids=["several at a time", "prefetch", "once", "without a supervisor"],
 )
-def test_who_takes_jobs_one_by_one_takes_none_along_with_others(
-    bench: Bench, is_watched: bool, settings: dict[str, object], shares: bool
+def test_worker_without_prefetching_does_not_share_fetches(
+    harness: WorkerHarness, is_supervised: bool, settings: dict[str, object], shares: bool
 ) -> None:
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo")
-    fetcher = Fetcher(bench.store, QUEUES)
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo")
+    fetcher = Fetcher(harness.store, QUEUES)
     board = Scoreboard(bytearray(HEADER_SIZE + SECTION_SIZE), 1)
-    context = WorkerContext(scoreboard=board.writer(0)) if is_watched else WorkerContext()
+    context = WorkerContext(scoreboard=board.writer(0)) if is_supervised else WorkerContext()
 
-    bench.worker(context=context, fetcher=fetcher, **settings).run()
+    harness.worker(context=context, fetcher=fetcher, **settings).run()
 
-    assert bench.signals() == ["job-processing", "job-processed"]
+    assert harness.signals() == ["job-processing", "job-processed"]
     assert ("demo" in fetcher.run_times.room(50, workers=2).means) is shares

@@ -15,7 +15,7 @@ from flask_jobs.worker.stopping import StopReason
 
 @pytest.fixture
 def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The files of a control group that has used nearly all of its memory, which this process has alone."""
+    """Fake cgroup files for a group whose memory is nearly exhausted by this process alone."""
     monkeypatch.setattr(memory, "CONTROL_GROUPS", tmp_path)
     monkeypatch.setattr(memory, "_KEPT_FOR", 0.0)
     used = memory_used()
@@ -29,7 +29,7 @@ def test_a_worker_is_replaced_before_its_container_runs_out_of_memory(group: Pat
     assert over_fair_share(processes=1)() is StopReason.MEMORY
 
 
-def test_a_soft_limit_counts_as_well(group: Path) -> None:
+def test_soft_memory_limit_also_applies(group: Path) -> None:
     (group / "memory.high").write_text((group / "memory.max").read_text())
     (group / "memory.max").write_text("max\n")
 
@@ -40,18 +40,18 @@ def test_a_soft_limit_counts_as_well(group: Path) -> None:
     ("file", "text"),
     [
         ("memory.max", "max\n"),  # no limit
-        ("memory.max", f"{2**50}\n"),  # far away
-        ("memory.stat", f"inactive_file {2**40}\n"),  # files that the kernel can drop
+        ("memory.max", f"{2**50}\n"),  # a very high limit
+        ("memory.stat", f"inactive_file {2**40}\n"),  # reclaimable page cache
         ("memory.current", ""),  # an old kernel
     ],
 )
-def test_a_worker_stays_where_memory_is_left(group: Path, file: str, text: str) -> None:
+def test_worker_keeps_running_while_memory_is_available(group: Path, file: str, text: str) -> None:
     (group / file).write_text(text)
 
     assert over_fair_share(processes=1)() is None
 
 
-def test_a_worker_that_uses_no_more_than_its_share_stays(group: Path) -> None:
+def test_worker_within_its_fair_share_keeps_running(group: Path) -> None:
     limit = memory_used() * 10
     (group / "memory.max").write_text(f"{limit}\n")
     (group / "memory.current").write_text(f"{limit}\n")
@@ -59,7 +59,7 @@ def test_a_worker_that_uses_no_more_than_its_share_stays(group: Path) -> None:
     assert over_fair_share(processes=4)() is None
 
 
-def test_memory_that_processes_share_counts_for_each_of_them_in_part() -> None:
+def test_shared_memory_is_counted_proportionally() -> None:
     script = """
 import os
 from flask_jobs.worker.memory import memory_share, memory_used

@@ -1,4 +1,4 @@
-"""A worker while the store is away."""
+"""Worker behavior during a store outage."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from flask_jobs.errors import StoreRefused
 from flask_jobs.job import Job
 from flask_jobs.worker.stopping import StopReason
 from tests.support.processes import wait_until
-from tests.unit.support.worker_harness import Bench, aside, lost
+from tests.unit.support.worker_harness import WorkerHarness, connection_lost, start_in_thread
 
 
-def test_a_pop_that_fails_is_tried_again_and_logged_once(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo")
-    bench.store.before["pop"] = [lost(), lost(), StoreRefused("locked")]
+def test_failed_pop_is_retried_and_logged_once(harness: WorkerHarness, caplog: pytest.LogCaptureFixture) -> None:
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo")
+    harness.store.before["pop"] = [connection_lost(), connection_lost(), StoreRefused("locked")]
 
-    reason = bench.work()
+    reason = harness.work()
 
     assert reason is StopReason.EMPTY
-    assert bench.store.size("default") == Sizes()
+    assert harness.store.size("default") == Sizes()
     lines = [record.getMessage() for record in caplog.records if record.name == "flask_jobs.worker.outage"]
     assert [" ".join(line.split()[:4]).rstrip(";,.") for line in lines] == [
         "The store is unavailable",
@@ -32,121 +32,121 @@ def test_a_pop_that_fails_is_tried_again_and_logged_once(bench: Bench, caplog: p
     ]
 
 
-def test_a_lost_reply_is_recovered_before_the_next_pop_and_charges_nothing(bench: Bench) -> None:
+def test_lost_pop_reply_is_recovered_without_using_an_attempt(harness: WorkerHarness) -> None:
     attempts: list[int] = []
-    bench.knows("demo", lambda self: attempts.append(current_job.attempt))
-    bench.store.add("demo")
-    bench.store.after["pop"] = [lost()]
+    harness.register("demo", lambda self: attempts.append(current_job.attempt))
+    harness.store.add("demo")
+    harness.store.after["pop"] = [connection_lost()]
 
-    bench.work()
+    harness.work()
 
-    assert bench.store.calls == ["pop", "recover", "pop", "exchange"]
+    assert harness.store.calls == ["pop", "recover", "pop", "exchange"]
     assert attempts == [1]
 
 
-def test_a_recovery_that_fails_is_tried_again(bench: Bench) -> None:
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo")
-    bench.store.after["pop"] = [lost()]
-    bench.store.before["recover"] = [lost()]
+def test_failed_recovery_is_retried(harness: WorkerHarness) -> None:
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo")
+    harness.store.after["pop"] = [connection_lost()]
+    harness.store.before["recover"] = [connection_lost()]
 
-    bench.work()
+    harness.work()
 
-    assert bench.store.calls == ["pop", "recover", "recover", "pop", "exchange"]
+    assert harness.store.calls == ["pop", "recover", "recover", "pop", "exchange"]
 
 
-def test_a_stop_ends_the_pauses_of_an_outage(bench: Bench) -> None:
-    bench.store.before["pop"] = [lost()] * 1_000
-    thread, ends, stop = aside(bench)
-    wait_until(lambda: len(bench.store.calls) >= 4)
+def test_stop_interrupts_the_outage_backoff(harness: WorkerHarness) -> None:
+    harness.store.before["pop"] = [connection_lost()] * 1_000
+    thread, stop_reasons, stop = start_in_thread(harness)
+    wait_until(lambda: len(harness.store.calls) >= 4)
 
     stop()
     thread.join(timeout=30)
 
-    assert ends == [StopReason.SIGNAL]
+    assert stop_reasons == [StopReason.SIGNAL]
 
 
-def test_a_store_that_stays_away_ends_the_worker_after_the_limit_with_a_code_of_its_own(
-    bench: Bench, caplog: pytest.LogCaptureFixture
+def test_worker_exits_with_code_3_when_an_outage_exceeds_the_limit(
+    harness: WorkerHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    bench.store.before["pop"] = [lost()] * 1_000
+    harness.store.before["pop"] = [connection_lost()] * 1_000
 
     began = time.monotonic()
-    reason = bench.work(give_up_after=0.5)
+    reason = harness.work(give_up_after=0.5)
 
     assert reason is StopReason.STORE_AWAY
     assert reason.exit_code == 3
     assert time.monotonic() - began >= 0.5
     assert [record.getMessage()[:9] for record in caplog.records if record.levelno == logging.ERROR] == ["Giving up"]
-    assert dict(bench.heard[-1][1])["reason"] == StopReason.STORE_AWAY.value
+    assert dict(harness.received[-1][1])["reason"] == StopReason.STORE_AWAY.value
 
 
-def test_outages_that_are_shorter_than_the_limit_do_not_add_up(bench: Bench) -> None:
+def test_outages_that_are_shorter_than_the_limit_do_not_add_up(harness: WorkerHarness) -> None:
     def handle(self: Job) -> None:
-        bench.store.before["exchange"] = [lost(), lost()]  # answered after 0.3 s
+        harness.store.before["exchange"] = [connection_lost(), connection_lost()]  # the store responds after 0.3 s
 
-    bench.knows("demo", handle)
+    harness.register("demo", handle)
     for _ in range(6):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    assert bench.work(give_up_after=1.5) is StopReason.EMPTY
-    assert bench.store.size("default") == Sizes()
+    assert harness.work(give_up_after=1.5) is StopReason.EMPTY
+    assert harness.store.size("default") == Sizes()
 
 
-def test_a_finished_job_is_settled_when_the_store_comes_back_after_the_limit(bench: Bench) -> None:
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo")
-    bench.store.before["exchange"] = [lost()] * 1_000
-    bench.store.before["settle"] = [lost()]
+def test_a_finished_job_is_settled_when_the_store_comes_back_after_the_limit(harness: WorkerHarness) -> None:
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo")
+    harness.store.before["exchange"] = [connection_lost()] * 1_000
+    harness.store.before["settle"] = [connection_lost()]
 
-    reason = bench.work(give_up_after=0.2)
+    reason = harness.work(give_up_after=0.2)
 
     assert reason is StopReason.STORE_AWAY
-    assert bench.signals() == ["job-processing", "job-processed"]
-    assert bench.store.size("default") == Sizes()
+    assert harness.signals() == ["job-processing", "job-processed"]
+    assert harness.store.size("default") == Sizes()
 
 
-def test_a_wait_that_fails_does_not_end_the_worker(bench: Bench) -> None:
-    bench.store.before["wait"] = [lost()]
+def test_failed_wait_does_not_stop_the_worker(harness: WorkerHarness) -> None:
+    harness.store.before["wait"] = [connection_lost()]
 
-    assert bench.work(max_time=0.3, stop_when_empty=False, sleep=0.05) is StopReason.MAX_TIME
-    assert bench.store.calls.count("wait") > 1
+    assert harness.work(max_time=0.3, stop_when_empty=False, sleep=0.05) is StopReason.MAX_TIME
+    assert harness.store.calls.count("wait") > 1
 
 
-def test_a_logging_of_the_app_that_raises_changes_nothing_in_an_outage(
-    bench: Bench, capfd: pytest.CaptureFixture[str]
+def test_logging_errors_do_not_affect_outage_handling(
+    harness: WorkerHarness, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    def cannot(record: logging.LogRecord) -> bool:
+    def broken_filter(record: logging.LogRecord) -> bool:
         raise KeyError("a bug of the application")
 
     ran: list[str] = []
-    bench.knows("demo", lambda self: ran.append(current_job.id))
-    ids = [bench.store.add("demo") for _ in range(2)]
-    bench.store.before["pop"] = [lost(), lost()]
+    harness.register("demo", lambda self: ran.append(current_job.id))
+    ids = [harness.store.add("demo") for _ in range(2)]
+    harness.store.before["pop"] = [connection_lost(), connection_lost()]
     logger = logging.getLogger("flask_jobs.worker.outage")
-    logger.addFilter(cannot)
+    logger.addFilter(broken_filter)
 
     try:
-        reason = bench.work()
+        reason = harness.work()
     finally:
-        logger.removeFilter(cannot)
+        logger.removeFilter(broken_filter)
 
     assert reason is StopReason.EMPTY
     assert ran == ids
-    assert bench.store.size("default") == Sizes()
-    assert bench.store.calls.count("recover") == 2  # after the two that failed, and none after the one that did not
+    assert harness.store.size("default") == Sizes()
+    assert harness.store.calls.count("recover") == 2  # once after each failed pop, and not after the successful one
     assert "a bug of the application" in capfd.readouterr().err
 
 
-def test_a_job_that_an_outage_interrupts_does_not_change_the_exit_code(bench: Bench) -> None:
+def test_a_job_that_an_outage_interrupts_does_not_change_the_exit_code(harness: WorkerHarness) -> None:
     errors = [JobInterrupted("its record is unavailable")]
 
     def handle(self: Job) -> None:
         if errors:
             raise errors.pop()
 
-    bench.knows("demo", handle)
-    bench.store.add("demo")
+    harness.register("demo", handle)
+    harness.store.add("demo")
 
-    assert bench.work().exit_code == 0
-    assert "job-interrupted" in bench.signals()
+    assert harness.work().exit_code == 0
+    assert "job-interrupted" in harness.signals()

@@ -1,4 +1,4 @@
-"""A worker that is watched takes short jobs several at a time, and keeps none of them from the others."""
+"""A supervised worker prefetches short jobs without withholding them from other workers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from flask_jobs.worker.fetcher import MAX_PREFETCH, RunTimes
 from flask_jobs.worker.stopping import StopReason
 from flask_jobs.worker.worker import Worker
 from tests.support.processes import wait_until
-from tests.unit.support.worker_harness import Bench, lost
+from tests.unit.support.worker_harness import WorkerHarness, connection_lost
 
 
 @pytest.fixture
@@ -28,275 +28,287 @@ def scoreboard() -> Scoreboard:
 
 
 @pytest.fixture
-def watched(bench: Bench, scoreboard: Scoreboard) -> Callable[..., Worker]:
-    """Makes a worker that notes on the scoreboard what it does."""
+def supervised(harness: WorkerHarness, scoreboard: Scoreboard) -> Callable[..., Worker]:
+    """A factory for workers that write to the scoreboard."""
 
     def make(**settings: object) -> Worker:
-        return bench.worker(context=WorkerContext(scoreboard=scoreboard.writer(0)), **settings)
+        return harness.worker(context=WorkerContext(scoreboard=scoreboard.writer(0)), **settings)
 
     return make
 
 
-Watched = Callable[..., Worker]
+WorkerFactory = Callable[..., Worker]
 
 
 @pytest.fixture
-def known(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each job is taken to be short, however busy the machine is, once one of its name has run."""
+def short_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat every job as short once one of its name has run, however busy the machine is."""
     note = RunTimes.note
     monkeypatch.setattr(RunTimes, "note", lambda self, spans: note(self, [(name, 0.0001) for name, _ in spans]))
 
 
 @pytest.fixture
-def patient(known: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing goes back because something takes too long."""
+def no_prefetch_timeout(short_jobs: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Never return prefetched jobs because the current job is slow."""
     monkeypatch.setattr("flask_jobs.worker.prefetched._PATIENCE", 60.0)
 
 
 class Script:
-    """The body of jobs that do what is written here for the one that is the n-th to run; the others do nothing."""
+    """A job body that calls `at[n]` for the n-th job to run, and otherwise does nothing."""
 
-    def __init__(self, bench: Bench, **members: object) -> None:
+    def __init__(self, harness: WorkerHarness, **members: object) -> None:
         self.ran: list[str] = []
         self.at: dict[int, Callable[[], object]] = {}
-        bench.knows("demo", lambda job: self._run(), **members)
+        harness.register("demo", lambda job: self._run(), **members)
 
     def _run(self) -> None:
         self.ran.append(current_job.id)
         self.at.get(len(self.ran), lambda: None)()
 
 
-@pytest.mark.usefixtures("patient")
-def test_short_jobs_are_taken_together_once_it_is_known_that_they_are_short(bench: Bench, watched: Watched) -> None:
-    script = Script(bench)
-    ids = [bench.store.add("demo") for _ in range(MAX_PREFETCH)]
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_jobs_are_prefetched_once_known_to_be_short(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+    script = Script(harness)
+    ids = [harness.store.add("demo") for _ in range(MAX_PREFETCH)]
 
-    reason = watched().run()
+    reason = supervised().run()
 
     assert reason is StopReason.EMPTY
     assert script.ran == ids
-    assert bench.store.calls == ["pop", "exchange", "exchange"]
-    assert bench.store.size("default") == Sizes()
-    assert bench.signals().count("job-processed") == MAX_PREFETCH
+    assert harness.store.calls == ["pop", "exchange", "exchange"]
+    assert harness.store.size("default") == Sizes()
+    assert harness.signals().count("job-processed") == MAX_PREFETCH
 
 
-def test_long_jobs_are_taken_alone(bench: Bench, watched: Watched) -> None:
-    bench.knows("demo", lambda self: time.sleep(0.03))
+def test_long_jobs_are_not_prefetched(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+    harness.register("demo", lambda self: time.sleep(0.03))
     for _ in range(3):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    watched().run()
+    supervised().run()
 
-    assert bench.store.calls == ["pop", "exchange", "exchange", "exchange"]
+    assert harness.store.calls == ["pop", "exchange", "exchange", "exchange"]
 
 
-@pytest.mark.usefixtures("patient")
+@pytest.mark.usefixtures("no_prefetch_timeout")
 @pytest.mark.parametrize("settings", [{"prefetch": 1}, {"once": True, "stop_when_empty": False}])
-def test_where_it_is_so_wanted_all_are_taken_alone(bench: Bench, watched: Watched, settings: dict[str, object]) -> None:
-    script = Script(bench)
+def test_prefetch_1_and_once_disable_prefetching(
+    harness: WorkerHarness, supervised: WorkerFactory, settings: dict[str, object]
+) -> None:
+    script = Script(harness)
     for _ in range(3):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    watched(**settings).run()
+    supervised(**settings).run()
 
-    taken = [call for call in bench.store.calls if call in ("pop", "exchange")]
+    taken = [call for call in harness.store.calls if call in ("pop", "exchange")]
     assert len(taken) == len(script.ran) + ("once" not in settings)
 
 
-def test_what_receivers_take_counts_as_well(bench: Bench, watched: Watched) -> None:
-    Script(bench)
+def test_time_spent_in_receivers_counts_as_run_time(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+    Script(harness)
     for _ in range(12 * MAX_PREFETCH):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    with job_processed.connected_to(lambda sender, **_: time.sleep(0.003), sender=bench.app):
-        watched().run()
+    with job_processed.connected_to(lambda sender, **_: time.sleep(0.003), sender=harness.app):
+        supervised().run()
 
-    # At first it is not known, and some of what is taken goes back.
-    assert bench.store.calls.count("recover") * 10 < len(bench.store.calls)
+    # The run time is unknown at first, so some prefetched jobs are returned.
+    assert harness.store.calls.count("recover") * 10 < len(harness.store.calls)
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_job_can_ask_to_be_taken_alone(bench: Bench, watched: Watched) -> None:
-    Script(bench, prefetch=1)
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_job_can_opt_out_of_prefetching(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+    Script(harness, prefetch=1)
     for _ in range(3):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    watched().run()
+    supervised().run()
 
-    assert bench.store.calls == ["pop", "exchange", "exchange", "exchange"]
+    assert harness.store.calls == ["pop", "exchange", "exchange", "exchange"]
 
 
-def test_a_worker_without_a_supervisor_fetches_one_job_at_a_time(bench: Bench) -> None:
-    Script(bench)
+def test_a_worker_without_a_supervisor_fetches_one_job_at_a_time(harness: WorkerHarness) -> None:
+    Script(harness)
     for _ in range(3):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    bench.work()
+    harness.work()
 
-    assert bench.store.calls == ["pop", "exchange", "exchange", "exchange"]
+    assert harness.store.calls == ["pop", "exchange", "exchange", "exchange"]
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_failure_is_settled_at_once_with_what_ended_before_it(bench: Bench, watched: Watched) -> None:
-    script = Script(bench, backoff=30)
-    ids = [bench.store.add("demo") for _ in range(5)]
-    open_then: list[Sizes] = []
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_failure_is_settled_immediately_along_with_earlier_results(
+    harness: WorkerHarness, supervised: WorkerFactory
+) -> None:
+    script = Script(harness, backoff=30)
+    ids = [harness.store.add("demo") for _ in range(5)]
+    sizes: list[Sizes] = []
 
     def fail() -> None:
         raise ValueError
 
     script.at[3] = fail
-    script.at[4] = lambda: open_then.append(bench.store.size("default"))
+    script.at[4] = lambda: sizes.append(harness.store.size("default"))
 
-    watched().run()
+    supervised().run()
 
     assert script.ran == ids
-    assert bench.store.calls == ["pop", "exchange", "settle", "exchange"]
-    assert open_then == [Sizes(reserved=2, delayed=1)]
-    assert bench.store.size("default") == Sizes(delayed=1)
+    assert harness.store.calls == ["pop", "exchange", "settle", "exchange"]
+    assert sizes == [Sizes(reserved=2, delayed=1)]
+    assert harness.store.size("default") == Sizes(delayed=1)
 
 
-def behind_a_long_one(bench: Bench, script: Script, until: Callable[[], bool]) -> list[str]:
-    """Add a job that makes the mean known, one before the long one, the long one and three behind it."""
+def add_jobs_around_a_slow_one(harness: WorkerHarness, script: Script, until: Callable[[], bool]) -> list[str]:
+    """Add six jobs: one that establishes the mean run time, a short one, a slow one, and three behind it."""
     script.at[3] = lambda: wait_until(until)
-    return [bench.store.add("demo") for _ in range(6)]
+    return [harness.store.add("demo") for _ in range(6)]
 
 
-@pytest.mark.usefixtures("known")
-def test_what_waits_behind_a_long_job_goes_back_and_what_was_finished_is_settled(
-    bench: Bench, watched: Watched
+@pytest.mark.usefixtures("short_jobs")
+def test_slow_job_causes_waiting_jobs_to_be_returned_and_finished_ones_acked(
+    harness: WorkerHarness, supervised: WorkerFactory
 ) -> None:
-    script = Script(bench)
-    ids = behind_a_long_one(bench, script, lambda: bench.store.size("default") == Sizes(ready=3, reserved=1))
+    script = Script(harness)
+    ids = add_jobs_around_a_slow_one(
+        harness, script, lambda: harness.store.size("default") == Sizes(ready=3, reserved=1)
+    )
 
-    watched().run()
+    supervised().run()
 
     assert script.ran == ids
-    assert bench.store.size("default") == Sizes()
-    assert bench.signals().count("job-processed") == 6
-    assert "recover" in bench.store.calls
+    assert harness.store.size("default") == Sizes()
+    assert harness.signals().count("job-processed") == 6
+    assert "recover" in harness.store.calls
 
 
-@pytest.mark.usefixtures("known")
-def test_returned_jobs_are_charged_no_attempt_and_other_workers_can_take_them(bench: Bench, watched: Watched) -> None:
-    script = Script(bench)
+@pytest.mark.usefixtures("short_jobs")
+def test_returned_jobs_are_charged_no_attempt_and_other_workers_can_take_them(
+    harness: WorkerHarness, supervised: WorkerFactory
+) -> None:
+    script = Script(harness)
     elsewhere: list[tuple[str, Counters]] = []
 
     def all_three() -> bool:
-        while bench.store.size("default").ready and len(elsewhere) < 3:
-            (held,) = bench.store.pop(["default"], f"other-{len(elsewhere)}", RunTimes().room(1)).reservations
+        while harness.store.size("default").ready and len(elsewhere) < 3:
+            (held,) = harness.store.pop(["default"], f"other-{len(elsewhere)}", RunTimes().room(1)).reservations
             elsewhere.append((held.envelope.id, held.counters))
         return len(elsewhere) == 3
 
-    ids = behind_a_long_one(bench, script, all_three)
+    ids = add_jobs_around_a_slow_one(harness, script, all_three)
 
-    watched().run()
+    supervised().run()
 
     assert script.ran == ids[:3]
     assert elsewhere == [(job_id, Counters(attempts=1)) for job_id in ids[3:]]
-    assert bench.store.size("default") == Sizes(reserved=3)
+    assert harness.store.size("default") == Sizes(reserved=3)
 
 
-@pytest.mark.usefixtures("known")
-def test_what_may_have_gone_back_is_not_run_though_the_answer_was_lost(
-    bench: Bench, scoreboard: Scoreboard, watched: Watched
+@pytest.mark.usefixtures("short_jobs")
+def test_returned_jobs_are_not_run_when_the_recover_reply_is_lost(
+    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory
 ) -> None:
-    script = Script(bench)
-    bench.store.after["recover"] = [lost()]
+    script = Script(harness)
+    harness.store.after["recover"] = [connection_lost()]
     taken: list[str] = []
 
     def another_has_one() -> bool:
-        if bench.store.size("default").ready and not taken:
-            (held,) = bench.store.pop(["default"], "other", RunTimes().room(1)).reservations
+        if harness.store.size("default").ready and not taken:
+            (held,) = harness.store.pop(["default"], "other", RunTimes().room(1)).reservations
             taken.append(held.envelope.id)
         return bool(taken)
 
-    ids = behind_a_long_one(bench, script, another_has_one)
+    ids = add_jobs_around_a_slow_one(harness, script, another_has_one)
 
-    watched().run()
+    supervised().run()
 
     assert taken == [ids[3]]
     assert script.ran == [*ids[:3], *ids[4:]]
-    assert bench.store.calls.count("recover") == 2
-    assert bench.store.size("default") == Sizes(reserved=1)
+    assert harness.store.calls.count("recover") == 2
+    assert harness.store.size("default") == Sizes(reserved=1)
 
 
-@pytest.mark.usefixtures("known")
-def test_what_was_finished_is_settled_once_though_the_answer_was_lost(bench: Bench, watched: Watched) -> None:
-    script = Script(bench)
-    bench.store.after["settle"] = [lost()]
-    ids = behind_a_long_one(bench, script, lambda: bench.store.calls.count("settle") == 2)
-
-    watched().run()
-
-    assert script.ran == ids
-    assert bench.signals().count("job-processed") == 6
-    assert "settlement-lost" not in bench.signals()
-
-
-@pytest.mark.usefixtures("known")
-def test_the_last_of_several_is_settled_for_when_it_takes_long(bench: Bench, watched: Watched) -> None:
-    script = Script(bench)
-    ids = [bench.store.add("demo") for _ in range(4)]
-    script.at[4] = lambda: wait_until(lambda: bench.store.size("default") == Sizes(reserved=1))
-
-    watched().run()
-
-    assert script.ran == ids
-    assert "recover" not in bench.store.calls
-    assert bench.signals().count("job-processed") == 4
-
-
-@pytest.mark.usefixtures("known")
-def test_a_failure_is_settled_before_jobs_that_were_settled_meanwhile_are_reported(
-    bench: Bench, scoreboard: Scoreboard, watched: Watched
+@pytest.mark.usefixtures("short_jobs")
+def test_finished_jobs_are_settled_once_when_the_reply_is_lost(
+    harness: WorkerHarness, supervised: WorkerFactory
 ) -> None:
-    script = Script(bench, backoff=30)
-    ids = [bench.store.add("demo") for _ in range(3)]
-    heard: list[tuple[str, Sizes, JobStage]] = []
+    script = Script(harness)
+    harness.store.after["settle"] = [connection_lost()]
+    ids = add_jobs_around_a_slow_one(harness, script, lambda: harness.store.calls.count("settle") == 2)
+
+    supervised().run()
+
+    assert script.ran == ids
+    assert harness.signals().count("job-processed") == 6
+    assert "settlement-lost" not in harness.signals()
+
+
+@pytest.mark.usefixtures("short_jobs")
+def test_finished_jobs_are_acked_while_a_slow_last_job_runs(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+    script = Script(harness)
+    ids = [harness.store.add("demo") for _ in range(4)]
+    script.at[4] = lambda: wait_until(lambda: harness.store.size("default") == Sizes(reserved=1))
+
+    supervised().run()
+
+    assert script.ran == ids
+    assert "recover" not in harness.store.calls
+    assert harness.signals().count("job-processed") == 4
+
+
+@pytest.mark.usefixtures("short_jobs")
+def test_failure_is_settled_before_earlier_successes_are_reported(
+    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory
+) -> None:
+    script = Script(harness, backoff=30)
+    ids = [harness.store.add("demo") for _ in range(3)]
+    received: list[tuple[str, Sizes, JobStage]] = []
 
     def fail_late() -> None:
-        wait_until(lambda: bench.store.size("default") == Sizes(reserved=1))
+        wait_until(lambda: harness.store.size("default") == Sizes(reserved=1))
         raise ValueError
 
-    def hear(sender: object, job_id: str, **_: object) -> None:
-        heard.append((job_id, bench.store.size("default"), scoreboard.view(0).held[-1].stage))
+    def receive(sender: object, job_id: str, **_: object) -> None:
+        received.append((job_id, harness.store.size("default"), scoreboard.view(0).held[-1].stage))
 
     script.at[3] = fail_late
-    with job_processed.connected_to(hear, sender=bench.app):
-        watched().run()
+    with job_processed.connected_to(receive, sender=harness.app):
+        supervised().run()
 
-    # So a receiver that ends the process charges no job with an attempt.
-    assert heard[-1] == (ids[1], Sizes(delayed=1), JobStage.SETTLED)
+    # This way, a receiver that kills the process costs no job an attempt.
+    assert received[-1] == (ids[1], Sizes(delayed=1), JobStage.SETTLED)
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_stop_puts_back_what_has_not_begun(bench: Bench, watched: Watched) -> None:
-    script = Script(bench)
-    ids = [bench.store.add("demo") for _ in range(6)]
-    worker = watched(stop_when_empty=False)
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_stop_returns_unstarted_jobs(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+    script = Script(harness)
+    ids = [harness.store.add("demo") for _ in range(6)]
+    worker = supervised(stop_when_empty=False)
     script.at[3] = worker.stop
 
     reason = worker.run()
 
     assert reason is StopReason.SIGNAL
     assert script.ran == ids[:3]
-    assert bench.store.size("default") == Sizes(ready=3)
-    assert [bench.store.find(job_id).counters for job_id in ids[3:]] == [Counters()] * 3  # type: ignore[union-attr]
+    assert harness.store.size("default") == Sizes(ready=3)
+    assert [harness.store.find(job_id).counters for job_id in ids[3:]] == [Counters()] * 3  # type: ignore[union-attr]
 
 
-@pytest.mark.usefixtures("patient")
+@pytest.mark.usefixtures("no_prefetch_timeout")
 @pytest.mark.parametrize("limit", [1, 2, 4])
 @pytest.mark.parametrize("name", ["max_jobs", "recycle_after"])
-def test_no_more_are_taken_than_it_is_to_run(bench: Bench, watched: Watched, name: str, limit: int) -> None:
-    script = Script(bench)
-    ids = [bench.store.add("demo") for _ in range(6)]
+def test_prefetch_does_not_exceed_the_job_limit(
+    harness: WorkerHarness, supervised: WorkerFactory, name: str, limit: int
+) -> None:
+    script = Script(harness)
+    ids = [harness.store.add("demo") for _ in range(6)]
 
-    watched(**{name: limit}).run()
+    supervised(**{name: limit}).run()
 
     assert script.ran == ids[:limit]
-    assert bench.store.size("default") == Sizes(ready=6 - limit)
-    assert "recover" not in bench.store.calls
+    assert harness.store.size("default") == Sizes(ready=6 - limit)
+    assert "recover" not in harness.store.calls
 
 
 class Pausing(WorkerContext):
@@ -306,39 +318,41 @@ class Pausing(WorkerContext):
         return self.is_paused()
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_pause_puts_back_what_has_not_begun(bench: Bench, scoreboard: Scoreboard) -> None:
-    script, is_paused = Script(bench), threading.Event()
-    ids = [bench.store.add("demo") for _ in range(5)]
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_pause_returns_unstarted_jobs(harness: WorkerHarness, scoreboard: Scoreboard) -> None:
+    script, is_paused = Script(harness), threading.Event()
+    ids = [harness.store.add("demo") for _ in range(5)]
     context = Pausing(scoreboard.writer(0), is_paused=is_paused.is_set)
-    worker = bench.worker(context=context, stop_when_empty=False, max_time=0.2, sleep=0.05)
+    worker = harness.worker(context=context, stop_when_empty=False, max_time=0.2, sleep=0.05)
     script.at[2] = is_paused.set
 
     worker.run()
 
     assert script.ran == ids[:2]
-    assert bench.store.size("default") == Sizes(ready=3)
+    assert harness.store.size("default") == Sizes(ready=3)
 
 
-@pytest.mark.usefixtures("patient")
-def test_the_scoreboard_tells_the_finished_the_running_and_the_waiting_apart(
-    bench: Bench, scoreboard: Scoreboard, watched: Watched
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_scoreboard_distinguishes_finished_running_and_waiting_jobs(
+    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory
 ) -> None:
-    script, seen = Script(bench), []
+    script, seen = Script(harness), []
     for _ in range(5):
-        bench.store.add("demo")
+        harness.store.add("demo")
     script.at[3] = lambda: seen.append([held.stage for held in scoreboard.view(0).held])
 
-    watched().run()
+    supervised().run()
 
     assert seen == [[JobStage.DONE, JobStage.STARTED, JobStage.HELD, JobStage.HELD]]
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_bug_between_two_of_them_runs_none_twice(bench: Bench, watched: Watched) -> None:
-    script = Script(bench)
-    ids = [bench.store.add("demo") for _ in range(5)]
-    worker = watched()
+@pytest.mark.usefixtures("no_prefetch_timeout")
+def test_internal_error_between_prefetched_jobs_runs_none_twice(
+    harness: WorkerHarness, supervised: WorkerFactory
+) -> None:
+    script = Script(harness)
+    ids = [harness.store.add("demo") for _ in range(5)]
+    worker = supervised()
     run = worker._runner.run
 
     def broken(delivery: object) -> object:
@@ -352,10 +366,10 @@ def test_a_bug_between_two_of_them_runs_none_twice(bench: Bench, watched: Watche
     worker.run()
 
     assert script.ran == ids
-    assert bench.store.size("default") == Sizes(reserved=1)
+    assert harness.store.size("default") == Sizes(reserved=1)
 
 
-def test_a_mean_follows_what_jobs_take() -> None:
+def test_prefetch_limit_follows_the_mean_run_time() -> None:
     means = RunTimes()
     rooms = []
     for seconds in (0.001, 0.5, 0.001, *[0.001] * 20):

@@ -20,18 +20,18 @@ def test_a_timeout_well_below_the_lease_is_fine():
     assert check_timeouts(4.5, {}, retry_after=5, renew=False) == []
 
 
-def test_a_timeout_so_near_to_the_end_of_the_lease_that_the_worker_would_be_ended_first_is_none():
+def test_timeout_within_the_kill_margin_of_the_lease_is_reported():
     (finding,) = check_timeouts(4.6, {}, retry_after=5, renew=False)
 
     assert (finding.setting, finding.job) == ("--timeout", None)
     assert "retry_after is 5 s minus a 0.5 s margin" in str(finding)
 
 
-def test_with_renewal_a_job_may_take_as_long_as_it_likes():
+def test_any_timeout_is_allowed_with_renewal():
     assert check_timeouts(0, {"slow": 500}, retry_after=5, renew=True) == []
 
 
-def test_the_job_with_the_longest_limit_is_named_if_a_stop_does_not_wait_for_it():
+def test_longest_timeout_is_reported_if_it_exceeds_the_grace_period():
     (finding,) = check_timeouts(60, {"endless": 0, "slow": 90, "slowest": 600}, retry_after=90, renew=True, grace=30)
 
     assert finding == TimeoutFinding("--grace", "slowest", finding.problem, finding.advice)
@@ -39,5 +39,5 @@ def test_the_job_with_the_longest_limit_is_named_if_a_stop_does_not_wait_for_it(
     assert "--grace 600" in finding.advice
 
 
-def test_a_stop_that_waits_for_the_longest_limit_is_fine():
+def test_grace_period_covering_the_longest_timeout_is_fine():
     assert check_timeouts(60, {"slow": 90}, retry_after=90, renew=True, grace=90) == []

@@ -1,4 +1,4 @@
-"""What signals do to a worker, and what a job can do to its signals."""
+"""How a worker handles OS signals, including when a job changes their handlers."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from flask_jobs.control import current_job
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.job import Job
 from flask_jobs.worker.stopping import StopReason
-from tests.unit.support.worker_harness import Bench
+from tests.unit.support.worker_harness import WorkerHarness
 
 
-def told(signal_number: int) -> Callable[[Job], None]:
+def sending(signal_number: int) -> Callable[[Job], None]:
     return lambda self: os.kill(os.getpid(), signal_number)
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT])
-def test_a_signal_ends_it_after_its_current_job(bench: Bench, number: int) -> None:
+def test_signal_stops_the_worker_after_its_current_job(harness: WorkerHarness, number: int) -> None:
     finished: list[int] = []
 
     def handle(self: Job) -> None:
@@ -30,19 +30,19 @@ def test_a_signal_ends_it_after_its_current_job(bench: Bench, number: int) -> No
         finished.append(1)
         assert current_job.stopping
 
-    bench.knows("demo", handle)
-    bench.store.add("demo")
-    bench.store.add("demo")
+    harness.register("demo", handle)
+    harness.store.add("demo")
+    harness.store.add("demo")
 
-    reason = bench.work()
+    reason = harness.work()
 
     assert reason is StopReason.SIGNAL
     assert reason.exit_code == 0
     assert finished == [1]
-    assert bench.store.size("default") == Sizes(ready=1)
+    assert harness.store.size("default") == Sizes(ready=1)
 
 
-def test_a_second_signal_cuts_the_job_short_uncharged_and_at_once_available(bench: Bench) -> None:
+def test_second_signal_interrupts_and_requeues_the_job_without_using_an_attempt(harness: WorkerHarness) -> None:
     ended: list[str] = []
 
     def handle(self: Job) -> None:
@@ -53,35 +53,35 @@ def test_a_second_signal_cuts_the_job_short_uncharged_and_at_once_available(benc
         finally:
             ended.append("finally")
 
-    bench.knows("demo", handle)
-    job_id = bench.store.add("demo")
+    harness.register("demo", handle)
+    job_id = harness.store.add("demo")
     began = clock.monotonic()
 
-    reason = bench.work()
+    reason = harness.work()
 
     assert reason is StopReason.INTERRUPTED
     assert reason.exit_code != 0
     assert ended == ["finally"]
     assert clock.monotonic() - began < 30
-    stored = bench.store.find(job_id)
+    stored = harness.store.find(job_id)
     assert stored is not None
     assert (stored.counters.attempts, stored.counters.interruptions) == (0, 1)
-    assert bench.store.size("default") == Sizes(ready=1)
-    assert bench.signals() == ["job-processing", "job-interrupted", "job-released"]
+    assert harness.store.size("default") == Sizes(ready=1)
+    assert harness.signals() == ["job-processing", "job-interrupted", "job-released"]
 
 
-def test_the_handlers_from_before_are_given_back(bench: Bench) -> None:
+def test_previous_signal_handlers_are_restored(harness: WorkerHarness) -> None:
     numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGALRM)
     before = [signal.getsignal(number) for number in numbers]
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo")
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo")
 
-    bench.work()
+    harness.work()
 
     assert [signal.getsignal(number) for number in numbers] == before
 
 
-def test_a_process_forked_by_a_job_dies_of_a_signal_as_usual(bench: Bench) -> None:
+def test_process_forked_by_a_job_has_default_signal_handling(harness: WorkerHarness) -> None:
     statuses: list[int] = []
 
     def handle(self: Job) -> None:
@@ -95,10 +95,10 @@ def test_a_process_forked_by_a_job_dies_of_a_signal_as_usual(bench: Bench) -> No
         os.kill(child, signal.SIGTERM)
         statuses.append(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
-    bench.knows("demo", handle)
-    bench.store.add("demo")
+    harness.register("demo", handle)
+    harness.store.add("demo")
 
-    bench.work()
+    harness.work()
 
     assert statuses == [-signal.SIGTERM]
 
@@ -112,15 +112,15 @@ def blocking(self: Job) -> None:
 
 
 @pytest.mark.parametrize("deafen", [ignoring, blocking])
-def test_a_job_that_shuts_signals_out_does_not_keep_the_worker_from_stopping(
-    bench: Bench, deafen: Callable[[Job], None]
+def test_job_that_ignores_or_blocks_signals_does_not_prevent_shutdown(
+    harness: WorkerHarness, deafen: Callable[[Job], None]
 ) -> None:
-    bench.knows("deafen", deafen)
-    bench.knows("stop", told(signal.SIGTERM))
+    harness.register("deafen", deafen)
+    harness.register("stop", sending(signal.SIGTERM))
     for name in ("deafen", "stop", "stop"):
-        bench.store.add(name)
+        harness.store.add(name)
 
-    reason = bench.work()
+    reason = harness.work()
 
     assert reason is StopReason.SIGNAL
-    assert bench.store.size("default") == Sizes(ready=1)
+    assert harness.store.size("default") == Sizes(ready=1)

@@ -13,12 +13,12 @@ from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.stopping import StopReason, WorkerState, reason_to_stop
 from flask_jobs.worker.worker import Worker
 from tests.support.processes import wait_until
-from tests.unit.support.worker_harness import Bench, aside
+from tests.unit.support.worker_harness import WorkerHarness, start_in_thread
 
 SETTINGS = WorkerSettings(("default",))
 
 
-def test_a_worker_without_limits_goes_on() -> None:
+def test_worker_without_limits_keeps_running() -> None:
     assert (
         reason_to_stop(WorkerState(jobs=1_000, age=1e9, outage=1e9, is_idle=True, has_fetched=True), SETTINGS) is None
     )
@@ -46,92 +46,92 @@ def test_a_worker_stops_when_a_limit_is_reached(
     assert reason_to_stop(WorkerState(**reached), settings) is reason  # type: ignore[arg-type]
 
 
-def test_a_process_that_is_too_large_from_the_start_runs_a_job_before_it_is_replaced() -> None:
+def test_worker_over_the_memory_limit_runs_one_job_before_it_is_replaced() -> None:
     assert reason_to_stop(WorkerState(request=StopReason.MEMORY), SETTINGS) is None
     assert reason_to_stop(WorkerState(request=StopReason.MEMORY, jobs=1), SETTINGS) is StopReason.MEMORY
 
 
-def test_a_signal_comes_before_all_other_reasons() -> None:
+def test_signal_takes_precedence_over_other_stop_reasons() -> None:
     state = WorkerState(signal=StopReason.SIGNAL, request=StopReason.MEMORY, jobs=9, needs_new_process=True)
 
     assert reason_to_stop(state, WorkerSettings(("default",), max_jobs=1)) is StopReason.SIGNAL
 
 
-def test_once_runs_one_job(bench: Bench) -> None:
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo")
-    bench.store.add("demo")
+def test_once_runs_one_job(harness: WorkerHarness) -> None:
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo")
+    harness.store.add("demo")
 
-    reason = bench.work(once=True, stop_when_empty=False)
+    reason = harness.work(once=True, stop_when_empty=False)
 
     assert reason is StopReason.ONCE
-    assert bench.store.size("default") == Sizes(ready=1)
+    assert harness.store.size("default") == Sizes(ready=1)
 
 
-def test_once_does_not_wait_for_a_job(bench: Bench) -> None:
-    assert bench.work(once=True, stop_when_empty=False) is StopReason.ONCE
-    assert bench.store.calls == ["pop"]
+def test_once_does_not_wait_for_a_job(harness: WorkerHarness) -> None:
+    assert harness.work(once=True, stop_when_empty=False) is StopReason.ONCE
+    assert harness.store.calls == ["pop"]
 
 
-def test_delayed_jobs_do_not_keep_a_worker_that_stops_when_empty(bench: Bench) -> None:
-    bench.knows("demo", lambda self: None)
-    bench.store.add("demo", due=After(5))
+def test_stop_when_empty_ignores_delayed_jobs(harness: WorkerHarness) -> None:
+    harness.register("demo", lambda self: None)
+    harness.store.add("demo", due=After(5))
 
-    assert bench.work() is StopReason.EMPTY
-    assert bench.store.size("default") == Sizes(delayed=1)
+    assert harness.work() is StopReason.EMPTY
+    assert harness.store.size("default") == Sizes(delayed=1)
 
 
-def test_max_jobs_ends_it_with_everything_settled(bench: Bench) -> None:
-    bench.knows("demo", lambda self: None)
+def test_max_jobs_stops_the_worker_with_everything_settled(harness: WorkerHarness) -> None:
+    harness.register("demo", lambda self: None)
     for _ in range(3):
-        bench.store.add("demo")
+        harness.store.add("demo")
 
-    assert bench.work(max_jobs=2) is StopReason.MAX_JOBS
-    assert bench.store.size("default") == Sizes(ready=1)
-    assert bench.store.calls == ["pop", "exchange", "settle"]
+    assert harness.work(max_jobs=2) is StopReason.MAX_JOBS
+    assert harness.store.size("default") == Sizes(ready=1)
+    assert harness.store.calls == ["pop", "exchange", "settle"]
 
 
-def test_max_time_ends_a_wait(bench: Bench) -> None:
+def test_max_time_interrupts_a_wait(harness: WorkerHarness) -> None:
     began = clock.monotonic()
 
-    reason = bench.work(max_time=0.1, stop_when_empty=False, sleep=60)
+    reason = harness.work(max_time=0.1, stop_when_empty=False, sleep=60)
 
     assert reason is StopReason.MAX_TIME
     assert 0.1 <= clock.monotonic() - began < 5
 
 
-def test_a_waiting_worker_in_a_thread_ends_when_it_is_told(bench: Bench) -> None:
-    thread, ends, stop = aside(bench, sleep=60)
-    wait_until(lambda: bool(bench.store.waits))
+def test_idle_worker_in_a_thread_stops_on_request(harness: WorkerHarness) -> None:
+    thread, stop_reasons, stop = start_in_thread(harness, sleep=60)
+    wait_until(lambda: bool(harness.store.waits))
 
     stop()
     thread.join(timeout=5)
 
-    assert ends == [StopReason.SIGNAL]
+    assert stop_reasons == [StopReason.SIGNAL]
 
 
-def test_a_worker_told_to_stop_while_it_asks_puts_back_what_it_was_given(bench: Bench) -> None:
+def test_worker_stopped_during_a_pop_returns_the_job(harness: WorkerHarness) -> None:
     ran: list[int] = []
-    bench.knows("demo", lambda self: ran.append(1))
-    job_id = bench.store.add("demo")
-    worker = bench.worker()
-    receive = bench.store.pop
+    harness.register("demo", lambda self: ran.append(1))
+    job_id = harness.store.add("demo")
+    worker = harness.worker()
+    receive = harness.store.pop
 
     def pop(*args: object) -> object:
         worker.stop()
         return receive(*args)  # type: ignore[arg-type]
 
-    bench.store.pop = pop  # type: ignore[assignment, method-assign]
+    harness.store.pop = pop  # type: ignore[assignment, method-assign]
 
     assert worker.run() is StopReason.SIGNAL
     assert ran == []
-    stored = bench.store.find(job_id)
+    stored = harness.store.find(job_id)
     assert stored is not None
     assert stored.counters.attempts == 0
-    assert bench.store.size("default") == Sizes(ready=1)
+    assert harness.store.size("default") == Sizes(ready=1)
 
 
-def test_a_job_that_makes_way_for_a_stop_spends_no_attempt(bench: Bench) -> None:
+def test_job_that_releases_itself_during_shutdown_uses_no_attempt(harness: WorkerHarness) -> None:
     workers: list[Worker] = []
 
     def handle(self: Job) -> None:
@@ -139,14 +139,14 @@ def test_a_job_that_makes_way_for_a_stop_spends_no_attempt(bench: Bench) -> None
         assert current_job.stopping
         current_job.release()
 
-    bench.knows("demo", handle, max_attempts=2)
-    job_id = bench.store.add("demo")
+    harness.register("demo", handle, max_attempts=2)
+    job_id = harness.store.add("demo")
     reasons = []
     for _ in range(3):
-        workers.append(bench.worker())
+        workers.append(harness.worker())
         reasons.append(workers[-1].run())
 
-    stored = bench.store.find(job_id)
+    stored = harness.store.find(job_id)
     assert stored is not None
     assert stored.counters == Counters(releases=3)
     assert reasons == [StopReason.SIGNAL] * 3

@@ -1,4 +1,4 @@
-"""Errors of Redis become errors of the library, in the wording of every version."""
+"""Redis errors are translated into library errors, however each server version words them."""
 
 import pytest
 import redis
@@ -9,14 +9,14 @@ from flask_jobs.drivers.redis.driver import check_server
 from flask_jobs.errors import ConfigurationError, ConnectionLost, Stored, StoreRefused
 
 
-class Answering(redis.ConnectionPool):
-    """Stands for a server: its one connection answers every command alike."""
+class FakePool(redis.ConnectionPool):
+    """A fake pool whose single connection returns the same reply to every command."""
 
-    def __init__(self, answer):
+    def __init__(self, reply):
         super().__init__()
-        self.answer = answer
+        self.reply = reply
         self.sent = []
-        self.cut = False
+        self.disconnected = False
 
     def get_connection(self, *_):
         return self
@@ -25,25 +25,25 @@ class Answering(redis.ConnectionPool):
         self.sent.append(command)
 
     def read_response(self, **_):
-        if isinstance(self.answer, BaseException):
-            raise self.answer
-        return self.answer
+        if isinstance(self.reply, BaseException):
+            raise self.reply
+        return self.reply
 
     def release(self, connection):
         pass
 
     def disconnect(self, inuse_connections=None):
-        # The pool is told which connections to close; the one that is in use is closed without a word.
-        self.cut = self.cut or inuse_connections is None
+        # Only a call on the pool passes `inuse_connections`; a call on the connection passes no argument.
+        self.disconnected = self.disconnected or inuse_connections is None
 
 
-def asked(answer):
-    pool = Answering(answer)
+def fake_server(reply):
+    pool = FakePool(reply)
     return Server.of(redis.Redis(connection_pool=pool), key="{a:b}:"), pool
 
 
 @pytest.mark.parametrize(
-    ("answer", "told"),
+    ("reply", "message"),
     [
         (exceptions.OutOfMemoryError("command not allowed when used memory > 'maxmemory'."), "maxmemory"),
         (
@@ -62,17 +62,17 @@ def asked(answer):
         (exceptions.ResponseError("ERR something new"), "something new"),
     ],
 )
-def test_a_refusal_says_what_is_wrong_and_is_repeated_only_after_a_failover(answer, told):
-    server, pool = asked(answer)
+def test_rejected_command_reports_the_cause_and_is_retried_only_after_a_failover(reply, message):
+    server, pool = fake_server(reply)
 
-    with pytest.raises(StoreRefused, match=told):
+    with pytest.raises(StoreRefused, match=message):
         server.run("EVALSHA", "x")
 
-    assert len(pool.sent) == (2 if told == "replica" else 1)
+    assert len(pool.sent) == (2 if message == "replica" else 1)
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "reply",
     [
         exceptions.BusyLoadingError("Redis is loading the dataset in memory"),
         exceptions.MasterDownError("Link with MASTER is down"),
@@ -82,8 +82,8 @@ def test_a_refusal_says_what_is_wrong_and_is_repeated_only_after_a_failover(answ
         exceptions.ResponseError("UNBLOCKED force unblock from blocking operation, instance state changed"),
     ],
 )
-def test_a_server_that_takes_no_commands_just_now_has_stored_nothing(answer):
-    server, _ = asked(answer)
+def test_temporarily_unavailable_server_has_stored_nothing(reply):
+    server, _ = fake_server(reply)
 
     with pytest.raises(ConnectionLost) as lost:
         server.run("EVALSHA", "x")
@@ -92,10 +92,10 @@ def test_a_server_that_takes_no_commands_just_now_has_stored_nothing(answer):
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "reply",
     [
         exceptions.ReadOnlyError("You can't write against a read only replica."),
-        # As servers before version 7 word it within a script.
+        # The wording inside a script before Redis 7.
         exceptions.ResponseError(
             "Error running script (call to f_1): @user_script:9: @user_script: 9: -READONLY You can't write against a "
             "read only replica."
@@ -106,67 +106,67 @@ def test_a_server_that_takes_no_commands_just_now_has_stored_nothing(answer):
         exceptions.ResponseError("UNBLOCKED force unblock from blocking operation, instance state changed"),
     ],
 )
-def test_a_connection_to_a_server_that_may_have_been_replaced_is_not_used_again(answer):
-    server, pool = asked(answer)
+def test_connection_is_closed_after_a_possible_failover(reply):
+    server, pool = fake_server(reply)
 
     with pytest.raises((ConnectionLost, StoreRefused)):
         server.run("EVALSHA", "x")
 
-    assert pool.cut
+    assert pool.disconnected
 
 
-def test_a_connection_to_a_server_that_only_refuses_is_kept():
-    server, pool = asked(exceptions.OutOfMemoryError("command not allowed when used memory > 'maxmemory'."))
+def test_connection_is_kept_after_an_out_of_memory_error():
+    server, pool = fake_server(exceptions.OutOfMemoryError("command not allowed when used memory > 'maxmemory'."))
 
     with pytest.raises(StoreRefused):
         server.run("EVALSHA", "x")
 
-    assert not pool.cut
+    assert not pool.disconnected
 
 
-def test_a_replica_behind_sentinel_has_stored_nothing():
+def test_demoted_primary_behind_sentinel_rejects_the_write():
     lost = exceptions.ConnectionError("The previous master is now a slave")
     lost.__context__ = exceptions.ReadOnlyError("You can't write against a read only replica.")
-    server, pool = asked(lost)
+    server, pool = fake_server(lost)
 
     with pytest.raises(StoreRefused, match="replica"):
         server.run("EVALSHA", "x")
 
-    assert pool.cut
+    assert pool.disconnected
 
 
 @pytest.mark.parametrize(
     "error", [exceptions.ConnectionError("gone"), exceptions.TimeoutError("slow"), OSError("reset")]
 )
-def test_a_lost_answer_leaves_it_unknown_is_not_asked_for_again_and_meets_no_other_command(error):
-    server, pool = asked(error)
+def test_lost_reply_is_reported_as_unknown_without_retry_and_closes_the_connection(error):
+    server, pool = fake_server(error)
 
     with pytest.raises(ConnectionLost) as lost:
         server.run("EVALSHA", "x")
 
     assert lost.value.stored is Stored.UNKNOWN
     assert len(pool.sent) == 1
-    assert pool.cut
+    assert pool.disconnected
 
 
-def test_an_interrupted_command_leaves_no_answer_behind_for_the_next():
-    server, pool = asked(KeyboardInterrupt())
+def test_interrupted_command_closes_the_connection():
+    server, pool = fake_server(KeyboardInterrupt())
 
     with pytest.raises(KeyboardInterrupt):
         server.run("EVALSHA", "x")
 
-    assert pool.cut
+    assert pool.disconnected
 
 
-def test_a_server_that_is_too_old_is_refused():
-    server, _ = asked(b"# Server\r\nredis_version:5.0.14\r\nmaxmemory_policy:noeviction\r\n")
+def test_unsupported_server_version_is_rejected():
+    server, _ = fake_server(b"# Server\r\nredis_version:5.0.14\r\nmaxmemory_policy:noeviction\r\n")
 
     with pytest.raises(ConfigurationError, match=r"5\.0\.14"):
         check_server(server)
 
 
 @pytest.mark.parametrize("version", [b"6.2.0", b"7.2.4", b"8.0.1", b"10.0.0"])
-def test_newer_servers_are_welcome(version):
-    server, _ = asked(b"redis_version:" + version + b"\r\nserver_name:valkey\r\nmaxmemory_policy:noeviction\r\n")
+def test_supported_server_versions_are_accepted(version):
+    server, _ = fake_server(b"redis_version:" + version + b"\r\nserver_name:valkey\r\nmaxmemory_policy:noeviction\r\n")
 
     check_server(server)

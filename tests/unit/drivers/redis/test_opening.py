@@ -1,4 +1,4 @@
-"""How a connection's settings become a Redis driver. Nothing is sent here."""
+"""Creating a Redis driver from connection settings, without contacting a server."""
 
 import subprocess
 import sys
@@ -14,7 +14,7 @@ from flask_jobs.drivers.redis.topology import find_topology, with_limit
 from flask_jobs.errors import ConfigurationError
 
 
-def make(tmp_path, settings, *, testing=False):
+def create_driver(tmp_path, settings, *, testing=False):
     read = config.read({"JOBS_CONNECTIONS": {"redis": settings}}, lambda driver: factory(driver, {}).keys)
     surroundings = Surroundings(
         app_engine=lambda: None, instance_path=tmp_path, run=lambda reservation: None, testing=testing
@@ -23,26 +23,26 @@ def make(tmp_path, settings, *, testing=False):
 
 
 def test_a_redis_connection_exists_without_being_configured(tmp_path):
-    driver = make(tmp_path, {})
+    driver = create_driver(tmp_path, {})
 
     assert isinstance(driver, RedisDriver)
     assert driver.retry_after == 90.0
     driver.close()
 
 
-def test_a_client_goes_before_a_url_and_is_left_open(tmp_path):
+def test_client_takes_precedence_over_url_and_is_left_open(tmp_path):
     pool = redis.ConnectionPool.from_url("redis://127.0.0.1:1/0")
     client = redis.Redis(connection_pool=pool)
 
-    driver = make(tmp_path, {"client": client, "url": "redis://elsewhere:1/0"})
+    driver = create_driver(tmp_path, {"client": client, "url": "redis://elsewhere:1/0"})
     driver.close()
 
     assert client.connection_pool is pool
 
 
-@pytest.mark.parametrize("place", ["redis://h:1/0", "redis+sentinel://:secret@h:1,i:2/primary/3"])
-def test_the_time_limit_of_a_page_goes_before_that_of_the_url(place):
-    pool = find_topology(with_limit(f"{place}?socket_timeout=30&client_name=a%20shop", 2.0), "key").pool()
+@pytest.mark.parametrize("url", ["redis://h:1/0", "redis+sentinel://:secret@h:1,i:2/primary/3"])
+def test_dashboard_timeout_overrides_the_url_timeout(url):
+    pool = find_topology(with_limit(f"{url}?socket_timeout=30&client_name=a%20shop", 2.0), "key").pool()
 
     limits = [pool.connection_kwargs[name] for name in ("socket_timeout", "socket_connect_timeout", "client_name")]
     assert limits == [2.0, 2.0, "a shop"]
@@ -67,17 +67,17 @@ def test_the_time_limit_of_a_page_goes_before_that_of_the_url(place):
         {"client": "redis://127.0.0.1"},
     ],
 )
-def test_settings_that_cannot_work_are_refused_before_anything_is_sent(tmp_path, settings):
+def test_invalid_settings_are_rejected_before_connecting(tmp_path, settings):
     with pytest.raises(ConfigurationError):
-        make(tmp_path, settings)
+        create_driver(tmp_path, settings)
 
 
-def test_an_unknown_key_is_named():
+def test_error_names_the_unknown_key():
     with pytest.raises(ConfigurationError, match="prefx"):
         config.read({"JOBS_CONNECTIONS": {"redis": {"prefx": "a"}}}, lambda driver: factory(driver, {}).keys)
 
 
-def test_without_the_client_for_redis_the_message_says_what_to_install():
+def test_missing_redis_package_error_says_what_to_install():
     program = textwrap.dedent(
         """
         import sys
@@ -95,7 +95,7 @@ def test_without_the_client_for_redis_the_message_says_what_to_install():
         """
     )
 
-    told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
 
-    assert 'pip install "redis>=5"' in told.stdout
-    assert "'redis'" in told.stdout
+    assert 'pip install "redis>=5"' in result.stdout
+    assert "'redis'" in result.stdout

@@ -35,25 +35,25 @@ def supervisor(*, up: float = 600.0, version: str | None = "v2", jobs: tuple[Run
     [
         (12, 12, 300.0, None, False, "rising-failure"),
         (9, 9, 300.0, None, False, None),
-        (12, 312, 300.0, None, False, "rising-failure"),  # some 2 in ten minutes are usual
-        (12, 1_400, 300.0, None, False, None),  # some 10 are
+        (12, 312, 300.0, None, False, "rising-failure"),  # the baseline is about 2 per ten minutes
+        (12, 1_400, 300.0, None, False, None),  # the baseline is about 10
         (1, 1, 300.0, 600.0, False, "new-failure"),
         (1, 1, 900.0, 600.0, False, None),
         (1, 5, 300.0, 600.0, True, None),  # its older jobs were retried
         (0, 5, 300.0, 600.0, False, None),
     ],
 )
-def test_a_failure_needs_attention_if_it_is_new_since_the_deploy_or_rises(
+def test_failure_is_reported_if_new_since_the_deploy_or_rising(
     recent: int, day: int, first_ago: float, deployed: float | None, known: bool, expected: str | None
 ) -> None:
-    habits = Baseline({"c1": day}, {"c1": recent}, known_before=frozenset({"c1"} if known else ()))
+    baseline = Baseline({"c1": day}, {"c1": recent}, known_before=frozenset({"c1"} if known else ()))
 
-    found = [finding.kind for finding in check_failures([failure(first_ago)], habits, deployed=deployed, now=NOW)]
+    found = [finding.kind for finding in check_failures([failure(first_ago)], baseline, deployed=deployed, now=NOW)]
 
     assert found == ([] if expected is None else [expected])
 
 
-def test_the_finding_names_the_job_the_error_and_the_place() -> None:
+def test_finding_names_the_job_error_and_location() -> None:
     (finding,) = check_failures([failure()], Baseline({}, {"c1": 412}), deployed=None, now=NOW)
 
     assert finding.problem == (
@@ -66,54 +66,59 @@ def test_the_finding_names_the_job_the_error_and_the_place() -> None:
     ("seconds", "usual", "is_found"),
     [(61.0, 1.0, True), (59.0, 1.0, False), (200.0, 30.0, False), (301.0, 30.0, True), (9_999.0, None, False)],
 )
-def test_a_job_runs_unusually_long_after_a_minute_and_ten_times_the_usual(
+def test_long_job_is_reported_after_a_minute_and_ten_times_its_usual_run_time(
     seconds: float, usual: float | None, is_found: bool
 ) -> None:
     running = supervisor(jobs=(RunningJob("id", "report", "default", 1, seconds),))
-    habits = Baseline(runs_p95={} if usual is None else {"report": usual})
+    baseline = Baseline(runs_p95={} if usual is None else {"report": usual})
 
-    assert [finding.kind for finding in check_runs([running], habits)] == (["long-job"] if is_found else [])
+    assert [finding.kind for finding in check_runs([running], baseline)] == (["long-job"] if is_found else [])
 
 
-def test_the_deploy_is_when_the_first_supervisor_began_with_the_newest_version() -> None:
+def test_deploy_time_is_the_first_supervisor_start_with_the_newest_version() -> None:
     supervisors = [supervisor(up=90.0), supervisor(up=300.0), supervisor(up=9_000.0, version="v1")]
 
     assert deployed_ago(supervisors) == 300.0
     assert deployed_ago([supervisor(version=None)]) is None
 
 
-def test_what_is_usual_is_read_from_the_figures() -> None:
-    def figures(cause: str, seconds: float, count: int) -> Stats:
-        made = Stats()
-        made.add([EndedAttempt("id", "report", "q", "failed", 1, 1.0, 1.0, seconds, cause)] * count)
-        return made
+def test_baseline_is_computed_from_stats() -> None:
+    def make_stats(cause: str, seconds: float, count: int) -> Stats:
+        stats = Stats()
+        stats.add([EndedAttempt("id", "report", "q", "failed", 1, 1.0, 1.0, seconds, cause)] * count)
+        return stats
 
-    hours: Mapping[float, Stats] = {NOW - 3 * HOUR: figures("old", 0.02, 30), NOW - HOUR: figures("new", 0.02, 5)}
+    hours: Mapping[float, Stats] = {NOW - 3 * HOUR: make_stats("old", 0.02, 30), NOW - HOUR: make_stats("new", 0.02, 5)}
 
-    habits = compute_baseline(hours, figures("new", 1.0, 2), deployed_at=NOW - HOUR)
+    baseline = compute_baseline(hours, make_stats("new", 1.0, 2), deployed_at=NOW - HOUR)
 
-    assert (habits.failures, habits.recent, habits.known_before) == ({"old": 30, "new": 5}, {"new": 2}, {"old"})
-    assert habits.runs_p95["report"] == pytest.approx(0.02, abs=0.002)
+    assert (baseline.failures, baseline.recent, baseline.known_before) == ({"old": 30, "new": 5}, {"new": 2}, {"old"})
+    assert baseline.runs_p95["report"] == pytest.approx(0.02, abs=0.002)
 
 
-def test_each_finding_is_told_once_when_it_begins_and_when_it_ends_also_by_another_supervisor(
+def test_findings_open_and_close_once_even_across_supervisors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leader, "_TIMES_ITS_COST", 0.0)
-    app, heard, driver = SimpleNamespace(), list[tuple[str, Any]](), MemoryDriver()
+    app, received, driver = SimpleNamespace(), list[tuple[str, Any]](), MemoryDriver()
     late, silent = (Finding(kind, f"{kind}!", "Act.", "mail") for kind in ("late-queue", "silent-host"))
 
     def opened(sender: object, kind: str, advice: str, **facts: object) -> None:
-        heard.append((kind, advice))
+        received.append((kind, advice))
 
     def closed(sender: object, kind: str, subject: str, **facts: object) -> None:
-        heard.append((kind, subject))
+        received.append((kind, subject))
 
     with finding_opened.connected_to(opened, app), finding_closed.connected_to(closed, app):
         for readings in ([[late], [late], [late, silent]], [[late, silent], [silent], []]):
             following = iter(readings)
-            look = FindingWatch(driver, ConnectionEvents(app, "database"), lambda following=following: next(following))
+            watch = FindingWatch(driver, ConnectionEvents(app, "database"), lambda following=following: next(following))
             for _ in readings:
-                look()
+                watch()
 
-    assert heard == [("late-queue", "Act."), ("silent-host", "Act."), ("late-queue", "mail"), ("silent-host", "mail")]
+    assert received == [
+        ("late-queue", "Act."),
+        ("silent-host", "Act."),
+        ("late-queue", "mail"),
+        ("silent-host", "mail"),
+    ]

@@ -1,4 +1,4 @@
-"""What `/metrics` tells Prometheus."""
+"""The Prometheus metrics at `/metrics`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def samples(text: str) -> Samples:
     }
 
 
-def figures(*outcomes: str) -> Stats:
+def make_stats(*outcomes: str) -> Stats:
     found = Stats()
     found.add(EndedAttempt(new_id(), "shop.greet", "mail", outcome, 1, 100.0, 100.2, 0.7) for outcome in outcomes)
     return found
@@ -46,8 +46,8 @@ STATUS = StoreStatus(
 )
 
 
-def test_prometheus_reads_what_a_supervisor_tells() -> None:
-    found = samples(metrics(figures("done", "done", "failed", "released"), {"mail": 2}, STATUS).text)
+def test_prometheus_client_parses_supervisor_metrics() -> None:
+    found = samples(metrics(make_stats("done", "done", "failed", "released"), {"mail": 2}, STATUS).text)
 
     job = (("name", "shop.greet"), ("queue", "mail"))
     assert found["flask_jobs_ended_total", (job[0], ("outcome", "done"), job[1])] == 2
@@ -64,8 +64,8 @@ def test_prometheus_reads_what_a_supervisor_tells() -> None:
     assert found["flask_jobs_findings", (("kind", "old-code"),)] == 0
 
 
-def test_a_supervisor_that_is_not_on_duty_tells_nothing_of_the_store() -> None:
-    names = {name for name, _ in samples(metrics(figures("done"), {"mail": 2}).text)}
+def test_non_leader_reports_no_store_metrics() -> None:
+    names = {name for name, _ in samples(metrics(make_stats("done"), {"mail": 2}).text)}
 
     assert "flask_jobs_ended_total" in names
     assert not any("queue" in name or "findings" in name for name in names)
@@ -74,35 +74,37 @@ def test_a_supervisor_that_is_not_on_duty_tells_nothing_of_the_store() -> None:
 def test_a_hundred_deploys_add_no_time_series(jobs_shop: InProcessShop) -> None:
     driver, series = jobs_shop.driver(), set()
 
-    for number in range(100):  # each on hosts of its own, as containers have them
-        driver.write_notes([raw_note(f"web-{number}", clock.now(), figures("done", "failed"))])
-        answer = metrics_of_all_hosts(
+    for number in range(100):  # each deploy has new host names, as with containers
+        driver.write_notes([raw_note(f"web-{number}", clock.now(), make_stats("done", "failed"))])
+        response = metrics_of_all_hosts(
             BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
         )
-        series.add(frozenset(samples(answer.text)))
+        series.add(frozenset(samples(response.text)))
 
     assert len(series) == 1
 
 
-def test_without_the_extra_the_answer_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_response_names_the_missing_metrics_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "flask_jobs.operations.health.exposition", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
 
-    answer = metrics(Stats(), {})
+    response = metrics(Stats(), {})
 
-    assert answer.status == 501
-    assert 'extra "metrics"' in answer.text
+    assert response.status == 501
+    assert 'extra "metrics"' in response.text
 
 
-def test_the_metrics_of_all_hosts_are_those_of_the_store(jobs_shop: InProcessShop) -> None:
+def test_metrics_of_all_hosts_are_read_from_the_store(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.dispatch(Note("one"))
     driver = jobs_shop.driver()
     for host in ("one", "two"):
-        driver.write_notes([raw_note(host, clock.now(), figures("done"))])
+        driver.write_notes([raw_note(host, clock.now(), make_stats("done"))])
 
-    answer = metrics_of_all_hosts(BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver))
+    response = metrics_of_all_hosts(
+        BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), driver)
+    )
 
-    found = samples(answer.text)
+    found = samples(response.text)
     assert found["flask_jobs_ended_total", (("name", "shop.greet"), ("outcome", "done"), ("queue", "mail"))] == 2
     assert found["flask_jobs_queue_jobs", (("queue", "default"), ("state", "ready"))] == 1
     labels = {label for _, pairs in found for label, _ in pairs}

@@ -9,15 +9,17 @@ from flask_jobs.operations.health.status import read_findings
 from tests.support.apps import InProcessShop
 
 
-def test_looking_for_findings_asks_a_quiet_store_six_times_at_most(open_shop: Callable[..., InProcessShop]) -> None:
-    """An idle host makes less than two statements a second to be seen, and most of them are these."""
+def test_reading_findings_from_an_idle_store_takes_at_most_six_statements(
+    open_shop: Callable[..., InProcessShop],
+) -> None:
+    """Monitoring an idle host costs fewer than two statements per second, and these are most of them."""
     shop, statements = open_shop(), list[str]()
     state = shop.app.extensions["flask_jobs"]
     settings = state.connections.settings(state.config.default)
     with shop.context():
         driver = shop.jobs.driver()
         sa.event.listen(driver.engine, "connect", lambda raw, _: raw.set_trace_callback(statements.append))
-        read_findings(BoundConnection(state, settings, driver), ())  # the first look also makes tables
+        read_findings(BoundConnection(state, settings, driver), ())  # the first call also creates tables
         statements.clear()
 
         found = read_findings(BoundConnection(state, settings, driver), ()).findings

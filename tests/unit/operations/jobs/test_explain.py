@@ -149,20 +149,20 @@ def test_a_first_attempt_is_not_bound_by_the_deadline() -> None:
 
 
 @pytest.mark.parametrize("event", list(Event))
-def test_every_unhappy_transition_has_words_and_its_reason(event: Event) -> None:
+def test_every_history_event_is_described_with_its_reason(event: Event) -> None:
     text = transition(entry(event), NOW)
 
     assert text.startswith("20 s ago: ")
     assert text.endswith(" (because); delayed by 60 s")
 
 
-def test_no_two_unhappy_transitions_are_told_alike() -> None:
+def test_history_events_have_distinct_descriptions() -> None:
     text = {transition(entry(event), NOW) for event in Event}
 
     assert len(text) == len(Event)
 
 
-def test_the_transitions_are_told_in_their_order() -> None:
+def test_transitions_are_listed_in_order() -> None:
     job = stored(State.READY, history=(entry(Event.ERROR, "first"), entry(Event.TIMED_OUT, "second")))
 
     first, second = explain(job, now=NOW).transitions
@@ -175,10 +175,10 @@ def test_the_transitions_are_told_in_their_order() -> None:
     ("seconds", "words"),
     [(-5, "0 s"), (0.4, "0 s"), (99.4, "99 s"), (100, "2 min"), (300, "5 min"), (7200, "2 h"), (1e6, "12 d")],
 )
-def test_a_span_is_told_in_its_nearest_unit(seconds: float, words: str) -> None:
+def test_duration_is_formatted_in_the_nearest_unit(seconds: float, words: str) -> None:
     assert duration(seconds) == words
 
 
-@pytest.mark.parametrize(("instant", "words"), [(NOW, "now"), (NOW + 300, "in 5 min"), (NOW - 300, "5 min ago")])
-def test_an_instant_is_told_as_seen_from_now(instant: float, words: str) -> None:
-    assert relative(instant, NOW) == words
+@pytest.mark.parametrize(("timestamp", "words"), [(NOW, "now"), (NOW + 300, "in 5 min"), (NOW - 300, "5 min ago")])
+def test_timestamp_is_formatted_relative_to_now(timestamp: float, words: str) -> None:
+    assert relative(timestamp, NOW) == words

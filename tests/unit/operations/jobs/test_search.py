@@ -33,20 +33,20 @@ def finds(text: str, name: str = "billing.send-invoice", error: str = "", *, at:
 
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(any_search())
-def test_any_text_can_be_searched_for(text: str) -> None:
+def test_any_text_is_a_valid_search(text: str) -> None:
     search = Search.parse(text, now=NOW)
 
     assert search.queue is None or is_queue_name(search.queue)
     assert finds(text) in (True, False)
 
 
-def test_words_are_parts_of_names_or_the_beginning_of_an_id() -> None:
+def test_terms_match_a_name_substring_or_an_id_prefix() -> None:
     found = {text for text in ("SEND", "0190a", "billing send", "abcd", "billing x") if finds(text)}
 
     assert found == {"SEND", "0190a", "billing send"}
 
 
-def test_a_word_can_be_meant_for_the_name_or_the_error_alone() -> None:
+def test_term_can_be_restricted_to_the_name_or_the_error() -> None:
     searches = ("error:send", "error:invoice", "name:invoice", "name:error")
 
     assert [finds(text, error="shop.SendError") for text in searches] == [True, False, True, False]
@@ -83,12 +83,12 @@ def test_a_field_with_another_value_is_not_found(text: str) -> None:
         ("30m", "2026-12-23T13:30Z"),
         ("14:30", "2026-12-23T13:30Z"),
         ("9:05", "2026-12-23T08:05Z"),
-        ("15:30", "2026-12-22T14:30Z"),  # today this is still to come
+        ("15:30", "2026-12-22T14:30Z"),  # still in the future today, so it means yesterday
         ("2026-12-01", "2026-11-30T23:00Z"),
         ("2026-12-01T08:00Z", "2026-12-01T08:00Z"),
     ],
 )
-def test_since_takes_a_span_a_time_or_a_date_of_the_zone(text: str, begins: str) -> None:
+def test_since_accepts_a_duration_or_a_local_time_or_date(text: str, begins: str) -> None:
     at = dt.datetime.fromisoformat(begins).timestamp()
 
     assert [finds(f"since:{text}", at=at - 1), finds(f"since:{text}", at=at)] == [False, True]
@@ -103,18 +103,18 @@ def test_until_a_date_includes_the_day() -> None:
 @pytest.mark.parametrize(
     "text", ["since:", "until:soon", "since:25:00", "order=", "=4711", "a..b=1", "queue:", "x" * 201]
 )
-def test_what_cannot_be_understood_is_left_out_with_advice(text: str) -> None:
+def test_invalid_term_is_ignored_with_a_hint(text: str) -> None:
     search = Search.parse(text, now=NOW)
 
     assert search.problem
     assert not search.fields
 
 
-def test_a_search_is_shown_without_the_values_of_fields() -> None:
+def test_displayed_search_hides_field_values() -> None:
     assert Search.parse("charge card=4111 since:2h queue:mail", now=NOW).shown == "charge card=… since:2h"
 
 
-def test_a_search_goes_on_after_the_last_job_that_it_has_read() -> None:
+def test_search_resumes_after_the_last_job_read() -> None:
     rows = [{"id": n, "is_wanted": n % 2 == 0} for n in range(10)]
 
     first = first_wanted(iter(rows), limit=2)

@@ -16,7 +16,7 @@ def supervisor(version: str | None, up: float = 5.0, ago: float = 0.0) -> Superv
     return SupervisorReport("web-1", 7, ("default",), up, version=version, seconds_ago=ago)
 
 
-def test_each_new_version_is_noted_once_by_all_supervisors_together() -> None:
+def test_each_new_version_is_recorded_once_across_supervisors() -> None:
     driver = MemoryDriver()
     first, second = DeployLog(driver), DeployLog(driver)
 
@@ -34,7 +34,7 @@ def test_each_new_version_is_noted_once_by_all_supervisors_together() -> None:
 
 
 def hours(**causes: int) -> dict[float, Stats]:
-    """Stats of two hours; a cause was counted in the one that begins at so many hours."""
+    """Two hours of stats. Each keyword maps a cause to the hour in which it was counted."""
     found = {9 * HOUR: Stats(), 10 * HOUR: Stats()}
     for key, hour in causes.items():
         found[hour * HOUR].causes = Counter([key])
@@ -46,12 +46,12 @@ def hours(**causes: int) -> dict[float, Stats]:
     [
         (10.6, hours(key=10), "new"),
         (10.4, hours(key=10), "old"),
-        (10.6, hours(key=9), None),  # it was there before, and its first jobs were retried
+        (10.6, hours(key=9), None),  # it occurred earlier, and its first jobs were retried
         (9.1, hours(), None),
         (10.6, {}, None),
     ],
 )
-def test_a_cause_came_with_the_latest_deploy_before_it_unless_it_was_known(
+def test_new_cause_is_attributed_to_the_preceding_deploy(
     first_at: float, counted: dict[float, Stats], expected: str | None
 ) -> None:
     cause = FailureCause("key", "shop.note", 3, first_at * HOUR, 11 * HOUR, "id", ErrorRecord("KeyError", "'vat'"))

@@ -23,13 +23,13 @@ def attempt(number: int, *, name: str = "mail", seconds: float = 0.5, now: float
     )
 
 
-def test_all_jobs_are_chosen_if_there_is_room() -> None:
+def test_sample_includes_all_jobs_below_the_limit() -> None:
     finished = [attempt(number) for number in range(10)]
 
     assert sample_jobs(finished, 10, Counter()) == finished
 
 
-def test_of_too_many_jobs_some_of_each_name_are_chosen_the_slowest_first() -> None:
+def test_sample_takes_the_slowest_jobs_of_each_name() -> None:
     finished = [attempt(number, name="mail", seconds=number) for number in range(100)]
     finished += [attempt(200, name="report", seconds=0.1)]
 
@@ -37,7 +37,7 @@ def test_of_too_many_jobs_some_of_each_name_are_chosen_the_slowest_first() -> No
     assert [each.id for each in sample_jobs(finished, 1, Counter(mail=7))] == ["id-200"]
 
 
-def test_the_jobs_of_several_supervisors_are_read_from_the_latest_on() -> None:
+def test_jobs_from_several_supervisors_are_listed_newest_first() -> None:
     driver = MemoryDriver()
     now = driver.write_notes([])
     for source in ("a", "b"):
@@ -52,7 +52,7 @@ def test_the_jobs_of_several_supervisors_are_read_from_the_latest_on() -> None:
     assert [job.id for job in finished_jobs(driver, after=found[99])] == [job.id for job in found[100:]]
 
 
-def test_a_supervisor_keeps_a_limited_number_however_many_end() -> None:
+def test_finished_jobs_per_supervisor_are_capped() -> None:
     driver, notes = MemoryDriver(), FinishedNotes("a", host="a", keep=3_600.0)
     now = driver.write_notes([])
 
@@ -62,7 +62,7 @@ def test_a_supervisor_keeps_a_limited_number_however_many_end() -> None:
     assert MAX_FINISHED / 2 <= sum(1 for _ in finished_jobs(driver)) <= MAX_FINISHED / 2 + 100
 
 
-def test_a_finished_job_is_found_by_its_id_with_its_body_if_that_is_kept() -> None:
+def test_finished_job_is_found_by_id_with_its_body_if_stored() -> None:
     driver = MemoryDriver()
     now = driver.write_notes([])
     driver.write_notes(
@@ -79,7 +79,7 @@ def test_a_finished_job_is_found_by_its_id_with_its_body_if_that_is_kept() -> No
     assert find_finished(driver, "id-3") is None
 
 
-def test_bodies_are_found_from_the_latest_job_on_also_if_some_are_left_out() -> None:
+def test_bodies_are_read_newest_first_even_if_some_are_skipped() -> None:
     driver = MemoryDriver()
     notes = FinishedNotes("a", host="a", keep=60.0, keep_fields=True)
     now = driver.write_notes([])

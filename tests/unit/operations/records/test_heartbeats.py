@@ -28,7 +28,7 @@ def found(*reports: SupervisorReport) -> list[str]:
     return [str(finding) for finding in check_heartbeats(reports, retry_after=90)]
 
 
-def test_a_report_is_read_as_it_was_written_and_goes_with_its_supervisor() -> None:
+def test_report_round_trips_and_is_removed_when_its_supervisor_exits() -> None:
     driver = MemoryDriver()
     job = RunningJob("0199e7a1-4d2c-7b1e-9a53-0c6f1f1c2b7d", "shop.note", "mail", 2, 1.5, limit=30.0)
     worker = WorkerReport(1, 8, True, (job,), memory=50_000_000, done=7)
@@ -44,7 +44,7 @@ def test_a_report_is_read_as_it_was_written_and_goes_with_its_supervisor() -> No
     assert gone == []
 
 
-def test_a_report_that_is_too_long_leaves_out_the_jobs() -> None:
+def test_oversized_report_omits_the_jobs() -> None:
     driver = MemoryDriver()
     jobs = tuple(RunningJob(str(number), "x" * 120, "default", 1, 0.0) for number in range(1_000))
 
@@ -56,20 +56,20 @@ def test_a_report_that_is_too_long_leaves_out_the_jobs() -> None:
 
 
 @pytest.mark.parametrize("text", ["[]", "{}", "broken", json.dumps({"host": "a", "pid": "b", "queues": 1})])
-def test_a_report_that_this_release_cannot_read_is_left_out(text: str) -> None:
+def test_unreadable_report_is_skipped(text: str) -> None:
     driver = MemoryDriver()
     driver.write_notes([Note("roster", "web-1:7", text, 60.0)])
 
     assert read_heartbeats(driver) == []
 
 
-def test_workers_in_order_give_no_finding() -> None:
+def test_healthy_workers_produce_no_finding() -> None:
     deaths = (WorkerDeath("exited with code 1", 10.0), WorkerDeath("exited with code 1", 20.0))
 
     assert found(report(ago=44, deaths=deaths), report("web-2", version="a")) == []
 
 
-def test_a_silent_host_is_named_and_when_its_jobs_come_back() -> None:
+def test_silent_host_finding_says_when_its_jobs_are_requeued() -> None:
     (lately,), (long_ago,) = found(report(ago=60)), found(report(ago=300))
 
     assert lately.startswith(
@@ -78,12 +78,12 @@ def test_a_silent_host_is_named_and_when_its_jobs_come_back() -> None:
     assert "have been requeued" in long_ago
 
 
-def test_a_host_whose_command_was_started_again_is_not_silent() -> None:
+def test_restarted_host_is_not_reported_as_silent() -> None:
     assert found(report(ago=300), report(pid=8, up=200)) == []
     assert len(found(report(ago=300), report(pid=8, up=400))) == 1
 
 
-def test_workers_that_keep_dying_are_named_with_the_latest_cause() -> None:
+def test_crashing_workers_are_reported_with_the_latest_cause() -> None:
     deaths = tuple(WorkerDeath(f"exited with code {code}", code * 100.0) for code in (4, 3, 2, 9))
 
     (finding,) = found(report(deaths=deaths))
@@ -92,7 +92,7 @@ def test_workers_that_keep_dying_are_named_with_the_latest_cause() -> None:
 
 
 @pytest.mark.parametrize(("new_since", "count"), [(590, 0), (700, 1)])
-def test_workers_with_old_code_are_a_finding_some_time_after_a_deploy(new_since: float, count: int) -> None:
+def test_outdated_workers_are_reported_some_time_after_a_deploy(new_since: float, count: int) -> None:
     reports = [report("web-1", version="old"), report("web-2", up=new_since, version="new"), report("web-3")]
 
     findings = found(*reports)
@@ -101,7 +101,7 @@ def test_workers_with_old_code_are_a_finding_some_time_after_a_deploy(new_since:
     assert all("Workers on web-1 run version old, while others have run new for 12 min." in text for text in findings)
 
 
-def test_the_version_to_which_an_app_was_set_back_is_the_present_one() -> None:
+def test_version_restored_by_a_rollback_counts_as_current() -> None:
     first, back = report(up=9_000, version="a"), report("web-3", up=700, version="a")
 
     (finding,) = found(first, report("web-2", up=5_000, version="b"), back)
@@ -109,7 +109,7 @@ def test_the_version_to_which_an_app_was_set_back_is_the_present_one() -> None:
     assert finding.startswith("Workers on web-2 run version b")
 
 
-def test_workers_that_were_paused_by_a_signal_serve_no_queue() -> None:
+def test_queue_is_flagged_when_all_its_live_workers_are_paused() -> None:
     driver = MemoryDriver()
 
     (queue,) = read_queues(driver, also=["default"], supervisors=[report(is_paused=True), report(ago=60)])

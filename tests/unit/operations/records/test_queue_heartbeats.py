@@ -5,7 +5,7 @@ from flask_jobs.operations.notes.heartbeats import MARK_SECONDS, Marks, QueueHea
 from tests.support.processes import wait_until
 
 
-def test_a_queue_is_served_as_long_as_a_worker_reports_and_for_a_minute_more_at_most() -> None:
+def test_queue_counts_as_served_until_a_minute_after_the_last_heartbeat() -> None:
     now = 1_900_000_000.0
     store = MemoryStore(now=lambda: now)
     assert not is_served(store, "mail")
@@ -19,7 +19,7 @@ def test_a_queue_is_served_as_long_as_a_worker_reports_and_for_a_minute_more_at_
     assert not is_served(store, "mail")
 
 
-def test_a_worker_of_one_queue_serves_no_other() -> None:
+def test_heartbeat_applies_only_to_its_own_queue() -> None:
     store = MemoryStore()
 
     Marks(store).add("mail")
@@ -28,7 +28,7 @@ def test_a_worker_of_one_queue_serves_no_other() -> None:
     assert not is_served(store, "default")
 
 
-def test_a_queue_is_served_until_the_last_worker_that_stops_cleanly_has_signed_off() -> None:
+def test_queue_counts_as_served_until_its_last_worker_stops_cleanly() -> None:
     store = MemoryStore()
     with QueueHeartbeat(store, ["mail", "default"]):
         with QueueHeartbeat(store, ["mail"]):
@@ -40,7 +40,7 @@ def test_a_queue_is_served_until_the_last_worker_that_stops_cleanly_has_signed_o
     assert [is_served(store, queue) for queue in ("mail", "default", "killed")] == [False, False, True]
 
 
-def test_signing_off_after_the_marks_have_expired_hides_no_other_worker() -> None:
+def test_removing_expired_marks_does_not_hide_other_workers() -> None:
     now = 1_900_000_000.0
     store = MemoryStore(now=lambda: now)
     marks = Marks(store)

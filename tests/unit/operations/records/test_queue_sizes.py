@@ -27,12 +27,12 @@ from flask_jobs.testing.contract.failed_jobs import failed_jobs
 
 
 def ended(queue: str, count: int, outcome: str = "done") -> Stats:
-    figures = Stats()
-    figures.add([EndedAttempt("id", "mail", queue, outcome, 1, 0.0, 0.0, 0.1)] * count)
-    return figures
+    stats = Stats()
+    stats.add([EndedAttempt("id", "mail", queue, outcome, 1, 0.0, 0.0, 0.1)] * count)
+    return stats
 
 
-def test_what_comes_in_is_what_has_ended_and_what_the_level_has_grown_by() -> None:
+def test_enqueue_rate_is_finished_jobs_plus_queue_growth() -> None:
     before, after = (
         {"mail": Sizes(ready=100), "old": Sizes(ready=50)},
         {"mail": Sizes(ready=400), "new": Sizes(delayed=6)},
@@ -45,7 +45,7 @@ def test_what_comes_in_is_what_has_ended_and_what_the_level_has_grown_by() -> No
     assert found["old"] == QueueRates(ended=0.0, added=0.0)
 
 
-def test_the_time_before_the_first_worker_does_not_make_the_rate_smaller() -> None:
+def test_rate_excludes_the_time_before_the_first_worker_started() -> None:
     driver, now = MemoryDriver(), 1_000_000 * 60.0 + 30.0
     minutes = {now - 30.0: ended("mail", 100)}
 
@@ -55,22 +55,22 @@ def test_the_time_before_the_first_worker_does_not_make_the_rate_smaller() -> No
 
     assert rate(up=20.0) == 300.0
     assert rate(up=3_600.0) == pytest.approx(100 * 60 / 330)
-    # Others have worked before this supervisor was started.
+    # Other workers ran jobs before this supervisor started.
     assert rate(up=20.0, minutes={now - 150.0: ended("mail", 50), **minutes}) == 60.0
 
 
-def test_a_few_jobs_in_some_seconds_are_not_taken_for_many_in_a_minute() -> None:
+def test_small_samples_are_not_extrapolated_to_a_minute() -> None:
     assert rates(ended("mail", 2), {}, seconds=10.0) == {"mail": QueueRates(ended=2.0)}
     assert rates(ended("mail", 50), {}, seconds=10.0) == {"mail": QueueRates(ended=300.0)}
 
 
-def test_without_earlier_levels_only_what_has_ended_is_known() -> None:
+def test_enqueue_rate_is_unknown_without_earlier_queue_sizes() -> None:
     assert rates(ended("mail", 5), {}, seconds=60.0) == {"mail": QueueRates(ended=5.0, added=None)}
     assert rates(ended("mail", 5), {7.0: {"mail": Sizes(1)}}, seconds=60.0) == {"mail": QueueRates(ended=5.0)}
     assert rates(ended("mail", 5, "retried"), {}, seconds=60.0) == {"mail": QueueRates(ended=0.0)}
 
 
-def test_a_long_queue_is_shown_as_it_was_counted_last(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_long_queue_uses_the_last_recorded_size(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     driver = MemoryDriver()
     driver.push([Push(Envelope(new_id(), "mail", "long", "{}")) for _ in range(5)])
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
@@ -78,16 +78,16 @@ def test_a_long_queue_is_shown_as_it_was_counted_last(monkeypatch) -> None:  # t
     QueueSizeRecorder(driver)()
     driver.clear("long", limit=1)
 
-    noted = measure_queues(driver, ["long", "other"])
+    recorded = measure_queues(driver, ["long", "other"])
 
     assert counted_now is not None
-    assert noted["long"] is not None
-    assert noted["other"] is not None
-    assert (counted_now.sizes.ready, noted["long"].sizes.ready, noted["other"].sizes) == (5, 5, Sizes())
+    assert recorded["long"] is not None
+    assert recorded["other"] is not None
+    assert (counted_now.sizes.ready, recorded["long"].sizes.ready, recorded["other"].sizes) == (5, 5, Sizes())
     assert list(read_queue_sizes(driver, since=0.0).values()) == [{"long": Sizes(ready=5)}]
 
 
-def test_very_many_failed_jobs_are_as_many_as_were_counted_last(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_large_failed_count_uses_the_last_recorded_value(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     driver = MemoryDriver()
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
     failed_jobs(driver, 5)

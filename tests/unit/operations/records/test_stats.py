@@ -29,10 +29,10 @@ def attempt(
     return EndedAttempt("id", name, queue, outcome, 1, 1_000.0, 1_000.0 + wait, seconds)
 
 
-def figures(*attempts: EndedAttempt) -> Stats:
-    made = Stats()
-    made.add(attempts)
-    return made
+def make_stats(*attempts: EndedAttempt) -> Stats:
+    stats = Stats()
+    stats.add(attempts)
+    return stats
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def figures(*attempts: EndedAttempt) -> Stats:
         ([1e6], 0.95, 1e6),
     ],
 )
-def test_a_quantile_is_estimated_within_its_class(values: list[float], share: float, expected: float | None) -> None:
+def test_quantile_is_estimated_within_its_bucket(values: list[float], share: float, expected: float | None) -> None:
     histogram = Histogram()
     for value in values:
         histogram.add(value)
@@ -57,37 +57,37 @@ def test_a_quantile_is_estimated_within_its_class(values: list[float], share: fl
     assert histogram.quantile(share) == (None if expected is None else pytest.approx(expected, rel=0.1))
 
 
-def test_figures_are_summed_by_queue_by_name_and_in_all() -> None:
-    made = figures(
+def test_stats_are_summed_by_queue_by_name_and_overall() -> None:
+    stats = make_stats(
         attempt(),
         attempt("failed", queue="high"),
         attempt("retried", name="report"),
         attempt("released", name="report"),
     )
 
-    assert made.total().outcomes == {"done": 1, "failed": 1, "retried": 1, "released": 1}
-    assert made.total(queue="high").outcomes == {"failed": 1}
-    assert made.total(name="report").outcomes == {"retried": 1, "released": 1}
-    assert (made.total().ended, made.total(name="report").ended) == (2, 0)
-    assert made.total().runs.total == made.total().waits.total == 3
+    assert stats.total().outcomes == {"done": 1, "failed": 1, "retried": 1, "released": 1}
+    assert stats.total(queue="high").outcomes == {"failed": 1}
+    assert stats.total(name="report").outcomes == {"retried": 1, "released": 1}
+    assert (stats.total().ended, stats.total(name="report").ended) == (2, 0)
+    assert stats.total().runs.total == stats.total().waits.total == 3
 
 
 def test_names_beyond_the_limit_are_counted_as_others() -> None:
-    made = figures(*(attempt(name=f"job-{number}") for number in range(MOST_JOBS + 50)))
+    stats = make_stats(*(attempt(name=f"job-{number}") for number in range(MOST_JOBS + 50)))
 
-    assert made.total().outcomes["done"] == MOST_JOBS + 50
-    assert made.total(name=OTHERS).outcomes["done"] == 50
+    assert stats.total().outcomes["done"] == MOST_JOBS + 50
+    assert stats.total(name=OTHERS).outcomes["done"] == 50
 
 
-def test_the_rows_of_all_supervisors_are_added_up_once_by_minute_and_by_hour() -> None:
+def test_rollup_counts_each_supervisor_row_once_per_minute_and_hour() -> None:
     driver, minute = MemoryDriver(), driver_minute()
     driver.write_notes(
-        [raw_note("a:1", minute, figures(attempt(), attempt())), raw_note("b:1", minute, figures(attempt()))]
+        [raw_note("a:1", minute, make_stats(attempt(), attempt())), raw_note("b:1", minute, make_stats(attempt()))]
     )
-    driver.write_notes([raw_note("a:2", minute + 60, figures(attempt("failed")))])
+    driver.write_notes([raw_note("a:2", minute + 60, make_stats(attempt("failed")))])
     before = read_stats(driver, since=minute)
     roll_up(driver)
-    driver.write_notes([raw_note("a:3", minute, figures(attempt()))])
+    driver.write_notes([raw_note("a:3", minute, make_stats(attempt()))])
 
     after = read_stats(driver, since=minute)
     roll_up(driver)
@@ -105,13 +105,13 @@ def test_the_rows_of_all_supervisors_are_added_up_once_by_minute_and_by_hour() -
     assert sum(each.total().outcomes["done"] for each in hours.values()) == 4
 
 
-def test_rows_whose_deletion_has_failed_are_not_added_again() -> None:
+def test_rows_are_not_counted_twice_after_a_failed_delete() -> None:
     class Interrupted(MemoryDriver):
         def delete_notes(self, kind: str, keys: object) -> int:
             raise InterruptedError
 
     driver, minute = Interrupted(), driver_minute()
-    driver.write_notes([raw_note("a:1", minute, figures(attempt()))])
+    driver.write_notes([raw_note("a:1", minute, make_stats(attempt()))])
     for _ in range(2):
         with pytest.raises(InterruptedError):
             roll_up(driver)
@@ -119,22 +119,22 @@ def test_rows_whose_deletion_has_failed_are_not_added_again() -> None:
     assert read_stats(driver, since=minute)[minute].total().outcomes == {"done": 1}
 
 
-def test_figures_of_any_size_fit_into_a_note() -> None:
+def test_stats_of_any_size_fit_in_a_note() -> None:
     driver, minute = MemoryDriver(), driver_minute()
-    made = figures(*(attempt(name=f"{'x' * 110}-{number}", queue="q" * 80) for number in range(MOST_JOBS)))
+    stats = make_stats(*(attempt(name=f"{'x' * 110}-{number}", queue="q" * 80) for number in range(MOST_JOBS)))
 
-    driver.write_notes([raw_note("a:1", minute, made)])
+    driver.write_notes([raw_note("a:1", minute, stats)])
 
-    assert len(made.text()) <= LONGEST_NOTE
+    assert len(stats.text()) <= LONGEST_NOTE
     assert read_stats(driver, since=minute)[minute].total().outcomes == {"done": MOST_JOBS}
 
 
 def driver_minute() -> float:
-    """The beginning of the minute before the last one."""
+    """The start of the minute two minutes ago."""
     return MemoryDriver().write_notes([]) // 60 * 60 - 120
 
 
-def test_the_log_says_how_many_attempts_are_missing(caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_attempts_are_counted_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     driver = MemoryDriver()
     with Recorder(driver, host="web-1") as recorder:
         recorder.add(marshal.dumps((7, [tuple(attempt())]), 2))
@@ -144,15 +144,15 @@ def test_the_log_says_how_many_attempts_are_missing(caplog: pytest.LogCaptureFix
     assert recorder.totals.lost == 7
 
 
-def test_the_first_figures_and_failed_jobs_do_not_wait_for_others() -> None:
+def test_first_stats_and_failures_are_flushed_early() -> None:
     driver = MemoryDriver()
 
     def outcomes() -> dict[str, int]:
         return dict(sum_stats(read_stats(driver, since=0.0).values()).total().outcomes)
 
-    present = attempt()._replace(started=clock.now())
+    recent = attempt()._replace(started=clock.now())
     with Recorder(driver, host="web-1") as recorder:
-        recorder.add(marshal.dumps((0, [tuple(present)]), 2))
+        recorder.add(marshal.dumps((0, [tuple(recent)]), 2))
         wait_until(lambda: outcomes() == {"done": 1}, what="the first figures", within=5)
-        recorder.add(marshal.dumps((0, [tuple(present._replace(outcome="failed", cause="c1"))]), 2))
+        recorder.add(marshal.dumps((0, [tuple(recent._replace(outcome="failed", cause="c1"))]), 2))
         wait_until(lambda: outcomes() == {"done": 1, "failed": 1}, what="the failed job", within=7)
