@@ -15,7 +15,7 @@ from flask_jobs.worker.stopping import StopReason
 
 def poll(control: RemoteControl) -> StopReason | None:
     assert control.read()
-    control.follow([])
+    control.apply_commands([])
     return control.stop_reason
 
 
