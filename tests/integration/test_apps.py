@@ -68,7 +68,7 @@ def marks(app: Flask) -> list[str]:
         ({"SERVER_NAME": "shop.example", "JOBS_BASE_URL": "https://pay.example"}, "https://pay.example/bills/7"),
     ],
 )
-def test_a_job_has_config_session_templates_and_external_urls(
+def test_job_can_use_config_session_templates_and_external_urls(
     make_app: Make, config: dict[str, str], link: str
 ) -> None:
     app = make_app(**config)
@@ -81,11 +81,11 @@ def test_a_job_has_config_session_templates_and_external_urls(
 
 
 @pytest.mark.parametrize("connection", ["database", "sync"])
-def test_teardown_runs_once_per_attempt_and_before_the_job_is_done(make_app: Make, connection: str) -> None:
+def test_teardown_runs_once_per_attempt_before_job_processed(make_app: Make, connection: str) -> None:
     app = make_app(SERVER_NAME="shop.example")
     order: list[object] = []
 
-    def processed(sender: Flask, **facts: Any) -> None:
+    def processed(sender: Flask, **details: Any) -> None:
         order.append(("processed", sender is app, ledger(app)[-1][0]))
 
     with job_processed.connected_to(processed), app.app_context():
@@ -94,10 +94,10 @@ def test_teardown_runs_once_per_attempt_and_before_the_job_is_done(make_app: Mak
             worker(app).run()
 
     assert order == [("processed", True, "teardown")]
-    assert [fact[0] for fact in ledger(app)] == ["bill", "teardown"]
+    assert [entry[0] for entry in ledger(app)] == ["bill", "teardown"]
 
 
-def test_a_failed_attempt_is_torn_down_once_with_its_error(make_app: Make) -> None:
+def test_teardown_runs_once_with_the_error_of_a_failed_attempt(make_app: Make) -> None:
     app = make_app()
     with app.app_context():
         jobs.dispatch(Flaky())
@@ -112,7 +112,7 @@ def test_a_failed_attempt_is_torn_down_once_with_its_error(make_app: Make) -> No
     ]
 
 
-def test_a_request_a_command_and_a_thread_with_a_context_can_dispatch(make_app: Make) -> None:
+def test_dispatch_works_in_a_request_a_command_and_a_thread_with_app_context(make_app: Make) -> None:
     app = make_app(SERVER_NAME="shop.example")
 
     def in_a_thread() -> None:
@@ -127,10 +127,10 @@ def test_a_request_a_command_and_a_thread_with_a_context_can_dispatch(make_app: 
     worker(app).run()
 
     assert len(request) == len(command.strip()) == 36
-    assert [fact[0] for fact in ledger(app)] == ["bill", "teardown", "bill", "teardown", "mark"]
+    assert [entry[0] for entry in ledger(app)] == ["bill", "teardown", "bill", "teardown", "mark"]
 
 
-def test_without_a_context_one_error_says_that_the_app_is_missing(make_app: Make) -> None:
+def test_dispatch_outside_an_app_context_raises(make_app: Make) -> None:
     make_app()
     errors: list[BaseException] = []
 
@@ -147,7 +147,7 @@ def test_without_a_context_one_error_says_that_the_app_is_missing(make_app: Make
     assert [str(error).partition(".")[0] for error in errors] == ["Working outside of an application context"]
 
 
-def test_a_worker_process_started_with_a_factory_runs_the_blueprints_jobs(make_app: Make) -> None:
+def test_worker_process_started_from_an_app_factory_runs_blueprint_jobs(make_app: Make) -> None:
     app = make_app()
     with app.app_context():
         jobs.dispatch(Bill(db.session.get_one(Customer, 7)))
@@ -165,19 +165,19 @@ def test_a_worker_process_started_with_a_factory_runs_the_blueprints_jobs(make_a
     )
 
     assert done.returncode == 0, done.stderr
-    assert sorted(fact[0] for fact in ledger(app)) == ["bill", "flaky", "flaky", "teardown", "teardown", "teardown"]
+    assert sorted(entry[0] for entry in ledger(app)) == ["bill", "flaky", "flaky", "teardown", "teardown", "teardown"]
 
 
-def test_two_apps_of_one_jobs_object_never_see_each_others_jobs(make_app: Make) -> None:
+def test_two_apps_sharing_an_extension_keep_their_jobs_separate(make_app: Make) -> None:
     apps = {"a": make_app(), "b": make_app()}
     barrier = threading.Barrier(8)
 
     def dispatch(number: int) -> None:
         barrier.wait(10)
-        for turn in range(8):
-            for name in sorted(apps, reverse=bool((number + turn) % 2)):
+        for iteration in range(8):
+            for name in sorted(apps, reverse=bool((number + iteration) % 2)):
                 with apps[name].test_request_context():
-                    jobs.dispatch(Mark(f"{name} {number}.{turn}"))
+                    jobs.dispatch(Mark(f"{name} {number}.{iteration}"))
 
     threads = [threading.Thread(target=dispatch, args=(number,)) for number in range(8)]
     for thread in threads:
@@ -188,10 +188,12 @@ def test_two_apps_of_one_jobs_object_never_see_each_others_jobs(make_app: Make) 
         worker(app).run()
 
     for name, app in apps.items():
-        assert sorted(marks(app)) == sorted(f"{name} {number}.{turn}" for number in range(8) for turn in range(8))
+        assert sorted(marks(app)) == sorted(
+            f"{name} {number}.{iteration}" for number in range(8) for iteration in range(8)
+        )
 
 
-def test_a_thread_in_a_copied_context_dispatches_for_the_app_of_that_context(make_app: Make) -> None:
+def test_thread_with_a_copied_context_dispatches_to_that_contexts_app(make_app: Make) -> None:
     apps = {"a": make_app(), "b": make_app()}
     threads = []
     for name, app in apps.items():
@@ -208,7 +210,7 @@ def test_a_thread_in_a_copied_context_dispatches_for_the_app_of_that_context(mak
     assert {name: marks(app) for name, app in apps.items()} == {"a": ["a"], "b": ["b"]}
 
 
-def test_an_inner_context_of_another_app_decides(make_app: Make) -> None:
+def test_dispatch_uses_the_innermost_app_context(make_app: Make) -> None:
     a, b = make_app(), make_app()
     with a.app_context():
         db.session.add(Customer(name="waits"))
@@ -223,7 +225,7 @@ def test_an_inner_context_of_another_app_decides(make_app: Make) -> None:
     assert (marks(a), marks(b)) == (["a"], ["b"])
 
 
-def test_a_fake_stands_in_for_its_own_app_only(make_app: Make) -> None:
+def test_fake_applies_only_to_its_own_app(make_app: Make) -> None:
     a, b = make_app(), make_app()
     with a.app_context(), jobs.fake() as queue:
         jobs.dispatch(Mark("a"))
@@ -235,7 +237,7 @@ def test_a_fake_stands_in_for_its_own_app_only(make_app: Make) -> None:
     assert marks(b) == ["b"]
 
 
-def test_apps_that_are_dropped_are_collected(tmp_path: Path) -> None:
+def test_unreferenced_apps_are_garbage_collected(tmp_path: Path) -> None:
     dropped: list[weakref.ref[Flask]] = []
     connections = {"database": {"url": f"sqlite:///{tmp_path}/jobs.db"}}
 
@@ -259,11 +261,11 @@ def test_apps_that_are_dropped_are_collected(tmp_path: Path) -> None:
     assert [ref for ref in dropped if ref() is not None] == []
 
 
-def test_the_current_app_is_the_real_one_within_a_job(make_app: Make) -> None:
+def test_signal_sender_is_the_real_app_object(make_app: Make) -> None:
     app = make_app()
     seen: list[Flask] = []
 
-    def processed(sender: Flask, **facts: Any) -> None:
+    def processed(sender: Flask, **details: Any) -> None:
         seen.append(sender)
 
     with app.app_context(), job_processed.connected_to(processed, current_app._get_current_object()):  # type: ignore[attr-defined]
@@ -272,13 +274,13 @@ def test_the_current_app_is_the_real_one_within_a_job(make_app: Make) -> None:
     assert seen == [app]
 
 
-@pytest.mark.parametrize("given", [lambda settings, surroundings: None, "mail", MemoryDriver])
-def test_what_makes_no_driver_is_refused_where_it_is_given(given: Any) -> None:
+@pytest.mark.parametrize("factory", [lambda settings, surroundings: None, "mail", MemoryDriver])
+def test_extend_rejects_an_invalid_driver_factory(factory: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"The factory of driver .mail. is .* must be callable"):
-        Jobs().extend("mail", given)
+        Jobs().extend("mail", factory)
 
 
-def test_the_name_of_a_database_in_place_of_a_driver_leads_to_the_driver() -> None:
+def test_database_name_used_as_a_driver_suggests_the_database_driver() -> None:
     app = Flask("shop")
     app.config.update(SECRET_KEY="not a secret", JOBS_CONNECTIONS={"main": {"driver": "postgresql"}})
 
@@ -287,7 +289,7 @@ def test_the_name_of_a_database_in_place_of_a_driver_leads_to_the_driver() -> No
 
 
 class Keyless:
-    """Makes a driver that holds no unique keys, and is never to be given a job."""
+    """A factory for a stub driver without unique key support. It must never receive a job."""
 
     keys: frozenset[str] = frozenset()
 
@@ -296,7 +298,7 @@ class Keyless:
         return driver
 
 
-def test_a_unique_job_is_refused_where_the_driver_holds_no_keys() -> None:
+def test_unique_job_is_rejected_by_a_driver_without_unique_keys() -> None:
     class Alone(Job):
         unique = True
 

@@ -79,7 +79,7 @@ def test_a_new_field_of_a_model_needs_a_default(jobs_shop: InProcessShop) -> Non
 
 
 def define_invoice(monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
-    """Return fresh models that refer forward to each other, as a new process imports them."""
+    """Return fresh models with unresolved forward references, as a new process would import them."""
     module = ModuleType("invoices")
     monkeypatch.setitem(sys.modules, "invoices", module)
     source = """
@@ -95,7 +95,7 @@ class Tax(BaseModel):
     return module.Invoice, module.Tax
 
 
-def test_forward_references_are_resolved_without_a_validation(
+def test_forward_references_are_resolved_without_prior_validation(
     jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     invoice, _ = define_invoice(monkeypatch)
@@ -128,7 +128,7 @@ def test_the_command_line_builds_models_and_paths(jobs_shop: InProcessShop) -> N
 
 
 @pytest.mark.parametrize("base", [Path, os.PathLike])
-def test_the_codec_of_a_base_class_is_used(jobs_shop: InProcessShop, base: type) -> None:
+def test_base_class_codec_is_used(jobs_shop: InProcessShop, base: type) -> None:
     jobs_shop.jobs.codec(base, "upload", lambda path: path.name, lambda name: Path("/uploads", name))
 
     assert round_trip(jobs_shop, Path("a.csv")) == Path("/uploads/a.csv")
@@ -185,7 +185,7 @@ def test_an_inherited_codec_that_drops_fields_warns_if_there_is_no_alternative(j
     jobs_shop.jobs.work_one().assert_done()
 
 
-def test_a_codec_that_cannot_apply_is_an_error(jobs_shop: InProcessShop) -> None:
+def test_inapplicable_base_class_codec_raises(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(pydantic.BaseModel, "model", dict, dict)
 
     with pytest.raises(UnserializableJob, match="codec 'model' of its base class"):
@@ -215,7 +215,7 @@ def test_a_codec_for_a_typeddict_or_protocol_warns_and_affects_no_value(jobs_sho
     assert warned[0].filename == __file__
 
 
-def test_the_advice_fits_the_value(jobs_shop: InProcessShop) -> None:
+def test_unserializable_value_error_gives_type_specific_advice(jobs_shop: InProcessShop) -> None:
     echo = echo_task(jobs_shop, object)
     advice = {
         "Pass str": lazy_gettext("Hello"),

@@ -1,4 +1,4 @@
-"""Cancelling a job from the application: at once, with the commit of its transaction, or not at all."""
+"""Cancelling a job from the application, either immediately or when the transaction commits."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.support.apps import InProcessShop, Note, Order, note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
-# In the app's own database a job is cancelled with the commit, elsewhere right after it.
-PLACES = ("own sqlite", "own postgresql", "own mariadb", "other sqlite", "redis", "fake")
+# In the app's own database, a cancellation is part of the commit. In other stores it follows the commit.
+STORES = ("own sqlite", "own postgresql", "own mariadb", "other sqlite", "redis", "fake")
 
 
 class Reminder(Job):
@@ -31,9 +31,9 @@ class Reminder(Job):
         note(f"remind {self.order_id}")
 
 
-@pytest.fixture(params=PLACES)
+@pytest.fixture(params=STORES)
 def shop(request, tmp_path):
-    """A shop that keeps its jobs in this place, within an app context."""
+    """A test app on each kind of store, inside an app context."""
     with ExitStack() as stack:
         url, connection = None, {"driver": "database", "url": None}
         match request.param.split():
@@ -66,111 +66,111 @@ def pop(shop):
     return reservation
 
 
-def test_a_waiting_job_is_cancelled_at_once_where_nothing_was_written(shop):
+def test_queued_job_is_cancelled_immediately_without_pending_writes(shop):
     due, delayed = shop.jobs.dispatch(Note("a")), shop.jobs.dispatch(Note("b"), delay=600)
 
-    answers = [shop.jobs.cancel(due.id), shop.jobs.cancel(delayed.id)]
+    results = [shop.jobs.cancel(due.id), shop.jobs.cancel(delayed.id)]
 
-    assert [answer.status for answer in answers] == [CancelStatus.CANCELLED] * 2
-    assert all(answers)
+    assert [result.status for result in results] == [CancelStatus.CANCELLED] * 2
+    assert all(results)
     assert size(shop) == Sizes()
 
 
-def test_what_runs_or_is_not_there_is_not_cancelled_and_the_answer_says_so(shop):
+def test_cancelling_a_running_or_unknown_job_returns_a_falsy_status(shop):
     running = shop.jobs.dispatch(Note("a"))
     pop(shop)
-    shop.session.add(Order())  # neither need wait for a commit
+    shop.session.add(Order())  # neither result has to wait for the commit
 
-    answers = [shop.jobs.cancel(running.id), shop.jobs.cancel(new_id())]
+    results = [shop.jobs.cancel(running.id), shop.jobs.cancel(new_id())]
 
-    assert [answer.status for answer in answers] == [CancelStatus.RUNNING, CancelStatus.UNKNOWN]
-    assert not any(answers)
+    assert [result.status for result in results] == [CancelStatus.RUNNING, CancelStatus.UNKNOWN]
+    assert not any(results)
     assert size(shop) == Sizes(reserved=1)
 
 
-def test_a_cancellation_takes_effect_with_the_commit_of_what_was_written(shop):
+def test_cancellation_is_deferred_until_pending_writes_commit(shop):
     job = shop.jobs.dispatch(Note("a"))
     shop.session.add(Order(state="cancelled"))
 
-    answer = shop.jobs.cancel(job.id)
+    result = shop.jobs.cancel(job.id)
 
-    before = answer.status, bool(answer), size(shop)
+    before = result.status, bool(result), size(shop)
     shop.session.commit()
     assert before == (CancelStatus.DEFERRED, True, Sizes(ready=1))
-    assert (answer.status, size(shop)) == (CancelStatus.CANCELLED, Sizes())
+    assert (result.status, size(shop)) == (CancelStatus.CANCELLED, Sizes())
 
 
-def test_a_rollback_leaves_the_job_in_its_queue(shop):
+def test_rollback_discards_the_cancellation(shop):
     job = shop.jobs.dispatch(Note("a"))
     shop.session.add(Order())
-    answer = shop.jobs.cancel(job.id)
+    result = shop.jobs.cancel(job.id)
 
     shop.session.rollback()
 
-    assert (answer.status, bool(answer)) == (CancelStatus.DISCARDED, False)
+    assert (result.status, bool(result)) == (CancelStatus.DISCARDED, False)
     assert pop(shop).envelope.id == job.id
 
 
-def test_a_worker_that_is_faster_than_the_commit_keeps_the_job(shop):
+def test_job_reserved_before_the_commit_is_not_cancelled(shop):
     job = shop.jobs.dispatch(Note("a"))
     shop.session.add(Order())
-    answer = shop.jobs.cancel(job.id)
+    result = shop.jobs.cancel(job.id)
     pop(shop)
 
     shop.session.commit()
 
-    assert (answer.status, bool(answer)) == (CancelStatus.RUNNING, False)
+    assert (result.status, bool(result)) == (CancelStatus.RUNNING, False)
     assert size(shop) == Sizes(reserved=1)
 
 
-def test_a_job_of_the_same_transaction_is_never_stored(shop):
+def test_job_dispatched_and_cancelled_in_one_transaction_is_never_stored(shop):
     shop.session.add(Order())
     gone, stays = shop.jobs.dispatch(Note("gone")), shop.jobs.dispatch(Note("stays"))
     chain = shop.jobs.chain([Note("one"), Note("two")])
-    told = []
-    with job_discarded.connected_to(lambda sender, **facts: told.append((facts["job_id"], facts["reason"]))):
-        answers = [shop.jobs.cancel(gone.id), shop.jobs.cancel(chain.id)]
+    discarded = []
+    with job_discarded.connected_to(lambda sender, **details: discarded.append((details["job_id"], details["reason"]))):
+        results = [shop.jobs.cancel(gone.id), shop.jobs.cancel(chain.id)]
 
         shop.session.commit()
 
-    assert [answer.status for answer in answers] == [CancelStatus.CANCELLED] * 2
+    assert [result.status for result in results] == [CancelStatus.CANCELLED] * 2
     assert [job.status for job in (gone, chain, stays)] == [Status.DISCARDED, Status.DISCARDED, Status.PUSHED]
     assert size(shop) == Sizes(ready=1)
-    assert told[0] == (gone.id, "they were cancelled before the commit")
-    assert len(told) == 3
+    assert discarded[0] == (gone.id, "they were cancelled before the commit")
+    assert len(discarded) == 3
 
 
-def test_a_stored_job_that_was_cancelled_is_told_of_once_it_is_gone(shop, caplog):
+def test_cancellation_is_signalled_and_logged_once_the_job_is_deleted(shop, caplog):
     caplog.set_level(logging.INFO, "flask_jobs.lifecycle")
     now, later = shop.jobs.dispatch(Note("now")), shop.jobs.dispatch(Note("later"), delay=60)
-    told = []
-    with job_discarded.connected_to(lambda sender, **facts: told.append((facts["job_id"], facts["reason"]))):
+    discarded = []
+    with job_discarded.connected_to(lambda sender, **details: discarded.append((details["job_id"], details["reason"]))):
         shop.jobs.cancel(now.id)
         shop.jobs.cancel(now.id)
         shop.session.add(Order())
         shop.jobs.cancel(later.id)
-        before = list(told)
+        before = list(discarded)
 
         shop.session.commit()
 
     assert before == [(now.id, "cancelled")]
-    assert told == [(now.id, "cancelled"), (later.id, "cancelled")]
+    assert discarded == [(now.id, "cancelled"), (later.id, "cancelled")]
     assert [line for line in caplog.messages if "cancelled" in line] == [
         f"[job:{job.id}] note (queue default) cancelled" for job in (now, later)
     ]
 
 
-def test_a_savepoint_that_is_rolled_back_takes_its_cancellations_with_it(shop):
+def test_savepoint_rollback_discards_its_cancellations(shop):
     stored = shop.jobs.dispatch(Note("stored"))
     shop.session.add(Order())
     waiting = shop.jobs.dispatch(Note("waiting"))
     savepoint = shop.session.begin_nested()
-    answers = [shop.jobs.cancel(stored.id), shop.jobs.cancel(waiting.id)]
+    results = [shop.jobs.cancel(stored.id), shop.jobs.cancel(waiting.id)]
     savepoint.rollback()
 
     shop.session.commit()
 
-    assert [answer.status for answer in answers] == [CancelStatus.DISCARDED] * 2
+    assert [result.status for result in results] == [CancelStatus.DISCARDED] * 2
     assert waiting.status is Status.PUSHED
     assert size(shop) == Sizes(ready=2)
 
@@ -190,7 +190,7 @@ def test_a_unique_job_can_be_replaced_within_one_transaction(shop):
     assert [job.envelope.id for job in shop.driver().jobs("default")] == [new.id]
 
 
-def test_a_cancelled_member_is_counted_as_skipped_and_the_batch_ends(shop):
+def test_cancelled_batch_member_counts_as_skipped_and_the_batch_finishes(shop):
     batch = shop.jobs.batch([Note("a")], then=Note("then"))
     (member,) = shop.driver().jobs("default")
     shop.session.add(Order())
@@ -203,34 +203,34 @@ def test_a_cancelled_member_is_counted_as_skipped_and_the_batch_ends(shop):
     assert [job.envelope.name for job in shop.driver().jobs("default")] == ["note"]
 
 
-def test_after_commit_says_otherwise(shop):
+def test_after_commit_argument_overrides_the_default(shop):
     first, second = shop.jobs.dispatch(Note("a")), shop.jobs.dispatch(Note("b"))
-    shop.session.get(Order, 1)  # a transaction that only reads
+    shop.session.get(Order, 1)  # a read-only transaction
 
-    waits = shop.jobs.cancel(first.id, after_commit=True)
-    at_once = shop.jobs.cancel(second.id, after_commit=False)
+    deferred = shop.jobs.cancel(first.id, after_commit=True)
+    immediate = shop.jobs.cancel(second.id, after_commit=False)
 
-    assert (waits.status, at_once.status) == (CancelStatus.DEFERRED, CancelStatus.CANCELLED)
+    assert (deferred.status, immediate.status) == (CancelStatus.DEFERRED, CancelStatus.CANCELLED)
     shop.session.commit()
-    assert waits.status is CancelStatus.CANCELLED
+    assert deferred.status is CancelStatus.CANCELLED
 
 
-# Elsewhere
+# Other connections and errors
 
 
-def test_on_a_sync_connection_only_what_waits_for_a_commit_can_be_cancelled(jobs_shop):
+def test_sync_connection_can_cancel_only_deferred_jobs(jobs_shop):
     ran = jobs_shop.jobs.dispatch(Note("ran"), connection="sync")
     jobs_shop.session.add(Order())
     waiting = jobs_shop.jobs.dispatch(Note("never"), connection="sync")
 
-    answers = [jobs_shop.jobs.cancel(job.id, connection="sync") for job in (ran, waiting)]
+    results = [jobs_shop.jobs.cancel(job.id, connection="sync") for job in (ran, waiting)]
     jobs_shop.session.commit()
 
-    assert [answer.status for answer in answers] == [CancelStatus.UNKNOWN, CancelStatus.CANCELLED]
+    assert [result.status for result in results] == [CancelStatus.UNKNOWN, CancelStatus.CANCELLED]
     assert jobs_shop.noted == ["ran"]
 
 
-def test_the_answer_to_a_dispatch_names_job_and_connection(open_shop, tmp_path):
+def test_cancel_takes_the_id_and_connection_from_a_dispatch_result(open_shop, tmp_path):
     shop = open_shop(JOBS_CONNECTIONS={"other": {"driver": "database", "url": f"sqlite:///{tmp_path / 'other.db'}"}})
     with shop.context():
         job = shop.jobs.dispatch(Note("a"), connection="other")
@@ -238,22 +238,22 @@ def test_the_answer_to_a_dispatch_names_job_and_connection(open_shop, tmp_path):
         assert shop.jobs.cancel(job).status is CancelStatus.CANCELLED
 
 
-def test_what_is_no_id_is_refused(jobs_shop):
+def test_invalid_job_id_is_rejected(jobs_shop):
     with pytest.raises(InvalidArgument, match="'7' is not a valid job id"):
         jobs_shop.jobs.cancel("7")
 
 
-def test_a_store_that_is_away_after_the_commit_is_reported_and_it_can_be_done_again(jobs_shop, monkeypatch):
+def test_cancellation_that_fails_after_commit_raises_and_can_be_retried(jobs_shop, monkeypatch):
     shop = jobs_shop
     with shop.jobs.fake():
         job = shop.jobs.dispatch(Note("a"))
         shop.session.add(Order())
-        answer = shop.jobs.cancel(job.id)
+        result = shop.jobs.cancel(job.id)
         with monkeypatch.context() as patched:
             patched.setattr(MemoryDriver, "cancel", mock.Mock(side_effect=StoreRefused("It is full.")))
             with pytest.raises(PushFailed, match="1 of its jobs is not cancelled") as caught:
                 shop.session.commit()
 
-        assert (answer.status, caught.value.not_cancelled) == (CancelStatus.FAILED, (job.id,))
+        assert (result.status, caught.value.not_cancelled) == (CancelStatus.FAILED, (job.id,))
         assert shop.jobs.push_again(caught.value) == []
         assert size(shop) == Sizes()

@@ -1,4 +1,4 @@
-"""Values of the code that dispatches a job reach jobs of every kind."""
+"""`jobs.carry()` propagates context values from the dispatching code to every kind of job."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def carrying(jobs_shop: InProcessShop) -> InProcessShop:
     return jobs_shop
 
 
-def test_classes_tasks_and_jobs_of_jobs_carry_the_values_of_the_first_dispatch(carrying: InProcessShop) -> None:
+def test_values_propagate_to_jobs_and_to_the_tasks_they_dispatch(carrying: InProcessShop) -> None:
     seen: list[Any] = []
     jobs = carrying.jobs
     second = jobs.task("second")(lambda: seen.append(("second", tenant.get(), g.request)))
@@ -46,7 +46,7 @@ def test_classes_tasks_and_jobs_of_jobs_carry_the_values_of_the_first_dispatch(c
     assert (tenant.get(), g.get("request")) == (None, None)
 
 
-def test_failed_is_called_with_the_values_and_a_job_without_any_has_none(carrying: InProcessShop) -> None:
+def test_failed_hook_sees_only_the_values_of_its_own_job(carrying: InProcessShop) -> None:
     seen: list[Any] = []
 
     class Broken(Job):
@@ -69,12 +69,12 @@ def test_failed_is_called_with_the_values_and_a_job_without_any_has_none(carryin
     assert seen == ["acme", None]
 
 
-def test_the_values_are_set_before_the_rows_of_a_job_are_loaded(carrying: InProcessShop, monkeypatch: Any) -> None:
+def test_values_are_restored_before_rows_are_loaded(carrying: InProcessShop, monkeypatch: Any) -> None:
     loaded_for: list[Any] = []
     serializer = carrying.state.serializer
     load = serializer.references.load
     monkeypatch.setattr(
-        serializer.references, "load", lambda wanted: (loaded_for.append(tenant.get()), load(wanted))[1]
+        serializer.references, "load", lambda references: (loaded_for.append(tenant.get()), load(references))[1]
     )
     ship = carrying.jobs.task("ship-task")(lambda order: None)
     order = carrying.add_order()
@@ -87,7 +87,7 @@ def test_the_values_are_set_before_the_rows_of_a_job_are_loaded(carrying: InProc
     assert loaded_for == ["acme"]
 
 
-def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of_the_operator(
+def test_edited_retry_keeps_the_jobs_values_and_the_operators_context(
     carrying: InProcessShop,
 ) -> None:
     seen: list[Any] = []
@@ -114,15 +114,15 @@ def test_a_job_that_is_retried_with_changes_keeps_its_values_and_leaves_those_of
         failed,
         {"by": 2},
     )
-    present = tenant.get()
+    current = tenant.get()
     tenant.reset(token)
     carrying.work()
 
-    assert present == "operator"
+    assert current == "operator"
     assert seen == [("acme", None, 0.5)]
 
 
-def test_a_value_that_cannot_be_set_fails_the_attempt(jobs_shop: InProcessShop) -> None:
+def test_error_while_restoring_a_value_fails_the_attempt(jobs_shop: InProcessShop) -> None:
     def restore(value: Any) -> None:
         raise LookupError(f"no tenant {value}")
 
@@ -131,7 +131,7 @@ def test_a_value_that_cannot_be_set_fails_the_attempt(jobs_shop: InProcessShop) 
     jobs_shop.jobs.run(jobs_shop.jobs.task("task")(lambda: None)()).assert_released()
 
 
-def test_what_cannot_be_carried_is_refused(jobs_shop: InProcessShop) -> None:
+def test_invalid_carried_values_and_registrations_are_rejected(jobs_shop: InProcessShop) -> None:
     jobs = jobs_shop.jobs
     task = jobs.task("task")(lambda: None)
     jobs.carry("tenant", lambda: ["acme"], tenant.set)  # type: ignore[arg-type, return-value]

@@ -1,4 +1,4 @@
-"""A retry with changed fields makes one new job, however often the form is sent."""
+"""Retrying with edited fields creates one new job, even if the form is submitted repeatedly."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def retry(shop: InProcessShop, failed: FailedJob) -> str:
     )
 
 
-def test_a_form_that_is_sent_twice_makes_one_job(shop: InProcessShop) -> None:
+def test_double_submit_creates_one_job(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
 
     first, second = retry(shop, failed), retry(shop, failed)
@@ -40,7 +40,7 @@ def test_a_form_that_is_sent_twice_makes_one_job(shop: InProcessShop) -> None:
     assert shop.driver().failed() == []
 
 
-def test_a_form_that_is_sent_again_after_the_job_has_ended_makes_no_other_one(shop: InProcessShop) -> None:
+def test_resubmit_after_the_job_has_finished_creates_no_job(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
     retry(shop, failed)
     shop.work()
@@ -52,7 +52,7 @@ def test_a_form_that_is_sent_again_after_the_job_has_ended_makes_no_other_one(sh
     assert len(shop.noted) == noted
 
 
-def test_a_job_that_was_retried_in_the_meantime_is_not_retried_again(shop: InProcessShop) -> None:
+def test_already_retried_job_is_not_retried_again(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
     shop.driver().retry(failed.envelope.id, new_id())
 

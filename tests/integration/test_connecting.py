@@ -1,4 +1,4 @@
-"""The library connects as the app's engine does, and the app's own functions have a say in that."""
+"""The library connects the same way as the app's engine, including its event listeners and binds."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,20 +12,20 @@ from flask_jobs import ConfigurationError, Jobs, Status
 from tests.support.apps import Note, Order
 
 
-def test_what_listens_to_the_apps_connections_may_ask_for_the_app_in_every_thread(jobs_shop):
-    asked = []
-    sa.event.listen(jobs_shop.engine, "connect", lambda *_: asked.append(current_app.name))
+def test_engine_connect_listener_can_use_current_app_in_any_thread(jobs_shop):
+    app_names = []
+    sa.event.listen(jobs_shop.engine, "connect", lambda *_: app_names.append(current_app.name))
     driver = jobs_shop.driver()
 
     with ThreadPoolExecutor(1) as threads:
         ready = threads.submit(lambda: driver.size("default").ready).result()
 
     assert ready == 0
-    assert "shop" in asked
+    assert "shop" in app_names
 
 
 @pytest.mark.parametrize("kind", ["flask_sqlalchemy", "flask_sqlalchemy_lite"])
-def test_jobs_of_a_bind_are_stored_in_its_transactions(tmp_path, kind):
+def test_jobs_on_a_bind_are_stored_in_that_binds_transaction(tmp_path, kind):
     def url(name):
         return f"sqlite:///{tmp_path / name}.db"
 
@@ -46,12 +46,12 @@ def test_jobs_of_a_bind_are_stored_in_its_transactions(tmp_path, kind):
         sa.event.listen(engine, "commit", lambda c: seen.append(c.exec_driver_sql("SELECT name FROM flask_jobs").all()))
 
         db.session.execute(sa.insert(Order), bind_arguments={"bind": engine})
-        answer = jobs.dispatch(Note("x"))
-        assert answer.status is Status.DEFERRED
+        result = jobs.dispatch(Note("x"))
+        assert result.status is Status.DEFERRED
         db.session.commit()
 
         assert seen[0] == [("note",)]  # before the commit, so in the same transaction
-        assert answer.status is Status.PUSHED
+        assert result.status is Status.PUSHED
         jobs.close()
         for each in db.engines.values():
             each.dispose()
@@ -65,14 +65,14 @@ def test_jobs_of_a_bind_are_stored_in_its_transactions(tmp_path, kind):
         ("flask_sqlalchemy", {"bind": "shop", "url": "sqlite:///x.db"}, "has url and bind: give one of them"),
     ],
 )
-def test_a_bind_that_cannot_be_found_is_named(open_shop, kind, options, message):
+def test_invalid_bind_raises_a_configuration_error(open_shop, kind, options, message):
     shop = open_shop(kind, JOBS_CONNECTIONS={"database": options})
 
     with shop.context(), pytest.raises(ConfigurationError, match=message):
         shop.jobs.dispatch(Note("x"))
 
 
-def test_jobs_are_closed_as_often_as_one_likes_and_open_again(jobs_shop):
+def test_close_is_idempotent_and_connections_reopen_on_use(jobs_shop):
     first = jobs_shop.driver()
 
     for _ in range(2):
@@ -83,7 +83,7 @@ def test_jobs_are_closed_as_often_as_one_likes_and_open_again(jobs_shop):
     assert jobs_shop.stored() == ["note"]
 
 
-def test_a_forked_process_leaves_the_connections_of_its_parent_alone(jobs_shop, monkeypatch):
+def test_forked_process_does_not_close_its_parents_connections(jobs_shop, monkeypatch):
     closed = []
     monkeypatch.setattr(type(jobs_shop.driver()), "close", lambda driver: closed.append(driver))
     with monkeypatch.context() as child:

@@ -1,4 +1,4 @@
-"""The library's connections end with the app's engine or with the app, and a lost one costs no dispatch."""
+"""Connections close with the app or its engine, and dispatches survive a lost connection."""
 
 import gc
 import socket
@@ -40,7 +40,7 @@ class Unique(Job):
 
 @pytest.fixture
 def proxied(request, store):
-    """A proxy before the store, and the settings of an app that connects through it."""
+    """A proxy in front of the store, and the config for an app that connects through it."""
     with ExitStack() as stack:
         if store in SERVERS:
             url = request.getfixturevalue("databases").url(SERVERS[store])
@@ -78,7 +78,7 @@ def count_connections(proxy):
 
 
 @pytest.mark.parametrize("store", [*STORES, "rabbitmq"])
-def test_disposing_the_engine_closes_our_connections_until_their_next_use(proxied, tmp_path):
+def test_engine_dispose_closes_connections_until_their_next_use(proxied, tmp_path):
     proxy, config = proxied
 
     with create_app(tmp_path, config).app_context():
@@ -92,7 +92,7 @@ def test_disposing_the_engine_closes_our_connections_until_their_next_use(proxie
 
 
 @pytest.mark.parametrize("store", [*STORES, "rabbitmq"])
-def test_collecting_the_app_closes_our_connections(proxied, tmp_path):
+def test_garbage_collecting_the_app_closes_connections(proxied, tmp_path):
     proxy, config = proxied
     with create_app(tmp_path, config).app_context():
         jobs.dispatch(greet())
@@ -132,7 +132,7 @@ def test_disposing_the_engine_does_not_disturb_a_running_dispatch(proxied, tmp_p
 
 @pytest.fixture
 def warm_app(proxied, tmp_path):
-    """An app that has an idle connection, and the ids that it reports as dispatched from now on."""
+    """Set up an app with an idle connection, and yield a list of its subsequent `job_dispatched` signals."""
     app, reported = create_app(tmp_path, proxied[1]), []
     with app.app_context():
         for dispatch in DISPATCHES.values():
@@ -157,7 +157,7 @@ DISPATCHES = {
 @pytest.mark.parametrize("kind", DISPATCHES)
 @pytest.mark.parametrize("fault", ["cut_before", "lose_answer"])
 @pytest.mark.parametrize("position", [0, 1])
-def test_a_lost_connection_costs_no_dispatch_and_repeats_no_job(proxied, warm_app, kind, fault, position):
+def test_lost_connection_neither_loses_nor_duplicates_a_dispatch(proxied, warm_app, kind, fault, position):
     proxy, _ = proxied
     getattr(proxy, fault)(position, matching=b"")
 
@@ -169,7 +169,7 @@ def test_a_lost_connection_costs_no_dispatch_and_repeats_no_job(proxied, warm_ap
 
 
 @pytest.mark.parametrize("store", ["redis"])
-def test_a_push_is_not_repeated_if_the_store_would_have_forgotten_its_id(proxied, tmp_path):
+def test_push_is_not_retried_if_remember_ids_is_too_short(proxied, tmp_path):
     proxy, config = proxied
     config["JOBS_CONNECTIONS"]["main"]["remember_ids"] = 1
     with create_app(tmp_path, config).app_context():
@@ -195,7 +195,7 @@ def test_the_outcome_stays_unknown_if_the_second_attempt_cannot_connect(proxied,
     assert raised.value.stored is Stored.UNKNOWN
 
 
-def test_a_redis_failover_costs_no_dispatch(tmp_path_factory, tmp_path):
+def test_dispatch_survives_a_redis_failover(tmp_path_factory, tmp_path):
     with ExitStack() as stack:
         old, new = (stack.enter_context(redis_server(tmp_path_factory.mktemp("redis"))) for _ in range(2))
         proxy, unused = stack.enter_context(proxy_to(old.port)), stack.enter_context(socket.socket())

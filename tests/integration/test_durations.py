@@ -26,7 +26,7 @@ from flask_jobs.serializer.metadata import options_of
 from flask_jobs.worker.settings import job_timeouts
 
 Use = Callable[[Jobs, Any], object]
-"""Uses a duration, and returns something that shows its effect."""
+"""Passes a duration to an API and returns a value that reflects its effect."""
 
 
 def register(jobs: Jobs, **members: object) -> type[Job]:
@@ -40,7 +40,7 @@ def new_jobs(**config: object) -> tuple[Flask, Jobs]:
 
 
 def stored(jobs: Jobs) -> object:
-    """Return what the first recorded push stores about time."""
+    """Return the time-related values of the first recorded push."""
     pushed = jobs.fake_queue().pushed("job")[0]
     options, ties = dict(options_of(pushed.push.envelope)), pushed.push.envelope.ties
     expires_in = round(options.pop("expires_at", pushed.pushed_at) - pushed.pushed_at, -2)
@@ -165,7 +165,7 @@ def effect_of(use: Use, value: object) -> object:
 @pytest.mark.parametrize("name", DURATIONS)
 def test_a_duration_is_seconds_or_a_timedelta(name: str) -> None:
     assert effect_of(DURATIONS[name], dt.timedelta(seconds=1000)) == effect_of(DURATIONS[name], 1000.0)
-    if name not in ("Job.expires", "Job.keep_result"):  # an invalid value is the app's own attribute
+    if name not in ("Job.expires", "Job.keep_result"):  # an invalid value is treated as an app attribute
         with pytest.raises(JobsError, match="0 or more"):
             effect_of(DURATIONS[name], dt.timedelta(seconds=-1))
 

@@ -41,7 +41,7 @@ def test_a_worker_skips_an_expired_job_even_if_its_row_is_gone(jobs_shop: InProc
     assert [jobs_shop.jobs.find_job(job).state for job in late] == ["ended", "ended"]
 
 
-def test_seconds_count_from_the_due_time_and_a_dispatch_overrides_the_class(
+def test_expiry_counts_from_the_due_time_and_dispatch_overrides_the_class(
     jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
     jobs_shop.jobs.dispatch(Code("late"))
@@ -105,7 +105,7 @@ def test_a_retry_by_an_operator_ignores_the_expiry(jobs_shop: InProcessShop, que
     assert attempts("ran") == 2
 
 
-def test_chains_and_callbacks_refuse_a_job_that_expires(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_chains_and_callbacks_reject_jobs_with_an_expiry(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     with pytest.raises(InvalidArgument, match="Code sets expires"):
         jobs_shop.jobs.chain([Code("first"), Note("second")])
     with pytest.raises(InvalidArgument, match="Code sets expires"):
@@ -115,7 +115,7 @@ def test_chains_and_callbacks_refuse_a_job_that_expires(jobs_shop: InProcessShop
 
 
 @pytest.mark.parametrize("value", [0, -1, True, "soon", float("nan"), dt.datetime(2030, 1, 1)])
-def test_an_invalid_expiry_is_refused(jobs_shop: InProcessShop, value: object) -> None:
+def test_invalid_expiry_is_rejected(jobs_shop: InProcessShop, value: object) -> None:
     with pytest.raises(InvalidArgument, match="expires"):
         jobs_shop.jobs.dispatch(Note("never"), expires=value)
 
@@ -151,7 +151,7 @@ class Blocks:
 
 @pytest.mark.parametrize("times", [1, 30])
 @pytest.mark.parametrize("spend_attempt", [False, True])
-def test_a_job_that_middleware_has_only_released_expires(
+def test_job_released_by_middleware_before_starting_still_expires(
     jobs_shop: InProcessShop, queue: FakeQueue, times, spend_attempt
 ):
     middleware = [Blocks(times, spend_attempt=spend_attempt)]

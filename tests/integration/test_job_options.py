@@ -1,4 +1,4 @@
-"""Job options are validated at registration, and no option keeps a worker from starting."""
+"""Job options are validated at registration and never prevent a worker from starting."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ INVALID = {
     "keep_result": True,
     "atomic": "per row",
 }
-LATER_OPTIONS = {"expires": 5, "keep_result": 5, "atomic": True}
+NEWER_OPTIONS = {"expires": 5, "keep_result": 5, "atomic": True}
 
 
 class ClassProperty:
@@ -46,8 +46,8 @@ def job_with(**members: Any) -> type[Job]:
     return type("Export", (Job,), {"handle": lambda self: note("export"), **members})
 
 
-def invoke(shop: InProcessShop, *words: str) -> Any:
-    return shop.app.test_cli_runner().invoke(jobs_cli, words, catch_exceptions=False)
+def invoke(shop: InProcessShop, *args: str) -> Any:
+    return shop.app.test_cli_runner().invoke(jobs_cli, args, catch_exceptions=False)
 
 
 def assert_worker_runs_other_jobs(shop: InProcessShop) -> None:
@@ -73,7 +73,7 @@ def test_an_invalid_option_warns_at_registration_and_fails_only_its_own_dispatch
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_an_invalid_option_that_dispatches_override_or_accept_only_warns(jobs_shop: InProcessShop) -> None:
+def test_invalid_option_only_warns_if_dispatch_overrides_or_accepts_it(jobs_shop: InProcessShop) -> None:
     with pytest.warns(UserWarning, match="Export.(queue|after_commit)") as warned:
         export = jobs_shop.jobs.register("export")(job_with(queue="not valid", after_commit=1))
 
@@ -86,7 +86,7 @@ def test_an_invalid_option_that_dispatches_override_or_accept_only_warns(jobs_sh
     [property(lambda self: 1), functools.cached_property(lambda self: 1)],
     ids=["property", "cached_property"],
 )
-def test_computed_options_keep_no_worker_from_starting(jobs_shop: InProcessShop, computed: object) -> None:
+def test_worker_starts_with_computed_options(jobs_shop: InProcessShop, computed: object) -> None:
     export = job_with()
     for option in INVALID:
         setattr(export, option, computed)
@@ -96,20 +96,20 @@ def test_computed_options_keep_no_worker_from_starting(jobs_shop: InProcessShop,
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_a_class_property_that_needs_a_request_keeps_no_worker_from_starting(jobs_shop: InProcessShop) -> None:
+def test_worker_starts_with_a_class_property_that_needs_a_request(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("export")(job_with(**dict.fromkeys(INVALID, ClassProperty())))
 
     assert invoke(jobs_shop, "check").exit_code == 0
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_a_timedelta_as_timeout_keeps_no_worker_from_starting(jobs_shop: InProcessShop) -> None:
+def test_worker_starts_with_a_timedelta_timeout(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("export")(job_with(timeout=dt.timedelta(minutes=10)))
 
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_a_read_only_property_for_a_constructor_argument_keeps_no_worker_from_starting(
+def test_worker_starts_with_a_read_only_property_for_a_constructor_argument(
     jobs_shop: InProcessShop,
 ) -> None:
     @jobs_shop.jobs.register("export")
@@ -129,7 +129,7 @@ def test_registration_does_not_evaluate_a_proxy() -> None:
     Jobs().register("export")(job_with(timeout=LocalProxy(lambda: current_app.config["SECONDS"])))
 
 
-def test_the_typed_options_are_those_that_a_task_accepts() -> None:
+def test_task_options_type_matches_the_accepted_options() -> None:
     with pytest.raises(InvalidArgument) as raised:
         Jobs().task("export", unknown=1)
 
@@ -148,8 +148,8 @@ def assert_runs_as_a_plain_job(shop: InProcessShop, job: Job) -> None:
     assert shop.state.records.options_of("export") is None
 
 
-@pytest.mark.parametrize(("name", "value"), LATER_OPTIONS.items())
-def test_a_class_attribute_that_is_a_constructor_argument_is_not_an_option(
+@pytest.mark.parametrize(("name", "value"), NEWER_OPTIONS.items())
+def test_attribute_matching_a_constructor_argument_is_not_an_option(
     jobs_shop: InProcessShop, name: str, value: object
 ) -> None:
     constructors = {
@@ -164,10 +164,8 @@ def test_a_class_attribute_that_is_a_constructor_argument_is_not_an_option(
     assert invoke(jobs_shop, "check").output == "No problems found.\n"
 
 
-@pytest.mark.parametrize("name", LATER_OPTIONS)
-def test_a_class_attribute_that_is_invalid_for_a_later_option_is_ignored_with_a_warning(
-    jobs_shop: InProcessShop, name: str
-) -> None:
+@pytest.mark.parametrize("name", NEWER_OPTIONS)
+def test_invalid_value_for_a_newer_option_is_ignored_with_a_warning(jobs_shop: InProcessShop, name: str) -> None:
     with pytest.warns(UserWarning, match=rf"Job 'export': Export\.{name} .* ignored"):
         export = jobs_shop.jobs.register("export")(job_with(**{name: INVALID[name]}))
     checked = invoke(jobs_shop, "check")

@@ -14,7 +14,7 @@ Rotation = tuple[InProcessShop, InProcessShop, str]
 
 @pytest.fixture
 def rotation(open_shop: Callable[..., InProcessShop]) -> Rotation:
-    """The old and the new app on one database, and the id of a job signed with the new key."""
+    """The old and new apps, sharing one database, and the id of a job signed with the new key."""
     old = open_shop(SECRET_KEY="old")
     new = open_shop(url=old.url, SECRET_KEY="new", SECRET_KEY_FALLBACKS=["old"])
     with new.context():
@@ -37,7 +37,7 @@ def test_an_old_worker_releases_the_job_and_a_new_worker_runs_it(rotation: Rotat
     assert "could not verify the job's signature" in explained
 
 
-def test_a_job_that_no_worker_can_verify_fails_after_ten_releases_without_running(rotation: Rotation) -> None:
+def test_unverifiable_job_fails_after_ten_releases_without_running(rotation: Rotation) -> None:
     old, _, job_id = rotation
 
     with old.context():
@@ -51,7 +51,7 @@ def test_a_job_that_no_worker_can_verify_fails_after_ten_releases_without_runnin
     assert old.noted == []
 
 
-def test_a_worker_with_the_new_key_as_a_fallback_runs_the_job_at_once(
+def test_worker_with_the_new_key_as_a_fallback_runs_the_job_immediately(
     rotation: Rotation, open_shop: Callable[..., InProcessShop]
 ) -> None:
     prepared = open_shop(url=rotation[0].url, SECRET_KEY="old", SECRET_KEY_FALLBACKS=["new"])

@@ -25,7 +25,7 @@ from tests.support.apps import Burst, InProcessShop, Note, Order, note
 
 
 class Service:
-    """Sends signals, and is nothing that could be stored."""
+    """A signal sender that cannot be serialized."""
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def order_placed() -> Signal:
 
 @pytest.fixture
 def welcome(jobs_shop: InProcessShop, order_placed: Signal) -> Any:
-    """A listener that notes what it was given."""
+    """A listener that records its arguments."""
 
     @jobs_shop.jobs.listen(order_placed, "welcome")
     def welcome(order: Order | None, coupon: str, percent: int = 0) -> None:
@@ -44,7 +44,7 @@ def welcome(jobs_shop: InProcessShop, order_placed: Signal) -> Any:
     return welcome
 
 
-def test_a_listener_runs_in_a_worker_with_the_row_that_sent_and_what_it_names(
+def test_listener_runs_in_a_worker_with_the_sender_row_and_declared_arguments(
     each_shop: InProcessShop, order_placed: Signal
 ) -> None:
     @each_shop.jobs.listen(order_placed, "welcome", queue="mail")
@@ -61,12 +61,10 @@ def test_a_listener_runs_in_a_worker_with_the_row_that_sent_and_what_it_names(
     assert each_shop.noted == ["paid TEA 5 paid"]
 
 
-def test_a_listener_with_further_arguments_takes_all_that_the_signal_brings(
-    jobs_shop: InProcessShop, order_placed: Signal
-) -> None:
+def test_listener_with_kwargs_receives_all_signal_arguments(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     @jobs_shop.jobs.listen(order_placed, "record")
-    def record(sender: object, /, **facts: object) -> None:
-        note(f"{sender} {sorted(facts.items())}")
+    def record(sender: object, /, **kwargs: object) -> None:
+        note(f"{sender} {sorted(kwargs.items())}")
 
     order_placed.send(None, coupon="TEA", percent=5)
 
@@ -74,7 +72,7 @@ def test_a_listener_with_further_arguments_takes_all_that_the_signal_brings(
     assert jobs_shop.noted == ["None [('coupon', 'TEA'), ('percent', 5)]"]
 
 
-def test_a_listener_is_a_task_that_can_be_called_and_dispatched_by_hand(jobs_shop: InProcessShop, welcome: Any) -> None:
+def test_listener_can_be_called_and_dispatched_directly(jobs_shop: InProcessShop, welcome: Any) -> None:
     welcome.call(None, "TEA")
     jobs_shop.jobs.dispatch(welcome(None, "JAM", percent=3))
 
@@ -82,7 +80,7 @@ def test_a_listener_is_a_task_that_can_be_called_and_dispatched_by_hand(jobs_sho
     assert jobs_shop.noted == ["None TEA 0", "None JAM 3"]
 
 
-def test_a_listener_waits_for_the_commit_and_goes_with_a_rollback(
+def test_listener_is_deferred_until_commit_and_discarded_on_rollback(
     jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     order = jobs_shop.add_order()
@@ -99,9 +97,7 @@ def test_a_listener_waits_for_the_commit_and_goes_with_a_rollback(
     assert jobs_shop.noted == ["paid JAM 0"]
 
 
-def test_a_listener_on_a_sync_connection_runs_while_the_signal_is_sent(
-    jobs_shop: InProcessShop, order_placed: Signal
-) -> None:
+def test_sync_listener_runs_during_send(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     @jobs_shop.jobs.listen(order_placed, "welcome", connection="sync")
     def welcome(order: Order) -> None:
         note(order.state)
@@ -111,7 +107,7 @@ def test_a_listener_on_a_sync_connection_runs_while_the_signal_is_sent(
     assert jobs_shop.noted == ["placed"]
 
 
-def test_the_fake_records_what_listeners_dispatch(jobs_shop: InProcessShop, order_placed: Signal, welcome: Any) -> None:
+def test_fake_records_listener_jobs(jobs_shop: InProcessShop, order_placed: Signal, welcome: Any) -> None:
     with jobs_shop.jobs.fake() as queue:
         order_placed.send(jobs_shop.add_order("placed"), coupon="TEA")
 
@@ -120,7 +116,7 @@ def test_the_fake_records_what_listeners_dispatch(jobs_shop: InProcessShop, orde
     assert jobs_shop.noted == ["placed TEA 0"]
 
 
-def test_a_listener_hears_one_sender_alone_if_it_is_told_to(jobs_shop: InProcessShop, order_placed: Signal) -> None:
+def test_listener_can_filter_by_sender(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     first, second = jobs_shop.add_order("first"), jobs_shop.add_order("second")
 
     @jobs_shop.jobs.listen(order_placed, "welcome", sender=first)
@@ -134,13 +130,13 @@ def test_a_listener_hears_one_sender_alone_if_it_is_told_to(jobs_shop: InProcess
     assert jobs_shop.noted == ["first"]
 
 
-# What is passed on
+# Arguments
 
 
 @pytest.mark.parametrize(
     "sender", [Service(), Service, lambda: current_app, lambda: current_app._get_current_object()], ids=range(4)
 )
-def test_a_sender_that_cannot_be_stored_is_none_to_the_listener(
+def test_unserializable_sender_is_passed_as_none(
     jobs_shop: InProcessShop, order_placed: Signal, welcome: Any, sender: Any
 ) -> None:
     order_placed.send(sender() if not isinstance(sender, type | Service) else sender, coupon="TEA")
@@ -149,9 +145,7 @@ def test_a_sender_that_cannot_be_stored_is_none_to_the_listener(
     assert jobs_shop.noted == ["None TEA 0"]
 
 
-def test_a_proxy_stands_for_the_row_that_it_leads_to(
-    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
-) -> None:
+def test_proxy_sender_is_unwrapped_to_its_row(jobs_shop: InProcessShop, order_placed: Signal, welcome: Any) -> None:
     order = jobs_shop.add_order("placed")
 
     order_placed.send(LocalProxy(lambda: order), coupon="TEA")
@@ -160,16 +154,12 @@ def test_a_proxy_stands_for_the_row_that_it_leads_to(
     assert jobs_shop.noted == ["placed TEA 0"]
 
 
-def test_a_row_that_cannot_be_referred_to_is_refused_where_the_signal_is_sent(
-    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
-) -> None:
+def test_unflushed_row_is_rejected_on_send(jobs_shop: InProcessShop, order_placed: Signal, welcome: Any) -> None:
     with pytest.raises(UnserializableJob, match="welcome cannot be stored: order is a new Order"):
         order_placed.send(Order(), coupon="TEA")
 
 
-def test_a_model_without_a_stored_name_is_refused_where_the_signal_is_sent(
-    order_placed: Signal, jobs_shop: InProcessShop
-) -> None:
+def test_unregistered_model_is_rejected_on_send(order_placed: Signal, jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs = Jobs(session=jobs_shop.session)
     app = Flask("nameless", instance_path=jobs_shop.app.instance_path)
     app.config["SECRET_KEY"] = "x"
@@ -183,7 +173,7 @@ def test_a_model_without_a_stored_name_is_refused_where_the_signal_is_sent(
         order_placed.send(order)
 
 
-def test_an_argument_that_cannot_be_stored_is_refused_where_the_signal_is_sent(
+def test_unserializable_argument_is_rejected_on_send(
     jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     with pytest.raises(UnserializableJob, match="welcome cannot be stored: coupon is of type Service"):
@@ -192,20 +182,20 @@ def test_an_argument_that_cannot_be_stored_is_refused_where_the_signal_is_sent(
     assert jobs_shop.stored() == []
 
 
-def test_an_argument_that_the_signal_does_not_bring_is_named(order_placed: Signal, welcome: Any) -> None:
+def test_missing_signal_argument_is_named_in_the_error(order_placed: Signal, welcome: Any) -> None:
     with pytest.raises(InvalidArgument, match=r"'welcome' takes: coupon\. It sends percent"):
         order_placed.send(None, percent=5)
 
 
-def test_a_listener_that_forgets_the_sender_is_told_to_take_it_first(order_placed: Signal, welcome: Any) -> None:
+def test_listener_that_omits_the_sender_gets_a_hint(order_placed: Signal, welcome: Any) -> None:
     with pytest.raises(InvalidArgument, match=r"Write the sender first: def \.\.\.\(sender, order\)"):
         order_placed.send(None, order=1, coupon="TEA")
 
 
-# What cannot listen
+# Invalid listeners
 
 
-def test_a_function_without_a_place_for_the_sender_is_refused(jobs_shop: InProcessShop, order_placed: Signal) -> None:
+def test_listener_without_a_positional_parameter_is_rejected(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     with pytest.raises(InvalidArgument, match="must take the sender first"):
 
         @jobs_shop.jobs.listen(order_placed, "nothing")
@@ -217,29 +207,29 @@ def test_a_function_without_a_place_for_the_sender_is_refused(jobs_shop: InProce
         def keywords(*, coupon: str) -> None: ...
 
 
-def test_what_no_store_takes_is_refused_by_name(jobs_shop: InProcessShop) -> None:
+def test_listener_taking_unserializable_signal_arguments_is_rejected(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="cannot take error and job"):
 
         @jobs_shop.jobs.listen(job_failed, "page")
         def page(app: None, job: object, error: object) -> None: ...
 
 
-def test_a_job_cannot_listen_to_what_it_would_bring_about(jobs_shop: InProcessShop) -> None:
+def test_listening_to_worker_idle_is_rejected(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match=r"worker_idle\.connect"):
         jobs_shop.jobs.listen(worker_idle, "idle")
 
 
-def test_what_is_no_signal_is_refused(jobs_shop: InProcessShop) -> None:
+def test_listen_rejects_a_non_signal(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="takes a blinker signal and a name"):
         jobs_shop.jobs.listen("order-placed", "welcome")  # type: ignore[arg-type]
 
 
-# Which app
+# Multiple apps
 
 
 @pytest.fixture
 def two_apps(open_shop: Callable[..., InProcessShop]) -> tuple[InProcessShop, Flask]:
-    """A shop, and a second app of the same `Jobs` with jobs in a file of its own."""
+    """A test app, and a second app with the same `Jobs` instance but a separate job database."""
     shop = open_shop()
     other = Flask("other", instance_path=f"{shop.app.instance_path}-other")
     other.config.update(SECRET_KEY="x", LEDGER=f"{shop.app.config['LEDGER']}-other")
@@ -252,7 +242,7 @@ def waiting(app: Flask) -> list[str]:
     return [job.envelope.name for job in driver.jobs("default")]
 
 
-def test_a_listener_dispatches_for_the_app_that_sends_in_any_context(
+def test_listener_dispatches_to_the_sending_app_in_any_context(
     two_apps: tuple[InProcessShop, Flask], order_placed: Signal
 ) -> None:
     shop, other = two_apps
@@ -270,7 +260,7 @@ def test_a_listener_dispatches_for_the_app_that_sends_in_any_context(
     other.extensions["flask_jobs"].connections.close()
 
 
-def test_a_signal_of_a_worker_reaches_the_listener_in_the_workers_own_app(
+def test_worker_signal_dispatches_the_listener_to_the_workers_app(
     two_apps: tuple[InProcessShop, Flask],
 ) -> None:
     shop, other = two_apps
@@ -282,7 +272,7 @@ def test_a_signal_of_a_worker_reaches_the_listener_in_the_workers_own_app(
 
     with shop.context():
         shop.jobs.dispatch(Burst("x"))
-    shop.work()  # without a context, as some process of its own may do
+    shop.work()  # without an app context, as in a standalone process
     shop.work()
 
     assert shop.noted[-1] == "shop: burst failed with burst x"
@@ -290,9 +280,7 @@ def test_a_signal_of_a_worker_reaches_the_listener_in_the_workers_own_app(
     other.extensions["flask_jobs"].connections.close()
 
 
-def test_an_app_that_is_not_connected_is_left_alone(
-    jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
-) -> None:
+def test_signals_from_unrelated_apps_are_ignored(jobs_shop: InProcessShop, order_placed: Signal, welcome: Any) -> None:
     stranger = Flask("stranger")
     own = Flask("own")
     Jobs(own)
@@ -304,9 +292,7 @@ def test_an_app_that_is_not_connected_is_left_alone(
     assert jobs_shop.stored() == []
 
 
-def test_a_signal_without_any_app_says_what_is_missing(
-    open_shop: Callable[..., InProcessShop], order_placed: Signal
-) -> None:
+def test_signal_without_an_app_raises(open_shop: Callable[..., InProcessShop], order_placed: Signal) -> None:
     shop = open_shop()
 
     @shop.jobs.listen(order_placed, "welcome")
@@ -316,7 +302,7 @@ def test_a_signal_without_any_app_says_what_is_missing(
         order_placed.send(None)
 
 
-def test_a_signal_amid_a_transaction_leaves_the_transaction_as_it_is(two_apps: tuple[InProcessShop, Flask]) -> None:
+def test_signal_does_not_affect_an_open_transaction(two_apps: tuple[InProcessShop, Flask]) -> None:
     shop, other = two_apps
 
     @shop.jobs.listen(worker_started, "started")
@@ -336,16 +322,16 @@ def test_a_signal_amid_a_transaction_leaves_the_transaction_as_it_is(two_apps: t
     other.extensions["flask_jobs"].connections.close()
 
 
-# Listeners to what happens to jobs
+# Listeners for job signals
 
 
-def work_off(shop: InProcessShop) -> None:
-    """Run what is dispatched, and what is dispatched when that is told of; not without end."""
+def drain(shop: InProcessShop) -> None:
+    """Run the queued jobs and any that their signals dispatch, with a cap in case they loop."""
     for _ in range(5):
         shop.work(max_jobs=50)
 
 
-def test_listeners_do_not_hear_of_the_jobs_of_each_other(jobs_shop: InProcessShop) -> None:
+def test_job_signal_listeners_do_not_trigger_each_other(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.listen(job_processed, "first")
     def first(app: None, job_name: str) -> None:
         note(f"first heard of {job_name}")
@@ -360,12 +346,12 @@ def test_listeners_do_not_hear_of_the_jobs_of_each_other(jobs_shop: InProcessSho
 
     jobs_shop.jobs.dispatch(Note("note"))
     job_processed.send(jobs_shop.app, job_name="second-before")
-    work_off(jobs_shop)
+    drain(jobs_shop)
 
     assert sorted(jobs_shop.noted) == ["first heard of note", "note", "second heard of note", "third heard of note"]
 
 
-def test_listeners_hear_of_the_jobs_of_listeners_to_other_signals(
+def test_jobs_of_other_listeners_trigger_job_signal_listeners(
     jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     @jobs_shop.jobs.listen(job_processed, "audit")
@@ -373,12 +359,12 @@ def test_listeners_hear_of_the_jobs_of_listeners_to_other_signals(
         note(f"{job_name} is done")
 
     order_placed.send(None, coupon="TEA")
-    work_off(jobs_shop)
+    drain(jobs_shop)
 
     assert jobs_shop.noted == ["None TEA 0", "welcome is done"]
 
 
-def test_a_listener_to_a_job_that_waited_for_a_commit_is_stored_after_it(jobs_shop: InProcessShop) -> None:
+def test_job_dispatched_listener_is_stored_after_a_deferred_job_commits(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.listen(job_dispatched, "audit")
     def audit(app: None, job_name: str) -> None:
         note(f"{job_name} is on its way")
@@ -387,14 +373,14 @@ def test_a_listener_to_a_job_that_waited_for_a_commit_is_stored_after_it(jobs_sh
     jobs_shop.jobs.dispatch(Note("note"))
     jobs_shop.session.commit()
 
-    work_off(jobs_shop)
+    drain(jobs_shop)
     assert jobs_shop.noted == ["note", "note is on its way"]
 
 
-# How long
+# Listener lifetime
 
 
-def test_a_module_that_is_loaded_again_replaces_its_listeners(jobs_shop: InProcessShop, order_placed: Signal) -> None:
+def test_reloading_a_module_replaces_its_listeners(jobs_shop: InProcessShop, order_placed: Signal) -> None:
     def load(version: int) -> None:
         def welcome(sender: None) -> None:
             note(f"version {version}")
@@ -409,7 +395,7 @@ def test_a_module_that_is_loaded_again_replaces_its_listeners(jobs_shop: InProce
     assert jobs_shop.noted == ["version 2"]
 
 
-def test_listeners_go_with_their_jobs_object(order_placed: Signal) -> None:
+def test_listeners_are_disconnected_when_the_extension_is_garbage_collected(order_placed: Signal) -> None:
     jobs = Jobs()
 
     @jobs.listen(order_placed, "welcome")

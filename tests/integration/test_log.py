@@ -1,4 +1,4 @@
-"""What an operator reads in the log of a small shop, at the level that he chooses."""
+"""Log output at each level."""
 
 from __future__ import annotations
 
@@ -36,16 +36,14 @@ class News(Job):
         pass
 
 
-def story(caplog: pytest.LogCaptureFixture, level: str) -> list[str]:
-    """The lines about jobs from this level on: each with its level, and with an asterisk if a traceback follows."""
+def log_lines(caplog: pytest.LogCaptureFixture, level: str) -> list[str]:
+    """Return the log lines at or above `level`, each prefixed with its level and `*` if it has a traceback."""
     records = [each for each in caplog.records if each.levelno >= logging.getLevelNamesMapping()[level]]
     lines = [f"{each.levelname}{'*' * bool(each.exc_info)} {each.getMessage()}" for each in records]
     return [re.sub(r"\d\S* s\b|\d{4}-\S+Z", "… s", re.sub(r"\[job:\S+ ", "", line)) for line in lines]
 
 
-def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
-    jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_exact_log_output_at_each_level(jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture) -> None:
     shop = jobs_shop
     shop.jobs.register("charge")(Charge)
     shop.jobs.register("news")(News)
@@ -62,9 +60,9 @@ def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
         "WARNING* charge (queue default, attempt 1) released, due in … s: ConnectionError: the bank does not answer"
     )
     limit = "the limit 'news' of 1 in … s is exhausted; the job is rescheduled for … s"
-    assert story(caplog, "ERROR") == [error]
-    assert story(caplog, "WARNING") == [retried, error]
-    assert story(caplog, "INFO") == [
+    assert log_lines(caplog, "ERROR") == [error]
+    assert log_lines(caplog, "WARNING") == [retried, error]
+    assert log_lines(caplog, "INFO") == [
         "INFO ship (queue default) cancelled",
         "INFO worker started on database (queues default)",
         "INFO note (queue default, attempt 1) processed in … s",
@@ -74,7 +72,7 @@ def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
         f"INFO news (queue default, attempt 1) released, due in … s: {limit}",
         "INFO worker stopping on database: no jobs are due",
     ]
-    assert [line for line in story(caplog, "DEBUG") if "news" in line] == [
+    assert [line for line in log_lines(caplog, "DEBUG") if "news" in line] == [
         "DEBUG news (queue default) dispatched",
         "DEBUG news (queue default) dispatched",
         "DEBUG news (queue default, attempt 1) running, … s after it was due",
@@ -84,7 +82,7 @@ def test_each_level_tells_the_story_of_a_shop_without_a_line_too_many(
     ]
 
 
-def test_a_failure_in_a_file_that_has_changed_since_the_start_asks_for_a_restart(
+def test_failure_in_a_file_changed_since_startup_suggests_a_restart(
     jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     payments = tmp_path / "payments.py"
@@ -102,12 +100,12 @@ def test_a_failure_in_a_file_that_has_changed_since_the_start_asks_for_a_restart
     jobs_shop.jobs.dispatch(pay_later())
     jobs_shop.work()
 
-    before, after = story(caplog, "ERROR")
+    before, after = log_lines(caplog, "ERROR")
     assert before == "ERROR* pay (queue default, attempt 1) failed: KeyError: 'amount'"
     assert after == f"{before} ({payments} has changed since the app was loaded: restart to run the new code)"
 
 
-def test_an_error_of_the_library_about_a_job_is_one_line(
+def test_library_error_is_logged_without_a_traceback(
     jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
 ) -> None:
     shop = jobs_shop
@@ -118,11 +116,11 @@ def test_an_error_of_the_library_about_a_job_is_one_line(
 
     shop.work()
 
-    (line,) = story(caplog, "WARNING")
+    (line,) = log_lines(caplog, "WARNING")
     assert line.startswith("ERROR ship (queue default, attempt 1) failed: flask_jobs.errors.ModelNotFound: ")
 
 
-def test_a_line_names_the_module_that_says_it(caplog: pytest.LogCaptureFixture) -> None:
+def test_log_record_names_the_calling_module(caplog: pytest.LogCaptureFixture) -> None:
     logger = logging.getLogger("flask_jobs.some.module")
 
     log.write(logger, logging.WARNING, "written")

@@ -1,4 +1,4 @@
-"""What a dispatch fixes beside the fields of a job: options for this one job, and the name that people see."""
+"""Metadata stored with a job at dispatch: per-dispatch options and the display name."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ KINDS: dict[str, Callable[[Jobs], Job]] = {
 
 
 @pytest.mark.parametrize("make", KINDS.values(), ids=KINDS)
-def test_a_dispatch_may_have_its_own_options_for_any_kind_of_job(
+def test_dispatch_can_override_options_for_any_kind_of_job(
     jobs_shop: InProcessShop, make: Callable[[Jobs], Job]
 ) -> None:
     job = make(jobs_shop.jobs)
@@ -57,7 +57,7 @@ def test_a_dispatch_may_have_its_own_options_for_any_kind_of_job(
     second.assert_failed()
 
 
-def test_the_time_limit_of_a_dispatch_replaces_that_of_the_job(jobs_shop: InProcessShop) -> None:
+def test_dispatch_timeout_overrides_the_job_timeout(jobs_shop: InProcessShop) -> None:
     def wait() -> None:
         time.sleep(5)
 
@@ -77,7 +77,7 @@ def test_the_time_limit_of_a_dispatch_replaces_that_of_the_job(jobs_shop: InProc
         ({"backoff": lambda attempt: attempt}, "a function cannot be stored"),
     ],
 )
-def test_options_that_mean_nothing_are_refused(jobs_shop: InProcessShop, options: Any, message: str) -> None:
+def test_invalid_dispatch_options_are_rejected(jobs_shop: InProcessShop, options: Any, message: str) -> None:
     jobs_shop.jobs.register("plain")(Plain)
 
     with pytest.raises(InvalidArgument, match=message):
@@ -94,28 +94,28 @@ class Invoice(Plain):
         return f"invoice\n{self.number}" if isinstance(self.number, int) else self.number
 
 
-def test_a_display_name_is_shown_beside_the_registered_one(
+def test_display_name_is_shown_next_to_the_registered_name(
     jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
 ) -> None:
     jobs_shop.jobs.register("bill")(Invoice)
     remind = jobs_shop.jobs.task("remind", display_name=lambda number: f"reminder {number}")(lambda number: None)
     with caplog.at_level("DEBUG", "flask_jobs.lifecycle"):
-        answer = jobs_shop.jobs.dispatch(Invoice(17))
+        dispatched = jobs_shop.jobs.dispatch(Invoice(17))
         jobs_shop.jobs.dispatch(remind(18), delay=60)
 
     def output(*arguments: str) -> str:
         return str(jobs_shop.app.test_cli_runner(env={"COLUMNS": "120"}).invoke(jobs_cli, arguments).output)
 
-    assert f'[job:{answer.id}] bill "invoice 17" (queue default) dispatched' in caplog.text
+    assert f'[job:{dispatched.id}] bill "invoice 17" (queue default) dispatched' in caplog.text
     assert 'bill "invoice 17"' in output("list")
     assert 'remind "reminder 18"' in output("list")
-    assert 'bill "invoice 17"' in output("show", answer.id)
-    assert '"display_name": "invoice 17"' in output("show", answer.id, "--json")
+    assert 'bill "invoice 17"' in output("show", dispatched.id)
+    assert '"display_name": "invoice 17"' in output("show", dispatched.id, "--json")
     jobs_shop.work()
     assert 'bill "invoice 17"' in output("failed")
 
 
-def test_a_field_or_property_of_that_name_is_no_display_name(jobs_shop: InProcessShop) -> None:
+def test_field_or_property_named_display_name_is_ignored(jobs_shop: InProcessShop) -> None:
     class Welcome(Plain):
         def __init__(self) -> None:
             self.display_name = "Ada"  # type: ignore[method-assign, assignment]
@@ -129,11 +129,11 @@ def test_a_field_or_property_of_that_name_is_no_display_name(jobs_shop: InProces
 
     for cls in (Welcome, Greet, Meet):
         jobs_shop.jobs.register(cls.__name__)(cls)
-        answer = jobs_shop.jobs.dispatch(cls())
-        assert jobs_shop.driver().find(answer.id).envelope.body.partition('"meta":')[2].startswith("{}")
+        dispatched = jobs_shop.jobs.dispatch(cls())
+        assert jobs_shop.driver().find(dispatched.id).envelope.body.partition('"meta":')[2].startswith("{}")
 
 
-def test_a_display_name_that_is_no_text_is_refused(jobs_shop: InProcessShop) -> None:
+def test_invalid_display_name_is_rejected(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("bill")(Invoice)
 
     with pytest.raises(UnserializableJob, match=r"display_name\(\) returned float"):
@@ -142,7 +142,7 @@ def test_a_display_name_that_is_no_text_is_refused(jobs_shop: InProcessShop) -> 
         jobs_shop.jobs.task("remind", display_name="reminder")(broken)
 
 
-# Rows that are gone
+# Missing rows
 
 
 class ShipQuietly(Ship):
@@ -153,7 +153,7 @@ class TidyOrFail(Tidy):
     delete_when_missing = False
 
 
-def test_a_job_may_say_itself_whether_a_missing_row_is_a_failure(jobs_shop: InProcessShop) -> None:
+def test_job_can_override_delete_when_missing(jobs_shop: InProcessShop) -> None:
     chosen = Ship(jobs_shop.add_order())
     chosen.delete_when_missing = True
     draft = Draft()
@@ -161,24 +161,24 @@ def test_a_job_may_say_itself_whether_a_missing_row_is_a_failure(jobs_shop: InPr
     jobs_shop.session.commit()
     rows = [chosen.order, draft]
     task = jobs_shop.jobs.task("ship-task", delete_when_missing=True)(lambda order: None)
-    given = [Ship(chosen.order), ShipQuietly(chosen.order), chosen, task(chosen.order), Tidy(draft), TidyOrFail(draft)]
+    jobs = [Ship(chosen.order), ShipQuietly(chosen.order), chosen, task(chosen.order), Tidy(draft), TidyOrFail(draft)]
     for cls in (ShipQuietly, TidyOrFail):
         jobs_shop.jobs.register(cls.__name__)(cls)
 
     with jobs_shop.jobs.fake() as queue:
-        jobs_shop.jobs.dispatch_many(given)
+        jobs_shop.jobs.dispatch_many(jobs)
         for row in rows:
             jobs_shop.session.delete(row)
         jobs_shop.session.commit()
-        failing, *quiet, own = queue.drain()
+        failing, *quiet, overridden = queue.drain()
 
-    for result in (failing, own):
+    for result in (failing, overridden):
         result.assert_failed_with(ModelNotFound)
     for result in quiet:
         result.assert_skipped()
 
 
-def test_what_is_no_answer_to_that_is_refused(jobs_shop: InProcessShop) -> None:
+def test_non_boolean_delete_when_missing_is_rejected(jobs_shop: InProcessShop) -> None:
     job = Ship(Order())
     job.delete_when_missing = "yes"  # type: ignore[assignment]
 

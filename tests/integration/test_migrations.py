@@ -1,4 +1,4 @@
-"""Migrations beside jobs, with the commands of Flask-Migrate and Alembic on real databases."""
+"""Flask-Migrate and Alembic commands on real databases that contain the job tables."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from flask_jobs.drivers.database import metadata
 from tests.support.databases import POSTGRESQL, own_database, required_server
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # commands are processes of their own
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # commands run in subprocesses
 
 PAGE = (Path(__file__).parents[2] / "docs" / "stores" / "schema.md").read_text("utf-8")
 
@@ -50,11 +50,11 @@ class Order(db.Model):
 """
 
 
-OF_JOBS = {table.name for table in metadata.sorted_tables}
+JOB_TABLES = {table.name for table in metadata.sorted_tables}
 DISPATCH, WORK = "jobs dispatch greet --field name=Ada", "jobs work --stop-when-empty"
 
-# What the page told to write before migrations left the tables of jobs alone by themselves.
-LOOKING_AWAY = """
+# The filter that the docs recommended before migrations ignored the job tables automatically.
+MANUAL_FILTER = """
 def include_object(object, name, type_, reflected, compare_to):
     table = name if type_ == "table" else getattr(getattr(object, "table", None), "name", "")
     return not (table or "").startswith("flask_jobs")
@@ -79,8 +79,8 @@ for command in sys.argv[1:]:
 """
 
 
-def from_page(pattern: str) -> str:
-    """What the page says to write."""
+def docs_snippet(pattern: str) -> str:
+    """Return the matching snippet from the docs page."""
     found = re.search(pattern, PAGE, re.DOTALL)
     assert found is not None, pattern
     return found[0]
@@ -98,7 +98,7 @@ def on_postgresql(folder: Path) -> Iterator[sa.URL]:
 
 
 class Project:
-    """An app in a folder, and `flask` in it."""
+    """An app directory in which to run `flask` commands."""
 
     def __init__(self, folder: Path, url: sa.URL) -> None:
         self.folder = folder
@@ -108,20 +108,20 @@ class Project:
             "FLASK_SQLALCHEMY_DATABASE_URI": url.render_as_string(hide_password=False),
         }
 
-    def write(self, setting_up: str) -> None:
-        (self.folder / "app.py").write_text(APP + setting_up, "utf-8")
+    def write(self, setup: str) -> None:
+        (self.folder / "app.py").write_text(APP + setup, "utf-8")
 
     def flask(self, *commands: str) -> str:
-        """What the commands say, run one after the other in one process, once they have succeeded."""
+        """Run the commands in order in one process, assert success, and return their output."""
         return self.run("-c", COMMANDS, *commands)
 
     def run(self, *arguments: str) -> str:
-        """What Python says with these arguments, once it has succeeded."""
-        kept = {key: value for key, value in os.environ.items() if not key.startswith("FLASK_")}
+        """Run Python with these arguments, assert success, and return its output."""
+        inherited = {key: value for key, value in os.environ.items() if not key.startswith("FLASK_")}
         done = subprocess.run(
             [sys.executable, *arguments],
             cwd=self.folder,
-            env=kept | self.environment,
+            env=inherited | self.environment,
             capture_output=True,
             text=True,
             timeout=100,
@@ -131,7 +131,7 @@ class Project:
         return done.stdout + done.stderr
 
     def migration(self) -> str:
-        """The text of the one migration that was made."""
+        """Return the source of the only generated migration."""
         (path,) = (self.folder / "migrations" / "versions").glob("*.py")
         return path.read_text("utf-8")
 
@@ -149,42 +149,40 @@ def project(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Project]
         yield Project(tmp_path, url)
 
 
-@pytest.mark.parametrize("setting_up", ["Migrate(app, db)\n", LOOKING_AWAY])
-def test_migrations_leave_the_tables_and_the_jobs_alone(project: Project, setting_up: str) -> None:
-    project.write(setting_up)
+@pytest.mark.parametrize("setup", ["Migrate(app, db)\n", MANUAL_FILTER])
+def test_migrations_preserve_job_tables_and_jobs(project: Project, setup: str) -> None:
+    project.write(setup)
 
-    said = project.flask("jobs init-db", DISPATCH, "db init", "db migrate", "db upgrade")
+    output = project.flask("jobs init-db", DISPATCH, "db init", "db migrate", "db upgrade")
 
     assert "flask_jobs" not in project.migration()
-    assert "Detected removed" not in said
-    assert project.tables() == OF_JOBS | {"order", "alembic_version"}
+    assert "Detected removed" not in output
+    assert project.tables() == JOB_TABLES | {"order", "alembic_version"}
     assert "No new upgrade operations detected" in project.flask("jobs init-db", "db check", "db downgrade")
-    assert project.tables() == OF_JOBS | {"alembic_version"}
+    assert project.tables() == JOB_TABLES | {"alembic_version"}
     assert "Hello, Ada!" in project.flask(WORK)
 
 
-def test_migrations_of_several_databases_leave_the_jobs_alone(tmp_path: Path) -> None:
+def test_multidb_migrations_preserve_jobs(tmp_path: Path) -> None:
     project = Project(tmp_path, sa.URL.create("sqlite", database=str(tmp_path / "shop.sqlite")))
     project.environment["FLASK_SQLALCHEMY_BINDS"] = json.dumps({"logs": f"sqlite:///{tmp_path / 'logs.sqlite'}"})
     project.write("Migrate(app, db)\n")
 
     project.flask(DISPATCH, "db init --multidb", "db migrate", "db upgrade")
 
-    assert project.tables() == OF_JOBS | {"order", "alembic_version"}
+    assert project.tables() == JOB_TABLES | {"order", "alembic_version"}
     assert "Hello, Ada!" in project.flask(WORK)
 
 
-def test_alembic_alone_leaves_the_jobs_alone_though_its_environment_does_not_know_them(tmp_path: Path) -> None:
+def test_plain_alembic_preserves_jobs_without_extra_configuration(tmp_path: Path) -> None:
     project = Project(tmp_path, sa.URL.create("sqlite", database=str(tmp_path / "shop.sqlite")))
     project.write("")
     project.flask(DISPATCH)
     (tmp_path / "models.py").write_text(MODELS, "utf-8")
     project.run("-m", "alembic", "init", "migrations")
     env, settings = tmp_path / "migrations" / "env.py", tmp_path / "alembic.ini"
-    described = env.read_text("utf-8").replace(
-        "target_metadata = None", "from models import metadata as target_metadata"
-    )
-    env.write_text(described, "utf-8")
+    edited = env.read_text("utf-8").replace("target_metadata = None", "from models import metadata as target_metadata")
+    env.write_text(edited, "utf-8")
     url = f"sqlalchemy.url = {project.url}"
     settings.write_text(
         re.sub(r"^sqlalchemy\.url = .*$", url, settings.read_text("utf-8"), flags=re.MULTILINE), "utf-8"
@@ -193,23 +191,23 @@ def test_alembic_alone_leaves_the_jobs_alone_though_its_environment_does_not_kno
     project.run("-m", "alembic", "revision", "--autogenerate")
     project.run("-m", "alembic", "upgrade", "head")
 
-    assert project.tables() == OF_JOBS | {"order", "alembic_version"}
+    assert project.tables() == JOB_TABLES | {"order", "alembic_version"}
     assert "Hello, Ada!" in project.flask(WORK)
 
 
-def test_migrations_make_the_tables_of_jobs_when_they_are_given_the_metadata(project: Project) -> None:
+def test_migrations_create_job_tables_if_given_the_metadata(project: Project) -> None:
     project.write("Migrate(app, db)\n")
     project.flask("db init")
     env = project.folder / "migrations" / "env.py"
-    given, wanted = "target_metadata=get_metadata()", from_page(r"target_metadata=\[[^\n]+")
-    assert env.read_text("utf-8").count(given) == 2
-    imported = from_page(r"from flask_jobs\.drivers\.database import metadata as [^\n]+")
-    env.write_text(f"{imported}\n{env.read_text('utf-8').replace(given, wanted)}", "utf-8")
+    original, replacement = "target_metadata=get_metadata()", docs_snippet(r"target_metadata=\[[^\n]+")
+    assert env.read_text("utf-8").count(original) == 2
+    imported = docs_snippet(r"from flask_jobs\.drivers\.database import metadata as [^\n]+")
+    env.write_text(f"{imported}\n{env.read_text('utf-8').replace(original, replacement)}", "utf-8")
 
     project.flask("db migrate", "db upgrade")
-    made = project.tables()
-    said = project.flask("jobs init-db", "db check", DISPATCH, WORK)
+    created = project.tables()
+    output = project.flask("jobs init-db", "db check", DISPATCH, WORK)
 
-    assert made == project.tables() == OF_JOBS | {"order", "alembic_version"}
-    assert "No new upgrade operations detected" in said
-    assert "Hello, Ada!" in said
+    assert created == project.tables() == JOB_TABLES | {"order", "alembic_version"}
+    assert "No new upgrade operations detected" in output
+    assert "Hello, Ada!" in output

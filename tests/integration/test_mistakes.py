@@ -1,4 +1,4 @@
-"""Common mistakes in settings, schedules and middleware are reported by name."""
+"""Common mistakes in settings, schedules and middleware produce specific messages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def check(shop: InProcessShop) -> Any:
         ("JOBS_KEEP_FAILED", 600, "JOBS_CONNECTIONS['database']['keep_failed']"),
     ],
 )
-def test_check_warns_of_a_guessed_setting_and_names_the_real_one(
+def test_check_warns_about_an_unknown_setting_and_suggests_the_real_one(
     open_shop: Callable[..., InProcessShop], key: str, value: object, advice: str
 ) -> None:
     result = check(open_shop(JOBS_CONNECTIONS={"database": {"renew": True, "retry_after": 600}}, **{key: value}))
@@ -52,11 +52,13 @@ def test_check_warns_of_a_guessed_setting_and_names_the_real_one(
         {"JOBS_REDIS_URL": None},
     ],
 )
-def test_check_ignores_keys_of_the_app(open_shop: Callable[..., InProcessShop], config: dict[str, object]) -> None:
+def test_check_ignores_the_apps_own_config_keys(
+    open_shop: Callable[..., InProcessShop], config: dict[str, object]
+) -> None:
     assert check(open_shop(**config)).output == "No problems found.\n"
 
 
-def test_check_only_warns_of_a_timeout_above_the_default_grace(jobs_shop: InProcessShop) -> None:
+def test_check_only_warns_about_a_timeout_above_the_default_grace(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.task("billing.send-invoice", timeout=60)(lambda: None)
 
     result = check(jobs_shop)
@@ -95,7 +97,7 @@ class Timing:
         call_next()
 
 
-def test_async_middleware_is_refused_by_init_app(open_shop: Callable[..., InProcessShop]) -> None:
+def test_async_middleware_is_rejected_by_init_app(open_shop: Callable[..., InProcessShop]) -> None:
     with pytest.raises(ConfigurationError, match=r"JOBS_MIDDLEWARE: Timing.handle\(\) is async"):
         open_shop(JOBS_MIDDLEWARE=[Timing()])
 

@@ -1,4 +1,4 @@
-"""Jobs with a partition key run one at a time, in the order of their dispatch."""
+"""Jobs with the same partition key run one at a time, in dispatch order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.apps import InProcessShop, Note, note
 
 
 class Change(Note):
-    """Notes a word in the order of its customer, and may dispatch another change."""
+    """Records a word and optionally dispatches another change. Partitioned by customer."""
 
     def __init__(self, word: str, customer: Any = 7, *, then: str | None = None, connection: str | None = None) -> None:
         super().__init__(word)
@@ -37,7 +37,7 @@ class Change(Note):
 
 
 class Refund(Change):
-    """Fails at first, and then holds up the other jobs of its customer."""
+    """Fails until its word is in `allowed`, which blocks the customer's other jobs."""
 
     max_attempts = 1
     partition_stops = True
@@ -49,7 +49,7 @@ class Refund(Change):
 
 
 class PlainFactory:
-    """Makes a driver without any capability, which is never to be given a job."""
+    """A factory for a stub driver with no capabilities. It must never receive a job."""
 
     keys: frozenset[str] = frozenset()
 
@@ -71,13 +71,13 @@ def shop(jobs_shop: InProcessShop) -> Any:
 
 
 @pytest.mark.parametrize("options", [{"delay": 5}, {"front": True}])
-def test_a_dispatch_that_contradicts_the_order_is_refused(shop: InProcessShop, options: dict[str, Any]) -> None:
+def test_delay_and_front_are_rejected_for_partitioned_jobs(shop: InProcessShop, options: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument, match="run in dispatch order"):
         shop.jobs.dispatch(Change("x"), **options)
 
 
 @pytest.mark.parametrize("key", ["", True, 1.5, ["7"]])
-def test_a_key_that_cannot_be_compared_is_refused(shop: InProcessShop, key: Any) -> None:
+def test_invalid_partition_key_is_rejected(shop: InProcessShop, key: Any) -> None:
     with pytest.raises(InvalidArgument, match=r"Change.partition_key\(\) must return"):
         shop.jobs.dispatch(Change("x", key))
 
@@ -86,7 +86,7 @@ def test_a_job_without_a_key_can_be_delayed(shop: InProcessShop) -> None:
     assert shop.jobs.dispatch(Change("x", None), delay=5)
 
 
-def test_a_field_of_an_older_program_with_this_name_is_no_key(shop: InProcessShop) -> None:
+def test_existing_field_named_partition_key_is_not_a_key(shop: InProcessShop) -> None:
     class Row(Job):
         def __init__(self) -> None:
             self.partition_key = "2026-12"  # type: ignore[assignment,method-assign]
@@ -101,7 +101,7 @@ def test_a_field_of_an_older_program_with_this_name_is_no_key(shop: InProcessSho
     assert shop.noted == ["2026-12"]
 
 
-def test_a_partition_that_stops_goes_on_with_the_retried_job(shop: InProcessShop) -> None:
+def test_stopped_partition_resumes_with_the_retried_job(shop: InProcessShop) -> None:
     failed = shop.jobs.dispatch(Refund("refund"))
     later = shop.jobs.dispatch(Refund("later"))
     shop.jobs.dispatch(Change("another customer", 8))
@@ -129,7 +129,7 @@ def stopped(shop: InProcessShop) -> InProcessShop:
     ("command", "kept"),
     [("prune --hours 0", 1), ("flush --older-than 0", 1), ("flush", 0), ("flush --queue default", 0)],
 )
-def test_a_command_unblocks_a_stopped_partition_only_without_an_age(
+def test_command_unblocks_a_stopped_partition_only_without_an_age_filter(
     stopped: InProcessShop, command: str, kept: int
 ) -> None:
     stopped.app.test_cli_runner().invoke(jobs_cli, f"{command} --force")
@@ -140,7 +140,7 @@ def test_a_command_unblocks_a_stopped_partition_only_without_an_age(
 
 
 @pytest.mark.parametrize(("search", "kept"), [("until:2999-01-01", 1), ("refund", 0)])
-def test_deleting_search_results_unblocks_a_partition_only_without_an_age(
+def test_deleting_search_results_unblocks_a_partition_only_without_an_age_filter(
     stopped: InProcessShop, search: str, kept: int
 ) -> None:
     driver = stopped.driver()
@@ -153,19 +153,19 @@ def test_deleting_search_results_unblocks_a_partition_only_without_an_age(
     assert driver.count_failed() == kept
 
 
-def test_a_job_on_sync_runs_after_the_one_of_its_partition_that_dispatched_it(shop: InProcessShop) -> None:
+def test_nested_sync_job_in_the_same_partition_runs_after_its_parent(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Change("first", then="second", connection="sync"), connection="sync")
 
     assert shop.noted == ["first", "second"]
 
 
-def test_jobs_that_are_dispatched_together_to_sync_run_in_order(shop: InProcessShop) -> None:
+def test_sync_dispatch_many_runs_jobs_in_order(shop: InProcessShop) -> None:
     shop.jobs.dispatch_many([Change("a"), Change("b"), Change("c", 8)], connection="sync")
 
     assert shop.noted == ["a", "b", "c"]
 
 
-def test_a_fake_runs_them_in_order(shop: InProcessShop) -> None:
+def test_fake_runs_partitioned_jobs_in_order(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
         for word in "abc":
             shop.jobs.dispatch(Change(word))
@@ -174,7 +174,7 @@ def test_a_fake_runs_them_in_order(shop: InProcessShop) -> None:
     assert shop.noted == ["a", "b", "c"]
 
 
-def test_a_driver_without_partitions_refuses_the_job(shop: InProcessShop) -> None:
+def test_driver_without_partitions_rejects_the_job(shop: InProcessShop) -> None:
     shop.jobs.extend("plain", PlainFactory())
     app = Flask("plain")
     app.config.update(SECRET_KEY="x", JOBS_CONNECTIONS={"plain": {"driver": "plain"}}, JOBS_DEFAULT="plain")

@@ -1,4 +1,4 @@
-"""What code from Celery or RQ needs: task hooks, app-wide middleware, nested contexts and hints."""
+"""Features for code ported from Celery or RQ: task hooks, app-wide middleware, nested contexts and hints."""
 
 from collections.abc import Callable
 from typing import Any
@@ -21,7 +21,7 @@ class Layer:
 
 
 @pytest.mark.parametrize("middleware", [[Layer("own")], lambda word, layer: [Layer(layer)]])
-def test_app_middleware_wraps_every_job_outside_its_own(
+def test_app_middleware_wraps_every_job_and_runs_before_job_middleware(
     open_shop: Callable[..., InProcessShop], middleware: object
 ) -> None:
     shop = open_shop(JOBS_MIDDLEWARE=[Layer("app")])
@@ -69,7 +69,7 @@ def test_an_invalid_option_is_rejected_with_advice(options: dict[str, Any], advi
         Jobs().task("task", **options)(lambda order: None)
 
 
-def test_celery_names_on_classes_tasks_and_dispatches_point_to_ours(jobs_shop: InProcessShop) -> None:
+def test_celery_names_produce_hints_on_classes_tasks_and_dispatches(jobs_shop: InProcessShop) -> None:
     with pytest.warns(UserWarning, match="Use max_attempts"):
         jobs_shop.jobs.register("ported")(type("Ported", (Note,), {"max_retries": 0}))
     with pytest.raises(AttributeError, match=r"jobs\.dispatch\(note\("):

@@ -44,7 +44,7 @@ def test_sqlalchemy_has_the_internals_that_are_used():
     assert sa.select(1).with_for_update()._for_update_arg is not None
 
 
-def test_flask_tells_whether_the_app_is_loaded():
+def test_flask_script_info_has_loaded_app():
     assert ScriptInfo()._loaded_app is None
 
 
@@ -89,5 +89,5 @@ def test_postgresql_falls_back_to_cursors_only_without_the_internals_of_psycopg(
     assert bool(cursors) is not has_internals
 
 
-def test_watching_for_dispose_does_not_make_each_connection_send_events(jobs_shop):
+def test_watching_for_dispose_does_not_enable_connection_events(jobs_shop):
     assert "_has_events" not in vars(jobs_shop.engine)

@@ -1,4 +1,4 @@
-"""Progress of a job that holds SQLite's write lock."""
+"""Progress reporting while a job holds SQLite's write lock."""
 
 import threading
 
@@ -26,7 +26,7 @@ def test_progress_does_not_block_the_job_and_is_stored_after_its_commit(open_sho
         shop.session.flush()
         current_job.progress(1, 2)
         assert threading.current_thread() not in writers
-        assert writes.acquire(timeout=20)  # the first write is refused
+        assert writes.acquire(timeout=20)  # the first write fails
         shop.session.commit()
         while (stored := driver.find(current_job.id).progress) is None:
             assert writes.acquire(timeout=20)

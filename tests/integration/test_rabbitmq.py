@@ -1,4 +1,4 @@
-"""Jobs that come by RabbitMQ, with the broker, the store or the connection between them broken."""
+"""The RabbitMQ driver, including broker, store and network failures."""
 
 import datetime as dt
 import gc
@@ -32,7 +32,7 @@ from tests.support.proxy import proxy_to
 DAY = 86_400.0
 
 ACKNOWLEDGE, PUBLISH = b"\x00\x3c\x00\x50", b"\x00\x3c\x00\x28"
-"""How frames of these methods begin."""
+"""The leading bytes of the frames for these AMQP methods."""
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def queues():
 
 @pytest.fixture
 def open_driver(tmp_path, queues):
-    """Open drivers on one file of SQLite, each with a transport of its own."""
+    """A factory for drivers that share one SQLite file but have separate transports."""
     opened = []
 
     def open_driver(transport=None, url=f"sqlite:///{tmp_path / 'jobs.db'}", driver_class=TableDriver):
@@ -63,8 +63,8 @@ def driver(open_driver):
 
 
 @pytest.fixture
-def look(queues):
-    """Looks at the broker without taking anything away."""
+def inspector(queues):
+    """A transport for inspecting the broker without consuming messages."""
     return queues.transport()
 
 
@@ -74,16 +74,16 @@ def proxy(queues):
         yield proxy
 
 
-class TestStoreFirst:
-    def test_a_job_waits_in_the_broker_until_a_worker_takes_it(self, driver, look):
+class TestStoreBeforeAck:
+    def test_job_stays_in_the_broker_until_a_worker_fetches_it(self, driver, inspector):
         ids = push(driver, 3)
-        waiting = look.depth("default")
+        waiting = inspector.depth("default")
 
         assert waiting == 3
         assert pop_ids(driver, amount=4) == ids
-        assert look.depth("default") == 0
+        assert inspector.depth("default") == 0
 
-    def test_a_lost_confirmation_brings_a_second_copy_and_no_second_run(self, open_driver, queues, proxy, driver):
+    def test_redelivery_after_a_lost_ack_does_not_run_the_job_twice(self, open_driver, queues, proxy, driver):
         behind_proxy = open_driver(queues.transport(port=proxy.port))
         ids = push(driver, 2)
         proxy.cut_before(0, matching=ACKNOWLEDGE)
@@ -95,20 +95,20 @@ class TestStoreFirst:
         assert proxy.cuts_made == 1
 
 
-class TestStoreAway:
-    def test_nothing_is_received_while_the_store_is_away(self, driver, open_driver, queues):
+class TestStoreUnavailable:
+    def test_nothing_is_received_while_the_store_is_unavailable(self, driver, open_driver, queues):
         push(driver)
-        nowhere = open_driver(url=f"postgresql+psycopg://user@127.0.0.1:{free_port()}/none")
+        without_store = open_driver(url=f"postgresql+psycopg://user@127.0.0.1:{free_port()}/none")
 
         with pytest.raises(ConnectionLost):
-            pop(nowhere)
+            pop(without_store)
         with pytest.raises(ConnectionLost):
-            nowhere.wait(["default"], timeout=5.0, stopping=lambda: False)
+            without_store.wait(["default"], timeout=5.0, stopping=lambda: False)
 
         assert not queues.was_delivered("default")
         assert pop(driver).reservations
 
-    def test_a_store_that_refuses_jobs_gets_no_message_until_it_takes_them(self, tmp_path, queues, open_driver):
+    def test_no_messages_are_received_until_a_full_store_recovers(self, tmp_path, queues, open_driver):
         class FullTables(TableDriver):
             is_full = True
 
@@ -138,7 +138,7 @@ class TestStoreAway:
         wait_until(lambda: pop_ids(driver, amount=1) == ids[:1], what="the first job")
         assert pop_ids(driver, amount=3) == ids[1:]
 
-    def test_a_push_fails_only_if_both_are_away(self, open_driver, queues):
+    def test_push_fails_only_if_broker_and_store_are_both_unavailable(self, open_driver, queues):
         url = f"postgresql+psycopg://user@127.0.0.1:{free_port()}/none"
         only_broker, neither = open_driver(url=url), open_driver(queues.transport(port=free_port()), url=url)
 
@@ -147,31 +147,33 @@ class TestStoreAway:
             neither.push([Push(envelope())])
 
 
-class TestBrokerAway:
-    def test_dispatch_goes_on_and_stored_jobs_run(self, open_driver, queues, caplog):
+class TestBrokerUnavailable:
+    def test_dispatch_still_works_and_stored_jobs_run(self, open_driver, queues, caplog):
         driver = open_driver(queues.transport(port=free_port()))
 
         ids = push(driver) + push(driver, 2) + push(driver, due=After(0.0))
 
         assert pop_ids(driver, amount=5) == ids
-        assert len([line for line in caplog.messages if "trying again" in line]) == 2  # to send, and to receive
+        assert (
+            len([line for line in caplog.messages if "trying again" in line]) == 2
+        )  # one for sending, one for receiving
 
-    def test_a_frozen_broker_keeps_workers_waiting_once_and_briefly(self, open_driver, queues, proxy):
+    def test_frozen_broker_delays_workers_only_briefly(self, open_driver, queues, proxy):
         driver = open_driver(queues.transport(port=proxy.port))
         push(driver)
         pop_one(driver)
         ids = push(driver, 5, front=True)
         proxy.freeze()
 
-        began = clock.monotonic()
+        start = clock.monotonic()
 
         popped = pop_ids(driver, amount=5)
 
         proxy.thaw()
         assert sorted(popped) == sorted(ids)
-        assert clock.monotonic() - began < 4.0
+        assert clock.monotonic() - start < 4.0
 
-    def test_the_broker_is_used_again_when_it_is_back(self, open_driver, queues, proxy, look):
+    def test_broker_is_used_again_after_it_recovers(self, open_driver, queues, proxy, inspector):
         driver = open_driver(queues.transport(port=proxy.port))
         push(driver)
         proxy.cut_before(0, matching=PUBLISH)
@@ -179,22 +181,22 @@ class TestBrokerAway:
 
         pushed = push(driver)
 
-        assert look.depth("default") == 3
+        assert inspector.depth("default") == 3
         assert pop_ids(driver, amount=4)[-1:] == pushed
 
 
 class TestHeartbeats:
     @pytest.fixture(autouse=True)
-    def _each_second(self, monkeypatch):
+    def _one_second_heartbeat(self, monkeypatch):
         for module in (amqp_connection, rabbitmq):
             monkeypatch.setattr(module, "HEARTBEAT", 1)
 
     @pytest.mark.slow
-    def test_a_job_may_run_until_the_broker_has_closed_the_connection(self, driver, caplog):
+    def test_worker_recovers_if_the_connection_times_out_during_a_job(self, driver, caplog):
         ids = push(driver, 30)
         first = pop_one(driver)
 
-        time.sleep(4.0)  # the job, which holds Python's lock
+        time.sleep(4.0)  # simulates a job that holds the GIL
 
         assert driver.settle([Ack(first)]).stale == ()
         assert [first.envelope.id, *pop_ids(driver, amount=40)] == ids
@@ -202,7 +204,7 @@ class TestHeartbeats:
         assert caplog.messages == []
 
     @pytest.mark.slow
-    def test_a_waiting_worker_keeps_its_connection(self, open_driver, driver, caplog):
+    def test_idle_worker_keeps_its_connection(self, open_driver, driver, caplog):
         sending = threading.Timer(4.0, push, [open_driver()])
         sending.start()
 
@@ -213,20 +215,20 @@ class TestHeartbeats:
         assert caplog.messages == []
 
 
-class TestUnsure:
-    def test_a_lost_answer_is_made_good_by_sending_again(self, open_driver, queues, proxy, look):
+class TestUnconfirmedSend:
+    def test_message_is_resent_after_a_lost_confirmation(self, open_driver, queues, proxy, inspector):
         driver = open_driver(queues.transport(port=proxy.port))
         push(driver)
         proxy.lose_answer(0, matching=PUBLISH)
 
         ids = push(driver)
 
-        assert look.depth("default") == 3  # with two copies of the second job
+        assert inspector.depth("default") == 3  # includes two copies of the second job
         assert pop_ids(driver, amount=4)[1:] == ids
 
-    def test_a_copy_that_comes_up_days_later_does_not_run_again(self, open_driver, queues):
+    def test_duplicate_delivered_days_later_does_not_run_again(self, open_driver, queues):
         class Silent(LentRabbitMq):
-            """Sends, and never learns that it has."""
+            """Sends messages but never receives a confirmation."""
 
             def send(self, parcels):
                 super().send(parcels)
@@ -236,7 +238,7 @@ class TestUnsure:
         database = DatabaseDriver(driver.engine, remember_ids=DAY, clock="local")
         with time_machine.travel(dt.datetime.now(dt.UTC)) as traveller:
             driver.push([Push(sent)])
-            database.settle([Ack(pop_one(database))])  # by a worker that leaves the copies in the broker
+            database.settle([Ack(pop_one(database))])  # like a worker that does not consume from the broker
             traveller.shift(5 * DAY)
 
             popped = pop_ids(driver, amount=3)
@@ -246,10 +248,10 @@ class TestUnsure:
 
 
 class TestThreads:
-    """Threads that dispatch at the same time share a connection, and the wait for its confirmations."""
+    """Threads that dispatch concurrently share one connection and wait for its confirmations together."""
 
     @pytest.mark.parametrize("is_cut", [False, True])
-    def test_jobs_of_many_threads_arrive_and_run_once(self, open_driver, queues, proxy, is_cut):
+    def test_jobs_from_many_threads_are_delivered_once(self, open_driver, queues, proxy, is_cut):
         driver = open_driver(queues.transport(port=proxy.port))
         ids = push(driver)
         threads = [threading.Thread(target=lambda: [ids.extend(push(driver)) for _ in range(10)]) for _ in range(8)]
@@ -265,25 +267,25 @@ class TestThreads:
         assert proxy.cuts_made == is_cut
 
 
-class TestAmounts:
-    def test_slow_jobs_leave_the_backlog_in_the_broker(self, driver, look):
+class TestPrefetch:
+    def test_slow_jobs_leave_the_backlog_in_the_broker(self, driver, inspector):
         push(driver, 200)
 
         pop_ids(driver, amount=5)
 
-        assert look.depth("default") >= 180
+        assert inspector.depth("default") >= 180
 
-    def test_quick_jobs_are_taken_in_large_portions(self, driver, look):
+    def test_fast_jobs_are_fetched_in_large_chunks(self, driver, inspector):
         ids = push(driver, PORTION)
         popped, depths = [], []
         while reservations := pop(driver, room=room_for(50)).reservations:
             popped += [reservation.envelope.id for reservation in reservations]
-            depths.append(look.depth("default"))
+            depths.append(inspector.depth("default"))
 
         assert popped == ids
         assert max(before - after for before, after in pairwise(depths)) >= 100
 
-    def test_no_ended_subscription_is_remembered(self, queues):
+    def test_cancelled_subscriptions_do_not_leak_callbacks(self, queues):
         transport = queues.transport()
         for _ in range(20):
             transport.send([Parcel("default", "1", "text")])
@@ -293,9 +295,9 @@ class TestAmounts:
 
         assert max(remembered) < 20
 
-    def test_a_queue_of_higher_priority_is_not_kept_waiting_by_stored_jobs(self, driver):
+    def test_stored_jobs_do_not_starve_a_higher_priority_queue(self, driver):
         push(driver, 200)
-        pop(driver, "high", "default", room=room_for(50))  # takes in more than it gives out
+        pop(driver, "high", "default", room=room_for(50))  # fetches more jobs than it returns
         (urgent,) = push(driver, queue="high")
 
         wait_until(lambda: pop_ids(driver, "high", "default", amount=1) == [urgent], what="the job of the first queue")
@@ -303,23 +305,23 @@ class TestAmounts:
         assert driver.size("default").ready
 
 
-class TestLeftAlone:
-    def test_the_jobs_of_a_paused_queue_stay_in_the_broker(self, driver, look):
+class TestPauseAndRelease:
+    def test_jobs_in_a_paused_queue_stay_in_the_broker(self, driver, inspector):
         push(driver, 3)
         driver.pause("default")
 
         popped = pop(driver)
         driver.wait(["default"], timeout=0.1, stopping=lambda: False)
 
-        assert (popped.reservations, look.depth("default")) == ((), 3)
+        assert (popped.reservations, inspector.depth("default")) == ((), 3)
         assert driver.size("default") == Sizes(ready=3)
 
-    def test_a_job_that_is_put_back_does_not_return_to_the_broker(self, driver, look):
+    def test_released_job_does_not_return_to_the_broker(self, driver, inspector):
         push(driver)
 
         driver.settle([release(pop_one(driver), After(0.0))])
 
-        assert look.depth("default") == 0
+        assert inspector.depth("default") == 0
         assert pop_one(driver).attempt == 2
 
 
@@ -330,12 +332,12 @@ class TestWithAnApp:
         return open_shop(JOBS_CONNECTIONS={"rabbit": rabbit | {"queue_type": "classic"}})
 
     @pytest.fixture(autouse=True)
-    def _deleted(self, look):
-        """Queues that only the shop uses are deleted in the end, too."""
+    def _delete_app_queues(self, inspector):
+        """Ensure that queues used only by the test app are also deleted on teardown."""
         for queue in ("default", "uploads"):
-            look.depth(queue)
+            inspector.depth(queue)
 
-    def test_jobs_run_on_a_worker_of_either_connection(self, shop):
+    def test_broker_worker_runs_jobs_from_both_connections(self, shop):
         with shop.context():
             shop.jobs.dispatch(Note("by the broker"), connection="rabbit")
             shop.jobs.dispatch(Note("by the database"), connection="database")
@@ -343,28 +345,28 @@ class TestWithAnApp:
 
         assert sorted(shop.noted) == ["by the broker", "by the database"]
 
-    def test_a_dispatch_waits_for_the_commit(self, shop, look):
+    def test_a_dispatch_waits_for_the_commit(self, shop, inspector):
         with shop.context():
             order = shop.add_order()
             order.state = "paid"
             shop.session.flush()
             shop.jobs.dispatch(Note("after the commit"), connection="rabbit")
-            before = look.depth("default")
+            before = inspector.depth("default")
             shop.session.commit()
 
-        assert (before, look.depth("default")) == (0, 1)
+        assert (before, inspector.depth("default")) == (0, 1)
 
-    def test_a_job_with_an_id_of_its_own_is_stored_at_once(self, shop, look):
+    def test_job_with_an_explicit_id_bypasses_the_broker(self, shop, inspector):
         job_id = envelope().id
         with shop.context():
             for _ in range(2):
                 shop.jobs.dispatch(Note("once"), connection="rabbit", id=job_id)
 
-        assert look.depth("default") == 0
+        assert inspector.depth("default") == 0
         assert shop.driver("database").size("default") == Sizes(ready=1)
 
-    def test_a_message_that_cannot_be_read_becomes_a_failed_job(self, shop, look):
-        look.send([Parcel("default", "7", "no job at all")])
+    def test_unreadable_message_becomes_a_failed_job(self, shop, inspector):
+        inspector.send([Parcel("default", "7", "no job at all")])
         with shop.context():
             shop.jobs.dispatch(Note("next"), connection="rabbit")
             shop.work("rabbit")
@@ -374,7 +376,7 @@ class TestWithAnApp:
         assert failed.error.type.endswith("MalformedEnvelope")
         assert shop.noted == ["next"]
 
-    def test_status_tells_what_waits_in_the_broker(self, shop):
+    def test_status_includes_jobs_in_the_broker(self, shop):
         with shop.context():
             for connection in ("rabbit", "rabbit", "database"):
                 shop.jobs.dispatch(Note("hello"), connection=connection)
@@ -386,20 +388,20 @@ class TestWithAnApp:
         assert "In broker" in text
         assert read["queues"][0]["ready"] == 3
 
-    def test_workers_leave_the_broker_alone_in_maintenance(self, shop, look):
+    def test_workers_do_not_consume_in_maintenance_mode(self, shop, inspector):
         with shop.context():
             shop.jobs.dispatch(Note("later"), connection="rabbit")
             shop.work("rabbit", stop_when_empty=False, max_time=0.2, context=WorkerContext(is_paused=lambda: True))
 
-        assert look.depth("default") == 1
+        assert inspector.depth("default") == 1
 
-    def test_a_message_of_another_program_becomes_a_job_of_its_consumer(self, shop, look):
+    def test_external_message_becomes_a_consumer_job(self, shop, inspector):
         @shop.jobs.consumer("uploads", connection="rabbit", max_attempts=1)
         def take_upload(message: Message) -> None:
             note(f"{message.id}: {json.loads(message.text)['key']}")
 
         copy = Parcel("uploads", "7", '{"key": "a.png"}')
-        look.send([copy, copy, Parcel("uploads", "8", "{"), Parcel("uploads", "9", '{"v": 1, "name": "note"}')])
+        inspector.send([copy, copy, Parcel("uploads", "8", "{"), Parcel("uploads", "9", '{"v": 1, "name": "note"}')])
         with shop.context():
             shop.work("rabbit", queues=("uploads",))
             failed = {job.envelope.name for job in shop.driver("rabbit").failed()}
@@ -407,7 +409,7 @@ class TestWithAnApp:
         assert shop.noted == ["7: a.png"]
         assert failed == {"consumer:uploads"}
 
-    def test_a_consumer_can_be_dispatched_to_as_well(self, shop):
+    def test_consumer_can_be_dispatched_directly(self, shop):
         @shop.jobs.consumer("uploads", connection="rabbit")
         def take_upload(message: Message) -> None:
             note(message.text)
@@ -419,7 +421,7 @@ class TestWithAnApp:
         assert shop.noted == ["by hand"]
 
 
-def test_the_dashboard_shows_a_queue_whose_jobs_are_in_the_broker_only(open_shop, queues):
+def test_dashboard_lists_a_queue_whose_jobs_are_only_in_the_broker(open_shop, queues):
     rabbit = {"driver": "rabbitmq", "store": "database", "url": required_rabbitmq(), "prefix": queues.prefix}
     shop = open_shop(JOBS_DEFAULT="rabbit", JOBS_CONNECTIONS={"rabbit": rabbit})
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=lambda: Access("ada")), url_prefix="/ops")

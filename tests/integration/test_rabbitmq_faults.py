@@ -1,4 +1,4 @@
-"""A full store, a foreign message or an unavailable queue costs healthy RabbitMQ messages no delivery."""
+"""A full store, a foreign message or an unavailable queue does not use up healthy messages' delivery attempts."""
 
 import json
 import struct
@@ -26,16 +26,16 @@ PARCEL = Parcel("default", "1", "text")
 
 
 class LimitedStore(TableDriver):
-    """Refuses the pushes for which `refuses` is true."""
+    """Rejects the pushes for which `rejects` returns true."""
 
-    refusals = 0
+    rejections = 0
 
-    def refuses(self, envelope):
+    def rejects(self, envelope):
         return False
 
     def push(self, pushes):
-        if any(self.refuses(each.envelope) for each in pushes):
-            self.refusals += 1
+        if any(self.rejects(each.envelope) for each in pushes):
+            self.rejections += 1
             raise StoreRefused("no space left")
         return super().push(pushes)
 
@@ -50,7 +50,7 @@ def queues(monkeypatch):
 
 @pytest.fixture
 def channel(queues):
-    """The channel of another program."""
+    """A channel that stands in for an external program."""
     with Address.of(required_rabbitmq(), "url").connect() as connection:
         connection.confirm_publish = True
         channel = connection.channel()
@@ -85,23 +85,23 @@ class TestFullStore:
         "read",
         [lambda d: d.jobs("default"), lambda d: d.all_jobs(), lambda d: d.jobs_in_order(), lambda d: d.find("x")],
     )
-    def test_reading_costs_no_delivery_even_if_an_empty_job_still_fits(self, driver, queues, read):
+    def test_reads_trigger_no_delivery_even_if_an_empty_job_still_fits(self, driver, queues, read):
         pop_ids(driver, amount=1)
         push(driver, 3)
-        driver.refuses = lambda envelope: envelope.body
+        driver.rejects = lambda envelope: envelope.body
 
         assert not read(driver)
         assert queues.transport().depth("default") == 3
         assert not queues.was_delivered("default")
 
-    def test_a_worker_holds_its_messages_until_there_is_room(self, driver, declare):
+    def test_worker_holds_its_messages_until_the_store_has_space(self, driver, declare):
         declare(QUORUM | {"x-delivery-limit": 0})
         popped = pop_ids(driver, amount=1)
         ids = push(driver, 3)
-        driver.refuses = lambda envelope: True
+        driver.rejects = lambda envelope: True
 
-        wait_until(lambda: pop_ids(driver, amount=1) or driver.refusals > 4, what="several attempts")
-        del driver.refuses
+        wait_until(lambda: pop_ids(driver, amount=1) or driver.rejections > 4, what="several attempts")
+        del driver.rejects
         wait_until(lambda: popped.extend(pop_ids(driver, amount=3)) or len(popped) == 3, what="the jobs")
 
         assert popped == ids
@@ -109,7 +109,7 @@ class TestFullStore:
 
     def test_clear_frees_the_store_and_reports_what_is_left_in_the_broker(self, driver, queues):
         push(driver, 2, front=True)
-        driver.refuses = lambda envelope: True
+        driver.rejects = lambda envelope: True
 
         assert [driver.clear("default"), driver.clear("default")] == [2, 0]
         push(driver)
@@ -117,9 +117,9 @@ class TestFullStore:
             driver.clear("default")
         assert not queues.was_delivered("default")
 
-    def test_rejected_messages_stay_in_the_broker_and_let_others_pass(self, driver, queues, declare):
+    def test_rejected_messages_stay_in_the_broker_without_blocking_others(self, driver, queues, declare):
         ids = push(driver, 4)
-        driver.refuses = lambda envelope: envelope.id in ids[:2]
+        driver.rejects = lambda envelope: envelope.id in ids[:2]
 
         popped = pop_ids(driver, amount=4)
         later = push(driver)
@@ -157,7 +157,7 @@ class TestDeliveryLimit:
 
         assert self.check(shop).output == "No problems found.\n"
 
-    def test_an_old_worker_may_create_the_queue_at_the_same_moment(self, queues, declare, monkeypatch):
+    def test_old_worker_may_create_the_queue_concurrently(self, queues, declare, monkeypatch):
         monkeypatch.setattr(AmqpConnection, "depth", lambda *_: declare(QUORUM) and None)
 
         queues.transport(queue_type="quorum").send([PARCEL])
@@ -185,7 +185,7 @@ class TestForeignMessages:
         assert message.attributes.pop("digest").encode(errors="surrogateescape") == BINARY
         assert message.attributes == {"count": "7", "list": "['a', True]", "none": "None", "text": "é"}
 
-    def test_a_timestamp_in_milliseconds_spares_the_other_headers(self, queues, channel, declare):
+    def test_millisecond_timestamp_does_not_break_other_headers(self, queues, channel, declare):
         class InMilliseconds(amqp.Message):
             def _serialize_properties(self):
                 return super()._serialize_properties().replace(b"sentL", b"sentT")
@@ -198,7 +198,7 @@ class TestForeignMessages:
 
         assert parcel.attributes["type"] == "upload"
 
-    def test_unreadable_messages_fail_alone_and_keep_their_bytes(self, shop, queues, channel, declare):
+    def test_unreadable_messages_fail_individually_and_keep_their_bytes(self, shop, queues, channel, declare):
         declare()
         job = {"v": 1, "id": "1", "name": "note", "sent": 0, "body": "x"}
         malformed = [json.dumps(job | field) for field in ({"retries": []}, {"body": "\ud800"}, {"until": 10**400})]
@@ -216,7 +216,7 @@ class TestForeignMessages:
 
 
 @pytest.mark.parametrize("refused", ["declare", "consume"])
-def test_a_refused_queue_does_not_affect_the_others(queues, channel, declare, caplog, refused):
+def test_inaccessible_queue_does_not_affect_other_queues(queues, channel, declare, caplog, refused):
     transport, other = queues.transport(), queues.prefix + "other"
     if refused == "declare":
         channel.queue_declare(other, exclusive=True)
@@ -237,7 +237,7 @@ def test_a_refused_queue_does_not_affect_the_others(queues, channel, declare, ca
     assert "Cannot receive from RabbitMQ queue 'other'" in caplog.text
 
 
-def test_nothing_is_published_between_blocked_and_unblocked(queues):
+def test_nothing_is_published_while_the_connection_is_blocked(queues):
     def frame(method, arguments=b""):
         return struct.pack(">BHIHH", 1, 0, 4 + len(arguments), 10, method) + arguments + b"\xce"
 
@@ -259,7 +259,7 @@ def test_nothing_is_published_between_blocked_and_unblocked(queues):
 
 
 def test_a_dispatch_that_times_out_behind_another_thread_is_not_confirmed(queues, monkeypatch):
-    # What a thread finds when another one has taken its messages and is still sending them.
+    # Simulate another thread having taken this thread's messages and still sending them.
     monkeypatch.setattr(amqp_publisher.Publisher, "_gather", lambda _: [])
 
     with pytest.raises(Unsure):

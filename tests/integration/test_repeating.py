@@ -1,4 +1,4 @@
-"""Repeating a dispatch whose store gave no answer."""
+"""Retrying a dispatch after the store did not respond."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from tests.support.apps import Note, noted, worker
 
 
 class Faulty(MemoryDriver):
-    """Loses the answers to pushes, of which some have reached the store."""
+    """Loses the responses to pushes, either before or after storing them."""
 
     outage: str | None = None
 
     def push(self, pushes: Any) -> Any:
-        return self._answer(super().push, pushes)
+        return self._push_with_outage(super().push, pushes)
 
     def push_chain(self, chain: Any) -> Any:
-        return self._answer(super().push_chain, chain)
+        return self._push_with_outage(super().push_chain, chain)
 
     def push_batch(self, batch: Any) -> Any:
-        return self._answer(super().push_batch, batch)
+        return self._push_with_outage(super().push_batch, batch)
 
-    def _answer(self, push: Callable[[Any], Any], package: Any) -> Any:
-        answer = None if self.outage == "before" else push(package)
+    def _push_with_outage(self, push: Callable[[Any], Any], package: Any) -> Any:
+        result = None if self.outage == "before" else push(package)
         if self.outage is not None:
             raise ConnectionLost("No answer came.", stored=Stored.UNKNOWN)
-        return answer
+        return result
 
 
 class FaultyFactory:
@@ -73,7 +73,7 @@ DISPATCHES: dict[str, Callable[[Jobs], object]] = {
 
 @pytest.mark.parametrize("outage", ["before", "after"])
 @pytest.mark.parametrize("dispatch", DISPATCHES.values(), ids=DISPATCHES)
-def test_the_error_repeats_any_dispatch_without_a_second_copy(
+def test_push_again_retries_any_dispatch_without_duplicates(
     app: Flask, jobs: Jobs, dispatch: Callable[[Jobs], object], outage: str
 ) -> None:
     store: Any = jobs.driver("first")
@@ -82,15 +82,15 @@ def test_the_error_repeats_any_dispatch_without_a_second_copy(
         dispatch(jobs)
     store.outage = None
 
-    answers = [jobs.push_again(caught.value) for _ in range(2)]
+    results = [jobs.push_again(caught.value) for _ in range(2)]
     worker(app, "first").run()
 
-    assert [answer.id for answer in answers[0]] == list(caught.value.ids)
-    assert answers[0] == answers[1]
+    assert [result.id for result in results[0]] == list(caught.value.ids)
+    assert results[0] == results[1]
     assert noted(app) == (["1"] if dispatch is DISPATCHES["dispatch"] else ["1", "2"])
 
 
-def test_the_error_has_only_what_is_left_and_each_job_goes_to_its_own_connection(app: Flask, jobs: Jobs) -> None:
+def test_push_again_sends_only_the_remaining_jobs_to_their_own_connections(app: Flask, jobs: Jobs) -> None:
     there, elsewhere = Note("there"), Note("elsewhere")
     there.connection, elsewhere.connection = "first", "second"
     second: Any = jobs.driver("second")
@@ -101,15 +101,15 @@ def test_the_error_has_only_what_is_left_and_each_job_goes_to_its_own_connection
     with pytest.raises(ConnectionLost) as again:
         jobs.push_again(caught.value)
     second.outage = None
-    [answer] = jobs.push_again(again.value)
+    [result] = jobs.push_again(again.value)
 
-    assert caught.value.ids == again.value.ids == (answer.id,)
-    assert answer.id in caught.value.__notes__[0]
-    assert (answer.status, answer.connection) == (Status.PUSHED, "second")
+    assert caught.value.ids == again.value.ids == (result.id,)
+    assert result.id in caught.value.__notes__[0]
+    assert (result.status, result.connection) == (Status.PUSHED, "second")
     assert [jobs.driver(name).size("default").ready for name in ("first", "second")] == [1, 1]
 
 
-def test_an_error_without_jobs_is_refused(jobs: Jobs) -> None:
+def test_push_again_rejects_an_error_without_jobs(jobs: Jobs) -> None:
     for error in (StoreRefused("It is full."), ValueError("no error of a store")):
         with pytest.raises(InvalidArgument, match=r"has no jobs to push again.* Repeat the call"):
             jobs.push_again(error)  # type: ignore[arg-type]

@@ -63,7 +63,7 @@ class Slug(str):
 NOON = dt.datetime(2030, 1, 1, 12)
 UUIDS = [uuid.UUID(int=0xABC), uuid.UUID(int=0xDEF)]
 
-# A column type, two values, and the databases that accept them if not all do.
+# Each entry has a column type, two values and, if support is limited, the databases that accept them.
 KEYS: dict[str, tuple[Any, ...]] = {
     "enum": (sa.Enum(Color), list(Color)),
     "enum by value": (sa.Enum(Color, values_callable=lambda cls: [one.value for one in cls]), list(Color)),
@@ -96,7 +96,7 @@ def server(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def open_table(server: str, open_shop: Callable[..., InProcessShop], databases: Databases) -> Iterator[OpenTable]:
-    """Return a shop in its app context, and a model with these key columns and a label."""
+    """A factory that returns a test app in its app context, and a model with the given key columns and a label."""
     with ExitStack() as stack:
 
         def open_(*types: Any, **options: Any) -> tuple[InProcessShop, Any]:
@@ -126,7 +126,7 @@ def recording_task(shop: InProcessShop, seen: list[Any], name: str = "label") ->
 
 @pytest.mark.parametrize("is_composite", [False, True], ids=["single", "composite"])
 @pytest.mark.parametrize("kind", KEYS)
-def test_a_job_gets_its_rows(open_table: OpenTable, server: str, kind: str, is_composite: bool) -> None:
+def test_job_receives_its_rows(open_table: OpenTable, server: str, kind: str, is_composite: bool) -> None:
     column_type, values, *servers = KEYS[kind]
     if servers and server not in servers:
         pytest.skip("session.get() does not find such a key on this database")
@@ -170,7 +170,7 @@ def test_converted_keys_take_one_query(open_table: OpenTable, kind: str) -> None
 
 
 @pytest.mark.parametrize("kind", ["enum", "decorator", "digits"])
-def test_a_lock_reloads_the_rows(open_table: OpenTable, kind: str) -> None:
+def test_rows_are_reloaded_after_acquiring_a_lock(open_table: OpenTable, kind: str) -> None:
     shop, model = open_table(KEYS[kind][0])
     seen: list[str] = []
 

@@ -1,4 +1,4 @@
-"""The rows that a job is given: they belong to the job's session, and hold no transaction open while the job works."""
+"""Row arguments belong to the job's session and do not keep a transaction open while the job runs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.apps import Draft, InProcessShop, Order, note
 
 
 class Pack(Job):
-    """Reads its rows, works for a while, and saves one of them."""
+    """Reads its rows, records whether a transaction is open, and saves one row."""
 
     def __init__(self, order: Order, others: Sequence[Order]) -> None:
         self.order = order
@@ -34,7 +34,7 @@ class Pack(Job):
 
 
 class Reading:
-    """A middleware that looks at a row."""
+    """A middleware that reads a row."""
 
     def handle(self, job: Pack, call_next: Callable[[], None]) -> None:
         if job.order.state == "lost":
@@ -58,7 +58,7 @@ def shop(each_shop: InProcessShop) -> InProcessShop:
     return each_shop
 
 
-def test_a_job_works_with_its_rows_outside_of_a_transaction_and_can_save_them(shop: InProcessShop) -> None:
+def test_job_gets_its_rows_outside_a_transaction_and_can_save_them(shop: InProcessShop) -> None:
     orders = [shop.add_order(state) for state in ("new", "old", "paid")]
     shop.jobs.dispatch(Pack(orders[0], orders[1:]))
 
@@ -68,7 +68,7 @@ def test_a_job_works_with_its_rows_outside_of_a_transaction_and_can_save_them(sh
     assert shop.rows("SELECT state FROM orders ORDER BY id") == [("packed",), ("old",), ("paid",)]
 
 
-def test_jobs_share_one_row_query_to_which_the_app_can_add_criteria(shop: InProcessShop) -> None:
+def test_jobs_reuse_one_row_query_that_accepts_loader_criteria(shop: InProcessShop) -> None:
     for state in ("new", "hidden", "paid"):
         shop.jobs.dispatch(Pack(shop.add_order(state), []))
     statements = []
@@ -87,7 +87,7 @@ def test_jobs_share_one_row_query_to_which_the_app_can_add_criteria(shop: InProc
     assert len(set(statements)) == 1
 
 
-def test_a_hook_works_with_its_rows_outside_of_a_transaction(shop: InProcessShop) -> None:
+def test_failed_hook_gets_its_rows_outside_a_transaction(shop: InProcessShop) -> None:
     job = Pack(shop.add_order("lost"), [])
     job.max_attempts = 1
     shop.jobs.dispatch(job)
@@ -97,20 +97,20 @@ def test_a_hook_works_with_its_rows_outside_of_a_transaction(shop: InProcessShop
     assert shop.noted == ["failed, no transaction"]
 
 
-def test_what_the_application_began_before_its_job_is_saved_with_the_job(shop: InProcessShop) -> None:
+def test_changes_made_before_the_job_starts_are_committed_with_the_job(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Pack(shop.add_order(), []))
 
-    with in_each_context(shop.app, lambda: shop.session.add(Draft(id=7))):
+    with on_context_push(shop.app, lambda: shop.session.add(Draft(id=7))):
         shop.work(once=True)
 
     assert shop.noted == ["new, in transaction"]
     assert shop.rows("SELECT id FROM drafts") == [(7,)]
 
 
-def test_what_the_application_began_while_rows_were_loaded_is_saved_with_the_job(shop: InProcessShop) -> None:
+def test_changes_made_while_loading_rows_are_committed_with_the_job(shop: InProcessShop) -> None:
     shop.jobs.dispatch(Pack(shop.add_order(), []))
 
-    with at_each_load(lambda order: session_of(order).add(Draft(id=7))):
+    with on_row_load(lambda order: session_of(order).add(Draft(id=7))):
         shop.work(once=True)
 
     assert shop.noted == ["new, in transaction"]
@@ -118,7 +118,7 @@ def test_what_the_application_began_while_rows_were_loaded_is_saved_with_the_job
 
 
 @contextmanager
-def in_each_context(app: Flask, call: Callable[[], None]) -> Iterator[None]:
+def on_context_push(app: Flask, call: Callable[[], None]) -> Iterator[None]:
     def begin(sender: Flask, **_: object) -> None:
         call()
 
@@ -127,7 +127,7 @@ def in_each_context(app: Flask, call: Callable[[], None]) -> Iterator[None]:
 
 
 @contextmanager
-def at_each_load(call: Callable[[Order], None]) -> Iterator[None]:
+def on_row_load(call: Callable[[Order], None]) -> Iterator[None]:
     def loaded(order: Order, *_: object) -> None:
         call(order)
 

@@ -1,4 +1,4 @@
-"""Schedules from their declaration to their jobs, with several hosts and versions of the code on one store."""
+"""Schedules end to end, with several hosts and code versions sharing one store."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Report(Job):
     backoff = 0
 
     def __init__(self) -> None:
-        self.app = current_app.name  # jobs are made in a context of the app
+        self.app = current_app.name  # jobs are constructed inside an app context
 
     def handle(self) -> None:
         ran.append(f"{current_job.scheduled_for:%a %H:%M %Z}")
@@ -36,7 +36,7 @@ class Report(Job):
 
 
 class Host:
-    """One `flask jobs work`, with a version of the code of its own. Looks when it is told to."""
+    """Simulates one `flask jobs work` process with its own code version. It polls only when `poll` is called."""
 
     def __init__(self, folder: Path, cron: str = "0 7 * * *", *, job: type[Job] = Report, **options: Any) -> None:
         self.jobs = Jobs()
@@ -51,11 +51,11 @@ class Host:
         self.driver: Any = self.state.connections.driver()
         schedules = self.state.schedules("database")
         self.keeper = self.state.schedule_keeper(
-            "database", self.driver, schedules, report=lambda push, answer: None, read_every=0
+            "database", self.driver, schedules, report=lambda push, result: None, read_every=0
         )
 
-    def look(self) -> None:
-        """Look at the schedules until nothing is due, as the supervisor does."""
+    def poll(self) -> None:
+        """Poll the schedules until nothing is due, as the supervisor does."""
         for _ in range(5):
             self.keeper.fire()
 
@@ -65,10 +65,10 @@ class Host:
             while self.jobs.work_one() is not None:
                 pass
 
-    def command(self, *words: str) -> str:
+    def command(self, *args: str) -> str:
         """Return the output of `flask jobs schedules`."""
         with self.state.app.app_context():
-            result = self.state.app.test_cli_runner().invoke(jobs_cli, ["schedules", *words])
+            result = self.state.app.test_cli_runner().invoke(jobs_cli, ["schedules", *args])
         assert result.exit_code == 0, result.output
         return result.output
 
@@ -84,7 +84,7 @@ class Host:
 
 @pytest.fixture
 def clock() -> Iterator[time_machine.Traveller]:
-    """The clock of the store: a Monday in March, 6:30 in Berlin."""
+    """The store's clock, frozen at 6:30 Berlin time on a Monday in March."""
     ran.clear()
     with time_machine.travel(dt.datetime(2026, 3, 2, 5, 30, tzinfo=dt.UTC), tick=False) as clock:
         yield clock
@@ -92,13 +92,13 @@ def clock() -> Iterator[time_machine.Traveller]:
 
 @pytest.fixture
 def start(tmp_path: Path, clock: Any) -> Iterator[Callable[..., Host]]:
-    """Starts a host, which declares its schedules."""
+    """A factory that starts a host and declares its schedules."""
     hosts: list[Host] = []
 
     def start(*args: Any, **options: Any) -> Host:
         clock.shift(dt.timedelta(seconds=1))
         hosts.append(Host(tmp_path, *args, **options))
-        hosts[-1].look()
+        hosts[-1].poll()
         return hosts[-1]
 
     yield start
@@ -112,17 +112,15 @@ def test_several_hosts_dispatch_one_job_for_each_tick(start: Callable[..., Host]
     for _ in range(48):
         clock.shift(dt.timedelta(minutes=30))
         for host in hosts:
-            host.look()
+            host.poll()
 
     assert hosts[0].waiting == 1
 
 
-def test_the_job_knows_its_tick_in_the_zone_of_the_schedule_also_when_it_runs_again(
-    start: Callable[..., Host], clock: Any
-) -> None:
+def test_scheduled_for_uses_the_schedules_timezone_and_survives_retries(start: Callable[..., Host], clock: Any) -> None:
     host = start("30 0 * * *")
     clock.shift(dt.timedelta(hours=18, minutes=5))
-    host.look()
+    host.poll()
     clock.shift(dt.timedelta(hours=9))
 
     host.work()
@@ -130,7 +128,7 @@ def test_the_job_knows_its_tick_in_the_zone_of_the_schedule_also_when_it_runs_ag
     assert ran == ["Tue 00:30 CET"] * 2
 
 
-def test_a_job_that_no_schedule_has_made_was_scheduled_for_its_dispatch(start: Callable[..., Host]) -> None:
+def test_scheduled_for_of_an_unscheduled_job_is_its_dispatch_time(start: Callable[..., Host]) -> None:
     host = start()
     with host.state.app.app_context():
         host.jobs.dispatch(Report())
@@ -140,34 +138,34 @@ def test_a_job_that_no_schedule_has_made_was_scheduled_for_its_dispatch(start: C
     assert ran == ["Mon 05:30 UTC"] * 2
 
 
-def test_a_report_that_was_due_during_a_deploy_comes_a_little_later(start: Callable[..., Host], clock: Any) -> None:
+def test_run_due_during_a_deploy_fires_afterwards(start: Callable[..., Host], clock: Any) -> None:
     start()
     clock.shift(dt.timedelta(minutes=45))
 
     assert start().waiting == 1
 
 
-def test_during_a_deploy_only_newer_code_fires_and_after_a_rollback_nothing_is_lost(
+def test_only_newer_code_fires_during_a_deploy_and_a_rollback_loses_no_run(
     start: Callable[..., Host], clock: Any
 ) -> None:
     old, new = start(), start("0 8 * * *")
     clock.shift(dt.timedelta(minutes=45))
-    old.look()
-    new.look()
+    old.poll()
+    new.poll()
     assert old.waiting == 0
 
     assert start().waiting == 1
 
 
-def test_when_the_newer_code_is_gone_older_supervisors_go_on(
+def test_older_supervisors_take_over_when_the_newer_code_stops(
     start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flask_jobs.scheduling.scheduler._UNCLAIMED", 0.0)
     old = start()
-    start("0 8 * * *")  # never looks again
+    start("0 8 * * *")  # never polls again
     clock.shift(dt.timedelta(minutes=45))
 
-    old.look()
+    old.poll()
 
     assert old.waiting == 1
 
@@ -182,19 +180,19 @@ class Failing(Job):
     def handle(self) -> None: ...
 
 
-def test_a_tick_whose_job_cannot_be_made_stays_due(
+def test_tick_stays_due_if_its_job_cannot_be_constructed(
     start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("flask_jobs.scheduling.scheduler._SHORTEST_PAUSE", 0.0)
     host = start(job=Failing)
     clock.shift(dt.timedelta(minutes=45))
-    host.look()
+    host.poll()
 
     assert (host.waiting, host.note["problem"]) == (0, "ValueError: no such customer")
     assert "The job of the schedule report cannot be created" in caplog.text
 
     monkeypatch.setattr(Failing, "works", True)
-    host.look()
+    host.poll()
 
     assert (host.waiting, "problem" in host.note) == (1, False)
 
@@ -205,11 +203,11 @@ class Unique(Job):
     def handle(self) -> None: ...
 
 
-def test_a_unique_job_is_dropped_while_the_one_before_still_waits(start: Callable[..., Host], clock: Any) -> None:
+def test_unique_job_is_dropped_while_the_previous_one_is_queued(start: Callable[..., Host], clock: Any) -> None:
     host = start(job=Unique)
     for _ in range(2):
         clock.shift(dt.timedelta(days=1))
-        host.look()
+        host.poll()
 
     assert host.waiting == 1
     assert [tick[1] for tick in host.note["ticks"]] == ["pushed", "dropped"]
@@ -221,7 +219,7 @@ def test_an_edit_across_a_due_time_fires_once(start: Callable[..., Host], clock:
     clock.shift(dt.timedelta(minutes=45))
 
     new = start(edited)
-    old.look()
+    old.poll()
 
     assert new.waiting == 1
     assert "missed" not in new.command()
@@ -244,7 +242,7 @@ def test_a_run_that_an_edit_skips_is_reported(
 def test_an_edit_after_the_run_neither_repeats_nor_reports_it(start: Callable[..., Host], clock: Any) -> None:
     old = start()
     clock.shift(dt.timedelta(minutes=45))
-    old.look()
+    old.poll()
 
     new = start("5 7 * * *")
 
@@ -255,7 +253,7 @@ def test_an_edit_after_the_run_neither_repeats_nor_reports_it(start: Callable[..
 def run_for_days(host: Host, clock: Any, days: int) -> None:
     for _ in range(days):
         clock.shift(dt.timedelta(days=1))
-        host.look()
+        host.poll()
 
 
 @pytest.mark.parametrize("cron", ["0 7 * * *", "0 8 * * *"])
@@ -275,7 +273,7 @@ def test_a_tick_that_fired_while_the_clock_was_ahead_is_not_repeated(start: Call
     host = start()
     for days in (25, -25):
         clock.shift(dt.timedelta(days=days))
-        host.look()
+        host.poll()
     host.work()
 
     run_for_days(host, clock, 27)
@@ -313,12 +311,12 @@ def test_a_missed_tick_and_a_pause_survive_a_long_downtime(
     assert host.waiting == (0 if is_paused else 2)
 
 
-def test_a_note_of_an_earlier_release_is_renewed_unchanged(start: Callable[..., Host], clock: Any) -> None:
+def test_schedule_state_from_an_earlier_release_is_renewed_unchanged(start: Callable[..., Host], clock: Any) -> None:
     text = '{"timing":"0 7 * * * Europe/Berlin","next":1772431200,"declared_at":1772429401.0}'
     host = start()
     host.driver.write_notes([Note("schedule", "report", text, 7 * 86_400, At(1772431200))])
 
-    host.look()
+    host.poll()
     clock.shift(dt.timedelta(days=30))
 
     assert host.driver.find_note("schedule", "report").text == text

@@ -57,7 +57,7 @@ def cli(shop: InProcessShop, *arguments: str) -> str:
     return shop.app.test_cli_runner().invoke(jobs_cli, arguments, catch_exceptions=False).output
 
 
-def shown(shop: InProcessShop, job_id: str) -> str:
+def job_output(shop: InProcessShop, job_id: str) -> str:
     pages = [shop.app.test_client().get(f"/o/{path}").text for path in (f"jobs/{job_id}", "failures")]
     return "\n".join([cli(shop, "show", job_id, "--json"), cli(shop, "explain", job_id), *pages])
 
@@ -117,7 +117,7 @@ def test_a_quoted_value_is_neither_logged_nor_shown(
 
     shop.work()
 
-    output = caplog.text + shown(shop, job_id)
+    output = caplog.text + job_output(shop, job_id)
     assert TOKEN not in output
     assert "[hidden]" in output
 
@@ -171,7 +171,7 @@ def test_an_error_while_rebuilding_the_job_is_redacted(shop: InProcessShop, capl
     shop.work()
 
     assert "base 10: '[hidden]'" in caplog.text
-    assert TOKEN not in caplog.text + shown(shop, job_id)
+    assert TOKEN not in caplog.text + job_output(shop, job_id)
 
 
 def test_the_application_receives_the_original_error(shop: InProcessShop) -> None:
@@ -198,7 +198,7 @@ def test_a_progress_message_is_redacted(shop: InProcessShop) -> None:
     assert reported == ["using [hidden]"]
 
 
-def test_redacted_keys_still_tell_jobs_apart(shop: InProcessShop) -> None:
+def test_redacted_keys_still_distinguish_jobs(shop: InProcessShop) -> None:
     cls = charge(shop, unique=True, unique_id=lambda job: job.token, partition_key=lambda job: job.token)
 
     stored = [bool(shop.jobs.dispatch(cls(token))) for token in (TOKEN, TOKEN, "another")]
@@ -223,9 +223,7 @@ def test_a_lock_is_listed_and_freed_by_its_redacted_key(shop: InProcessShop) -> 
 
 
 @pytest.mark.parametrize(("own", "customer"), [(("customer",), "[hidden]"), ((), "ada")])
-def test_a_subclass_keeps_the_sensitive_fields_of_its_base(
-    shop: InProcessShop, own: tuple[str, ...], customer: str
-) -> None:
+def test_subclass_inherits_sensitive_fields(shop: InProcessShop, own: tuple[str, ...], customer: str) -> None:
     job_id = shop.jobs.dispatch(charge(shop, sensitive=own)()).id
 
     shop.work()
@@ -235,7 +233,7 @@ def test_a_subclass_keeps_the_sensitive_fields_of_its_base(
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_the_error_of_a_refused_dispatch_does_not_quote_the_job(shop: InProcessShop, in_transaction: bool) -> None:
+def test_store_error_on_dispatch_does_not_leak_the_payload(shop: InProcessShop, in_transaction: bool) -> None:
     shop.driver().prepare()
     shop.session.execute(sa.text("CREATE TRIGGER no BEFORE INSERT ON flask_jobs BEGIN SELECT RAISE(ABORT, 'no'); END"))
     shop.session.commit()
@@ -260,7 +258,7 @@ def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: InPr
     shop.work()
 
     assert json.loads(cli(shop, "show", job_id, "--json"))["fields"] == {"user": "[hidden]", "password": "[hidden]"}
-    assert TOKEN not in shown(shop, job_id)
+    assert TOKEN not in job_output(shop, job_id)
 
 
 def test_an_omitted_optional_argument_hides_nothing_else(shop: InProcessShop) -> None:
@@ -298,8 +296,8 @@ def dispatch_checkpoints(shop: InProcessShop, customer: str = "ada", **members: 
 
 
 def checkpoint_names(shop: InProcessShop, job_id: str) -> list[str]:
-    """Return the names of the steps and cursors, after checking that no view has a sensitive value."""
-    texts = cli(shop, "show", job_id), cli(shop, "explain", job_id, "--json"), shown(shop, job_id)
+    """Assert that no output contains a sensitive value, and return the step and cursor names."""
+    texts = cli(shop, "show", job_id), cli(shop, "explain", job_id, "--json"), job_output(shop, job_id)
     assert TOKEN not in "".join(texts) + shop.app.test_client().get(f"/o/jobs/{job_id}?json=1").text
     record = json.loads(cli(shop, "show", job_id, "--json"))["record"]
     return [*record["steps"], *record["cursors"]]
@@ -318,7 +316,7 @@ def test_the_names_of_steps_and_cursors_are_redacted(shop: InProcessShop, max_at
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_a_job_resumes_by_the_real_names_which_are_hidden_after_its_end(shop: InProcessShop) -> None:
+def test_job_resumes_by_real_step_names_which_are_hidden_once_it_finishes(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop, max_attempts=2, backoff=0)
 
     shop.work()
@@ -385,6 +383,6 @@ def test_an_error_about_a_checkpoint_redacts_its_name(
 
     shop.work()
 
-    output = caplog.text + shown(shop, job_id)
+    output = caplog.text + job_output(shop, job_id)
     assert TOKEN not in output
     assert "'mail [hidden]'" in output

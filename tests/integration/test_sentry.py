@@ -80,7 +80,7 @@ def test_a_failure_is_reported_under_the_name_of_its_job(
     assert [event.get("transaction") for event in events] == ["divide"]
 
 
-def test_sensitive_values_reach_no_event(jobs_shop: InProcessShop, events: Events) -> None:
+def test_sensitive_values_appear_in_no_event(jobs_shop: InProcessShop, events: Events) -> None:
     def hook(error: BaseException, card: str) -> None:
         sentry_sdk.capture_message(f"gave up on {card}")
 
@@ -118,7 +118,7 @@ def test_a_job_that_cannot_be_decoded_is_reported_without_its_arguments(
 
 
 class QueueingTransport(Transport):
-    """Like the SDK's own, it drops envelopes while its queue is full. A flush sends the queue."""
+    """Like the SDK's transport, drops envelopes while its queue is full. Flushing sends the queue."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Async jobs of a worker share an event loop, so that a client that is made once serves all of them."""
+"""A worker's async jobs share one event loop, so they can reuse a client."""
 
 from __future__ import annotations
 
@@ -22,32 +22,32 @@ POOL = """
 import asyncio
 
 class Pool:
-    '''Answers from a task of its own, as pools and message brokers' clients do.'''
+    '''Replies from a background task, like connection pools and broker clients.'''
 
-    questions = None
+    requests = None
 
-    async def ask(self, word):
-        if self.questions is None:
-            self.questions = asyncio.Queue()
+    async def request(self, word):
+        if self.requests is None:
+            self.requests = asyncio.Queue()
             self.task = asyncio.create_task(self.serve())
-        answer = asyncio.get_running_loop().create_future()
-        await self.questions.put((word, answer))
-        return await answer
+        reply = asyncio.get_running_loop().create_future()
+        await self.requests.put((word, reply))
+        return await reply
 
     async def serve(self):
         while True:
-            word, answer = await self.questions.get()
-            answer.set_result(word.upper())
+            word, reply = await self.requests.get()
+            reply.set_result(word.upper())
 """
 
 
 @pytest.fixture
 def run(jobs_shop: InProcessShop) -> Run:
-    """Lets one worker run these coroutine functions, each as a job, and gives what they have noted."""
+    """A function that runs coroutine functions as jobs on one worker and returns what they recorded."""
 
     def run(*bodies: Body) -> list[str]:
         for number, body in enumerate(bodies):
-            jobs_shop.jobs.dispatch(jobs_shop.jobs.task(f"body-{number}", max_attempts=1)(calling(body))())
+            jobs_shop.jobs.dispatch(jobs_shop.jobs.task(f"body-{number}", max_attempts=1)(as_job(body))())
         jobs_shop.work()
         assert not jobs_shop.driver().failed()
         return jobs_shop.noted
@@ -55,11 +55,11 @@ def run(jobs_shop: InProcessShop) -> Run:
     return run
 
 
-def calling(body: Body) -> Body:
+def as_job(body: Body) -> Body:
     async def job() -> None:
         await body()
 
-    job.__qualname__ = f"job_{id(body)}"  # functions of one name would take each other's place
+    job.__qualname__ = f"job_{id(body)}"  # functions with the same name would replace each other
     return job
 
 
@@ -70,7 +70,7 @@ class Echo(socketserver.StreamRequestHandler):
 
 
 class Server(socketserver.ThreadingTCPServer):
-    daemon_threads = True  # a client that is not closed must not keep the test from its end
+    daemon_threads = True  # an unclosed client must not block teardown
 
 
 @pytest.fixture
@@ -83,10 +83,10 @@ def server() -> Iterator[Server]:
         thread.join()
 
 
-def test_the_connection_of_a_client_serves_all_jobs(run: Run, server: Server) -> None:
+def test_client_connection_is_reused_across_jobs(run: Run, server: Server) -> None:
     streams: list[Any] = []
 
-    async def ask() -> None:
+    async def send() -> None:
         if not streams:
             streams.extend(await asyncio.open_connection(*server.server_address))
         streams[1].write(b"hello\n")
@@ -96,10 +96,12 @@ def test_the_connection_of_a_client_serves_all_jobs(run: Run, server: Server) ->
         streams[1].close()
         await streams[1].wait_closed()
 
-    assert run(ask, ask, ask, leave) == ["hello", "hello", "hello"]
+    assert run(send, send, send, leave) == ["hello", "hello", "hello"]
 
 
-def test_the_tasks_of_a_clients_package_go_on(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_tasks_of_installed_packages_survive_between_jobs(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = tmp_path / "site-packages"
     folder.mkdir()
     (folder / "pool_of_a_package.py").write_text(POOL)
@@ -108,20 +110,20 @@ def test_the_tasks_of_a_clients_package_go_on(run: Run, tmp_path: Path, monkeypa
 
     pool = Pool()
 
-    async def ask() -> None:
-        note(await asyncio.wait_for(pool.ask("hello"), 5))
+    async def send() -> None:
+        note(await asyncio.wait_for(pool.request("hello"), 5))
 
-    assert run(ask, ask) == ["HELLO", "HELLO"]
+    assert run(send, send) == ["HELLO", "HELLO"]
 
 
-def test_what_a_job_leaves_running_has_ended_before_the_next_job(run: Run) -> None:
-    ended: list[str] = []
+def test_leftover_tasks_generators_and_threads_finish_before_the_next_job(run: Run) -> None:
+    finished: list[str] = []
 
     async def forgotten() -> None:
         try:
             await asyncio.sleep(30)
         finally:
-            ended.append("task")
+            finished.append("task")
 
     async def numbers() -> AsyncIterator[int]:
         try:
@@ -129,11 +131,11 @@ def test_what_a_job_leaves_running_has_ended_before_the_next_job(run: Run) -> No
             yield 2
         finally:
             await asyncio.sleep(0)
-            ended.append("generator")
+            finished.append("generator")
 
     def in_a_thread() -> None:
         time.sleep(0.05)
-        ended.append("thread")
+        finished.append("thread")
 
     kept: list[object] = []
 
@@ -143,23 +145,23 @@ def test_what_a_job_leaves_running_has_ended_before_the_next_job(run: Run) -> No
         async for _ in numbers():
             break
 
-    async def look() -> None:
-        note(" ".join(sorted(ended)))
+    async def check() -> None:
+        note(" ".join(sorted(finished)))
 
-    assert run(leave, look) == ["generator task thread"]
+    assert run(leave, check) == ["generator task thread"]
 
 
-def test_a_job_that_leaves_signal_handlers_takes_them_along(run: Run) -> None:
+def test_signal_handlers_added_by_a_job_are_removed_afterwards(run: Run) -> None:
     async def leave() -> None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, note, "of the first job")
 
-    async def look() -> None:
+    async def check() -> None:
         note(str(signal.getsignal(signal.SIGUSR2) is signal.SIG_DFL))
 
-    assert run(leave, look) == ["True"]
+    assert run(leave, check) == ["True"]
 
 
-def test_a_job_that_breaks_the_loop_spoils_no_other(jobs_shop: InProcessShop) -> None:
+def test_job_that_breaks_the_loop_does_not_affect_other_jobs(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.task("stop", max_attempts=1)
     async def stop() -> None:
         asyncio.get_running_loop().stop()

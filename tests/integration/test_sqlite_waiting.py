@@ -1,4 +1,4 @@
-"""A worker that waits on a SQLite file wakes at once and costs next to nothing."""
+"""An idle worker on a SQLite file wakes promptly and uses almost no CPU."""
 
 import statistics
 import threading
@@ -24,7 +24,7 @@ def drivers(request, tmp_path):
 
 
 def wait_and_pop(driver):
-    """The instant at which a worker that was waiting knows of work; it takes the job then."""
+    """Wait for a job, pop it, and return the time at which the worker woke up."""
     while not driver.size("default").ready:
         driver.wait(["default"], timeout=60.0, stopping=lambda: False)
     woken = clock.monotonic()
@@ -33,8 +33,8 @@ def wait_and_pop(driver):
     return woken
 
 
-def waking(pusher, worker):
-    """Seconds from the end of a push until a waiting worker knows of it."""
+def wake_latency(pusher, worker):
+    """Return the seconds between a push completing and an idle worker waking up."""
     found = []
     waiting = threading.Thread(target=lambda: found.append(wait_and_pop(worker)))
     waiting.start()
@@ -46,14 +46,14 @@ def waking(pusher, worker):
 
 
 @pytest.mark.alone  # measures latency
-def test_a_waiting_worker_knows_of_a_pushed_job_within_ten_milliseconds(drivers):
+def test_idle_worker_wakes_within_ten_milliseconds_of_a_push(drivers):
     pusher, worker = drivers
 
-    assert statistics.median(waking(pusher, worker) for _ in range(15)) < 0.010
+    assert statistics.median(wake_latency(pusher, worker) for _ in range(15)) < 0.010
 
 
 @pytest.mark.alone  # measures the CPU time of the whole process
-def test_a_waiting_worker_uses_less_than_a_hundredth_of_a_core(drivers):
+def test_idle_worker_uses_less_than_one_percent_cpu(drivers):
     worker = drivers[0]
     worker.wait(["default"], timeout=0.1, stopping=lambda: False)
     before, start = time.process_time(), clock.monotonic()
@@ -63,11 +63,11 @@ def test_a_waiting_worker_uses_less_than_a_hundredth_of_a_core(drivers):
     assert (time.process_time() - before) / (clock.monotonic() - start) < 0.01
 
 
-def test_without_word_from_the_kernel_a_push_is_found_all_the_same(drivers, monkeypatch):
-    def refuse(*_):
+def test_push_is_detected_without_file_notifications(drivers, monkeypatch):
+    def unavailable(*_):
         raise OSError("inotify is not to be had")
 
-    monkeypatch.setattr("flask_jobs.drivers.database.servers.sqlite.FileEvents", refuse)
+    monkeypatch.setattr("flask_jobs.drivers.database.servers.sqlite.FileEvents", unavailable)
     pusher, worker = drivers
 
-    assert waking(pusher, worker) < 30  # well before the wait times out
+    assert wake_latency(pusher, worker) < 30  # well before the wait times out

@@ -1,4 +1,4 @@
-"""Jobs that come by Amazon SQS: its queues, its limits, and messages that it delivers twice."""
+"""The Amazon SQS driver: queues, limits and duplicate deliveries."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def open_driver(tmp_path, queues):
         driver.close()
 
 
-def test_jobs_of_a_fifo_queue_start_in_their_order(open_driver):
+def test_fifo_queue_preserves_job_order(open_driver):
     with own_sqs_queues(suffix=".fifo") as fifo:
         driver = open_driver(fifo.transport())
         ids = push(driver, 12) + push(driver, 2)
@@ -53,14 +53,14 @@ def test_a_message_that_is_delivered_twice_runs_once(open_driver, queues):
     assert len(pop_ids(driver, amount=3)) == 1
 
 
-def test_what_sqs_does_not_take_is_stored_at_once(open_driver, queues):
+def test_job_too_large_for_sqs_is_stored_directly(open_driver, queues):
     transport = queues.transport()
     driver, sent = open_driver(transport), envelope()
     large = type(sent)(sent.id, sent.name, sent.queue, "é" * 600_000)
 
-    answers = driver.push([Push(large)])
+    results = driver.push([Push(large)])
 
-    assert (answers[0].stored, transport.depth("default")) == (True, 0)
+    assert (results[0].stored, transport.depth("default")) == (True, 0)
     assert pop_ids(driver, amount=1) == [sent.id]
 
 
@@ -71,7 +71,7 @@ class TestWithAnApp:
         queues.empty()
         return open_shop(JOBS_CONNECTIONS={"events": events | {"queues": {"default": queues.names.of("default")}}})
 
-    def test_jobs_run_and_those_of_a_missing_queue_as_well(self, shop, caplog):
+    def test_jobs_run_even_if_their_queue_is_missing(self, shop, caplog):
         with shop.context():
             shop.jobs.dispatch(Note("by sqs"), connection="events")
             shop.jobs.dispatch(Note("without it"), connection="events", queue="other")
@@ -80,11 +80,11 @@ class TestWithAnApp:
         assert sorted(shop.noted) == ["by sqs", "without it"]
         assert [line for line in caplog.messages if "SQS has no queue 'flask_jobs-other'" in line]
 
-    def test_a_name_that_sqs_cannot_have_is_refused(self, shop):
+    def test_invalid_sqs_queue_name_is_rejected(self, shop):
         with shop.context(), pytest.raises(InvalidArgument, match="`queues`"):
             shop.jobs.dispatch(Note("never"), connection="events", queue="a.b")
 
-    def test_an_event_becomes_a_job(self, shop, queues):
+    def test_external_message_becomes_a_consumer_job(self, shop, queues):
         @shop.jobs.consumer("default", connection="events")
         def take_event(message: Message) -> None:
             note(f"{message.text} {message.attributes} {bool(message.id)}")

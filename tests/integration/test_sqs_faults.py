@@ -1,4 +1,4 @@
-"""SQS throttles, refuses, fails in part or responds late. Faults are injected between boto3 and moto."""
+"""SQS throttling, errors, partial failures and slow responses. Faults are injected between boto3 and moto."""
 
 import threading
 from collections import Counter
@@ -22,13 +22,13 @@ PARCELS = [Parcel("default", str(number), f"text {number}") for number in range(
 
 
 class Faults(dict):
-    """Handlers by action. Each gets the request, and a function that passes it on with changes."""
+    """Handlers by API action. Each receives the request and a function that forwards it, with optional changes."""
 
     def __init__(self):
         self.calls = Counter()
 
 
-def refuse(code, status=400):
+def raise_client_error(code, status=400):
     raise ClientError({"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}, "action")
 
 
@@ -96,19 +96,19 @@ def test_messages_stay_hidden_while_the_store_is_full(driver, faults, monkeypatc
     assert set(timeouts) == {30}
 
 
-def test_a_message_is_stored_if_the_store_recovers_right_after_refusing_it(driver, faults, monkeypatch):
+def test_message_is_stored_if_the_store_recovers_right_after_rejecting_it(driver, faults, monkeypatch):
     (job_id,) = push(driver)
-    original, refusals = TableDriver.push, [StoreRefused("no space left")]
+    original, errors = TableDriver.push, [StoreRefused("no space left")]
 
     def full_once(self, pushes):
-        if refusals and pushes[0].envelope.id == job_id:
-            raise refusals.pop()
+        if errors and pushes[0].envelope.id == job_id:
+            raise errors.pop()
         return original(self, pushes)
 
     monkeypatch.setattr(TableDriver, "push", full_once)
 
     assert pop_ids(driver, amount=1) == [job_id]
-    assert not refusals
+    assert not errors
 
 
 def test_an_empty_short_poll_is_not_trusted(driver, faults):
@@ -119,8 +119,8 @@ def test_an_empty_short_poll_is_not_trusted(driver, faults):
     assert driver.clear("default") == 3
 
 
-def test_a_refused_poll_is_not_repeated_before_its_backoff_ends(transport, faults, monkeypatch):
-    faults["ReceiveMessage"] = lambda *_: refuse("RequestThrottled")
+def test_throttled_poll_is_not_retried_before_its_backoff_ends(transport, faults, monkeypatch):
+    faults["ReceiveMessage"] = lambda *_: raise_client_error("RequestThrottled")
     monkeypatch.setattr(clock, "monotonic", lambda: 1_000.0)
 
     for _ in range(3):
@@ -130,9 +130,11 @@ def test_a_refused_poll_is_not_repeated_before_its_backoff_ends(transport, fault
     assert faults.calls["ReceiveMessage"] == 1
 
 
-def test_a_refused_queue_does_not_affect_the_others(driver, queues, faults):
+def test_inaccessible_queue_does_not_affect_other_queues(driver, queues, faults):
     low = queues.names.of("low")
-    faults["ReceiveMessage"] = lambda sent, forward: refuse("AccessDenied") if low in sent["QueueUrl"] else forward()
+    faults["ReceiveMessage"] = lambda sent, forward: (
+        raise_client_error("AccessDenied") if low in sent["QueueUrl"] else forward()
+    )
 
     assert push(driver, 2) == pop_ids(driver, "default", "low", amount=2)
     with pytest.raises(ConnectionLost, match="Could not clear 'low'"):
@@ -140,19 +142,19 @@ def test_a_refused_queue_does_not_affect_the_others(driver, queues, faults):
 
 
 def test_a_throttled_send_is_retried(transport, faults):
-    faults["SendMessageBatch"] = lambda *_: faults.clear() or refuse("RequestThrottled")
+    faults["SendMessageBatch"] = lambda *_: faults.clear() or raise_client_error("RequestThrottled")
 
     transport.send(PARCELS)
 
     assert transport.depth("default") == 2
 
 
-def test_a_send_may_have_succeeded_only_after_a_server_error(transport, faults):
-    faults["SendMessageBatch"] = lambda *_: refuse("InternalError", 500)
+def test_send_is_unconfirmed_after_a_server_error_but_not_after_throttling(transport, faults):
+    faults["SendMessageBatch"] = lambda *_: raise_client_error("InternalError", 500)
     with pytest.raises(Unsure):
         transport.send(PARCELS)
 
-    faults["SendMessageBatch"] = lambda *_: refuse("RequestThrottled")
+    faults["SendMessageBatch"] = lambda *_: raise_client_error("RequestThrottled")
     with pytest.raises(NotSent):
         transport.send(PARCELS)
 

@@ -1,4 +1,4 @@
-"""What `jobs.stop()` returns and requests. tests/browser/test_export.py stops a job in a real worker."""
+"""The result and effect of `jobs.stop()`. tests/browser/test_export.py stops a job in a real worker."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_job_that_is_not_running_is_not_stopped(jobs_shop: InProcessShop, conn
     assert jobs_shop.jobs.stop(uuid.uuid4(), connection=connection) is False
 
 
-def test_a_malformed_id_is_refused(jobs_shop: InProcessShop) -> None:
+def test_malformed_id_is_rejected(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument):
         jobs_shop.jobs.stop("17")
 

@@ -17,7 +17,7 @@ from tests.support.apps import Burst, InProcessShop, Note, Order, Ship, note
 
 
 class Sleep(Job):
-    """Sleeps on an event loop, longer than it may."""
+    """Sleeps on the event loop past its timeout."""
 
     timeout = 0.05
 
@@ -36,13 +36,13 @@ class Hang(Job):
 
 
 class Stuck(Hang):
-    """Waits on, longer than it may."""
+    """Blocks past its timeout."""
 
     timeout = 0.05
 
 
 class Patient(Hang):
-    """May wait longer than a test does."""
+    """Blocks, with a timeout longer than any test."""
 
     timeout = 60
 
@@ -56,7 +56,7 @@ class Slow(Job):
 
 
 class StopsTwice(Job):
-    """Has its worker told to stop, and to stop at once."""
+    """Sends its worker SIGTERM twice to force a shutdown."""
 
     timeout = 60
 
@@ -79,7 +79,7 @@ def shop(jobs_shop: InProcessShop) -> InProcessShop:
 
 
 def nest(shop: InProcessShop, inner: Job, *, timeout: float = 30) -> Any:
-    """The result of a job that dispatches another one to sync."""
+    """Run a job that dispatches `inner` on the sync connection, and return the outer job's result."""
 
     class Outer(Job):
         max_attempts = 1
@@ -94,20 +94,20 @@ def nest(shop: InProcessShop, inner: Job, *, timeout: float = 30) -> Any:
     return shop.jobs.run(job)
 
 
-def test_a_job_has_run_when_its_dispatch_returns(shop: InProcessShop) -> None:
-    answer = shop.jobs.dispatch(Note("x"), connection="sync", delay=3_600)
+def test_job_runs_before_dispatch_returns(shop: InProcessShop) -> None:
+    dispatched = shop.jobs.dispatch(Note("x"), connection="sync", delay=3_600)
 
-    assert (answer.status, shop.noted) == (Status.RAN, ["x"])
+    assert (dispatched.status, shop.noted) == (Status.RAN, ["x"])
 
 
-def test_an_error_reaches_the_caller_once_the_failure_is_told(shop: InProcessShop) -> None:
+def test_error_propagates_to_the_caller_after_the_failed_hook(shop: InProcessShop) -> None:
     with pytest.raises(ValueError, match="burst x"):
         shop.jobs.dispatch(Burst("x"), connection="sync")
 
     assert shop.noted == ["x", "x failed: ValueError"]
 
 
-def test_a_failing_job_is_an_ordinary_error_of_the_request(shop: InProcessShop) -> None:
+def test_failing_job_makes_the_request_return_500(shop: InProcessShop) -> None:
     @shop.app.post("/")
     def index() -> str:
         shop.jobs.dispatch(Burst("x"), connection="sync")
@@ -117,24 +117,24 @@ def test_a_failing_job_is_an_ordinary_error_of_the_request(shop: InProcessShop) 
 
 
 @pytest.mark.parametrize("job", [Sleep, Stuck])
-def test_a_timeout_is_an_error_that_a_caller_can_catch(shop: InProcessShop, job: type[Job]) -> None:
-    began = time.monotonic()
+def test_timeout_raises_timeout_error_in_the_caller(shop: InProcessShop, job: type[Job]) -> None:
+    start = time.monotonic()
 
     with pytest.raises(TimeoutError, match=r"0\.05 s"):
         shop.jobs.dispatch(job(), connection="sync")
 
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - start < 10
 
 
-def test_a_timer_from_before_runs_on_after_a_job_with_a_time_limit(shop: InProcessShop) -> None:
+def test_existing_timer_is_restored_after_a_job_with_a_timeout(shop: InProcessShop) -> None:
     fired: list[int] = []
     handler = signal.signal(signal.SIGALRM, lambda number, frame: fired.append(number))
     timer = signal.setitimer(signal.ITIMER_REAL, 0.5)
     try:
         with pytest.raises(TimeoutError):
             shop.jobs.dispatch(Stuck(), connection="sync")
-        until = time.monotonic() + 10
-        while not fired and time.monotonic() < until:
+        deadline = time.monotonic() + 10
+        while not fired and time.monotonic() < deadline:
             time.sleep(0.01)
     finally:
         signal.signal(signal.SIGALRM, handler)
@@ -143,7 +143,7 @@ def test_a_timer_from_before_runs_on_after_a_job_with_a_time_limit(shop: InProce
     assert fired == [signal.SIGALRM]
 
 
-def test_in_a_thread_a_job_runs_to_its_end_and_one_warning_says_why(
+def test_timeout_is_not_enforced_in_a_thread_and_warns_once(
     shop: InProcessShop, caplog: pytest.LogCaptureFixture
 ) -> None:
     def dispatch() -> None:
@@ -159,22 +159,22 @@ def test_in_a_thread_a_job_runs_to_its_end_and_one_warning_says_why(
     assert caplog.text.count("Time limits cannot be enforced in this thread") == 1
 
 
-def test_a_job_that_puts_itself_back_is_dropped(shop: InProcessShop) -> None:
+def test_job_that_releases_itself_is_dropped(shop: InProcessShop) -> None:
     class Later(Job):
         def handle(self) -> None:
             current_job.release(60)
 
     shop.jobs.register("later")(Later)
-    heard: list[float] = []
+    delays: list[float] = []
 
-    def released(sender: object, **facts: Any) -> None:
-        heard.append(facts["delay"])
+    def released(sender: object, **details: Any) -> None:
+        delays.append(details["delay"])
 
     with job_released.connected_to(released):
-        answer = shop.jobs.dispatch(Later(), connection="sync")
+        dispatched = shop.jobs.dispatch(Later(), connection="sync")
 
-    assert heard == [60]
-    assert answer.status is Status.DROPPED
+    assert delays == [60]
+    assert dispatched.status is Status.DROPPED
 
 
 class Mail(Note):
@@ -189,7 +189,7 @@ def mail(shop: InProcessShop) -> type[Mail]:
     return Mail
 
 
-def test_a_job_that_middleware_puts_back_has_not_run_and_the_answer_says_so(
+def test_job_released_by_middleware_is_reported_as_dropped(
     shop: InProcessShop, mail: type[Mail], caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = shop.jobs.dispatch_many([mail("a"), mail("b")], connection="sync")
@@ -203,26 +203,26 @@ def test_a_job_that_middleware_puts_back_has_not_run_and_the_answer_says_so(
     assert "dropped, because the connection sync cannot requeue it: the limit 'emails'" in record.message
 
 
-def test_a_job_that_is_dropped_after_a_commit_says_so_there(shop: InProcessShop, mail: type[Mail]) -> None:
+def test_deferred_job_is_reported_as_dropped_after_the_commit(shop: InProcessShop, mail: type[Mail]) -> None:
     shop.session.add(Order())
-    answers = shop.jobs.dispatch_many([mail("a"), mail("b")], connection="sync")
-    before = [answer.status for answer in answers]
+    results = shop.jobs.dispatch_many([mail("a"), mail("b")], connection="sync")
+    before = [dispatched.status for dispatched in results]
     shop.session.commit()
 
     assert before == [Status.DEFERRED] * 2
-    assert [answer.status for answer in answers] == [Status.RAN, Status.DROPPED]
+    assert [dispatched.status for dispatched in results] == [Status.RAN, Status.DROPPED]
 
 
-def test_a_chain_that_loses_a_job_is_dropped(shop: InProcessShop, mail: type[Mail]) -> None:
+def test_chain_with_a_released_link_is_dropped(shop: InProcessShop, mail: type[Mail]) -> None:
     shop.jobs.dispatch(mail("a"), connection="sync")
 
-    answer = shop.jobs.chain([Note("1"), mail("2"), Note("3")], connection="sync")
+    dispatched = shop.jobs.chain([Note("1"), mail("2"), Note("3")], connection="sync")
 
     assert shop.noted == ["a", "1"]
-    assert answer.status is Status.DROPPED
+    assert dispatched.status is Status.DROPPED
 
 
-def test_the_callers_session_is_put_back_untouched(each_shop: InProcessShop) -> None:
+def test_callers_session_is_restored_unchanged(each_shop: InProcessShop) -> None:
     order = each_shop.add_order("new")
     order.state = "half-way"
     before = each_shop.session.connection() if each_shop.kind != "scoped_session" else None
@@ -237,33 +237,33 @@ def test_the_callers_session_is_put_back_untouched(each_shop: InProcessShop) -> 
     assert each_shop.session.scalars(sa.select(Order.state)).all() == ["half-way"]
 
 
-def test_a_job_within_a_job_is_the_current_one_as_long_as_it_runs(shop: InProcessShop) -> None:
+def test_current_job_is_the_nested_job_while_it_runs(shop: InProcessShop) -> None:
     nest(shop, Inner()).assert_done()
 
     assert shop.noted == ["inner inner", "outer outer"]
 
 
-# A time limit that is reached while the collector calls a finalizer is reported as a warning, and raised again.
+# A timeout that fires inside a garbage collector finalizer is reported as a warning and raised again.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("inner", [Hang, Patient])
-def test_the_outer_jobs_time_limit_stops_both(shop: InProcessShop, inner: type[Job]) -> None:
-    began = time.monotonic()
+def test_outer_timeout_stops_both_jobs(shop: InProcessShop, inner: type[Job]) -> None:
+    start = time.monotonic()
 
     result = nest(shop, inner(), timeout=0.05)
 
     assert isinstance(result.outcome, TimedOut)
     assert result.outcome.limit == 0.05
     assert shop.noted == []
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - start < 10
 
 
 @pytest.mark.parametrize("inner", [Sleep, Stuck])
-def test_an_inner_jobs_own_timeout_is_an_error_of_the_outer(shop: InProcessShop, inner: type[Job]) -> None:
+def test_inner_timeout_raises_in_the_outer_job(shop: InProcessShop, inner: type[Job]) -> None:
     nest(shop, inner()).assert_failed_with(TimeoutError, match="0.05 s")
 
 
 @pytest.mark.parametrize("inner", [Stuck, Inner])
-def test_the_outer_jobs_time_limit_holds_after_an_inner_one(shop: InProcessShop, inner: type[Job]) -> None:
+def test_outer_timeout_still_applies_after_an_inner_job(shop: InProcessShop, inner: type[Job]) -> None:
     class Outer(Job):
         timeout = 0.5
 
@@ -275,16 +275,16 @@ def test_the_outer_jobs_time_limit_holds_after_an_inner_one(shop: InProcessShop,
 
     shop.jobs.register("outer")(Outer)
 
-    began = time.monotonic()
+    start = time.monotonic()
     with pytest.raises(TimeoutError, match=r"outer .*limit of 0\.5 s"):
         shop.jobs.dispatch(Outer(), connection="sync")
 
     assert shop.noted[-1] == "went on"
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - start < 10
 
 
 @pytest.mark.parametrize("timeout", [None, 60])
-def test_a_worker_that_is_told_twice_to_stop_stops_both(shop: InProcessShop, timeout: float | None) -> None:
+def test_second_sigterm_interrupts_both_jobs(shop: InProcessShop, timeout: float | None) -> None:
     class Outer(Job):
         def handle(self) -> None:
             shop.jobs.dispatch(StopsTwice(), connection="sync")

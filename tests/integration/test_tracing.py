@@ -1,4 +1,4 @@
-"""What an application that uses OpenTelemetry sees of its jobs."""
+"""OpenTelemetry spans for dispatches and jobs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def exporter() -> Iterator[InMemorySpanExporter]:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     with pytest.MonkeyPatch.context() as patch:
-        # OpenTelemetry lets a process set its provider only once, and would trace the jobs of all later tests.
+        # The public API sets the provider once per process, which would trace the jobs of all later tests.
         patch.setattr(trace, "_TRACER_PROVIDER", provider)
         yield exporter
 
@@ -48,11 +48,9 @@ def spans(exporter: InMemorySpanExporter) -> Iterator[Spans]:
     exporter.clear()
 
 
-def test_an_attempt_has_a_trace_of_its_own_that_is_linked_to_the_dispatch(
-    jobs_shop: InProcessShop, spans: Spans
-) -> None:
+def test_attempt_has_its_own_trace_linked_to_the_dispatch(jobs_shop: InProcessShop, spans: Spans) -> None:
     with trace.get_tracer("shop").start_as_current_span("request") as request:
-        answer = jobs_shop.jobs.dispatch(Note("one"), queue="default")
+        dispatched = jobs_shop.jobs.dispatch(Note("one"), queue="default")
     jobs_shop.work()
 
     (dispatch,), (run,) = spans()["dispatch note"], spans()["run note"]
@@ -69,7 +67,7 @@ def test_an_attempt_has_a_trace_of_its_own_that_is_linked_to_the_dispatch(
         "messaging.operation.name": "run",
         "messaging.operation.type": "process",
         "messaging.destination.name": "default",
-        "messaging.message.id": answer.id,
+        "messaging.message.id": dispatched.id,
         "flask_jobs.job.name": "note",
         "flask_jobs.job.attempt": 1,
         "flask_jobs.outcome": "done",
@@ -88,7 +86,7 @@ def test_attempts_may_join_the_trace_of_the_dispatch(open_shop: Any, spans: Span
     assert not run.links
 
 
-def test_spans_and_baggage_of_the_body_belong_to_the_attempt(jobs_shop: InProcessShop, spans: Spans) -> None:
+def test_job_inherits_baggage_and_its_spans_are_children_of_the_attempt(jobs_shop: InProcessShop, spans: Spans) -> None:
     seen: list[object] = []
 
     def body() -> None:
@@ -118,7 +116,7 @@ def test_the_trace_of_a_waiting_job_can_be_looked_up(open_shop: Any, spans: Span
     assert f'"trace": "{trace_id}"' in show("--json")
 
 
-def test_errors_and_put_backs_are_marked(jobs_shop: InProcessShop, spans: Spans) -> None:
+def test_errors_and_releases_are_recorded_on_the_span(jobs_shop: InProcessShop, spans: Spans) -> None:
     def body() -> None:
         if current_job.attempt == 1:
             current_job.release(0)
@@ -136,7 +134,7 @@ def test_errors_and_put_backs_are_marked(jobs_shop: InProcessShop, spans: Spans)
     assert (failed.status.status_code, failed.status.description) == (StatusCode.ERROR, "ValueError: broken")
 
 
-def test_a_job_whose_signature_is_wrong_links_to_nothing(jobs_shop: InProcessShop, spans: Spans) -> None:
+def test_job_with_an_invalid_signature_has_no_span_links(jobs_shop: InProcessShop, spans: Spans) -> None:
     jobs_shop.jobs.dispatch(Note("one"))
     jobs_shop.session.execute(sa.text("UPDATE flask_jobs SET body = replace(body, 'one', 'two')"))
     jobs_shop.session.commit()
@@ -157,7 +155,7 @@ def test_tracing_can_be_turned_off(open_shop: Any, spans: Spans) -> None:
 
 
 @pytest.mark.parametrize("setting", [{"JOBS_TRACE": "child"}, {"JOBS_TRACE_URL": "https://traces.example/"}])
-def test_settings_that_mean_nothing_are_refused(open_shop: Any, setting: dict[str, str]) -> None:
+def test_invalid_trace_settings_are_rejected(open_shop: Any, setting: dict[str, str]) -> None:
     with pytest.raises(ConfigurationError, match=next(iter(setting))):
         open_shop(**setting)
 
@@ -181,7 +179,7 @@ print([name for name in sys.modules if name.startswith(extras)])
 """
 
 
-def test_an_app_that_uses_no_extra_imports_none_for_dispatches_and_workers(tmp_path: Path) -> None:
+def test_dispatch_and_worker_do_not_import_unused_extras(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SCRIPT, str(tmp_path / "jobs.db")]
     ran = subprocess.run(command, capture_output=True, text=True, check=True)
 

@@ -20,12 +20,12 @@ WORK = ["work", "--in-process", "--stop-when-empty"]
 
 
 @contextmanager
-def leaving_no_threads() -> Iterator[None]:
+def assert_no_leaked_threads() -> Iterator[None]:
     before = set(threading.enumerate())
     yield
     started = set(threading.enumerate()) - before
     for thread in started:
-        thread.join(5)  # on a busy machine, the command may stop waiting for a thread that is ending
+        thread.join(5)  # on a busy machine, the command may return before a thread has fully exited
     assert [thread.name for thread in started if thread.is_alive()] == []
 
 
@@ -41,7 +41,7 @@ def test_no_thread_is_left(jobs_shop: InProcessShop, threads: str) -> None:
     jobs.schedule(every=86_400, job=report)
     jobs.dispatch_many([report(), *(Note("hello") for _ in range(20))])
 
-    with leaving_no_threads():
+    with assert_no_leaked_threads():
         assert jobs_shop.app.test_cli_runner().invoke(jobs_cli, [*WORK, "--threads", threads]).exit_code == 0
     assert len(jobs_shop.noted) == 20
 
@@ -49,7 +49,7 @@ def test_no_thread_is_left(jobs_shop: InProcessShop, threads: str) -> None:
 def test_no_thread_is_left_with_a_real_stdout(
     jobs_shop: InProcessShop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with (tmp_path / "output").open("w") as output, monkeypatch.context() as patch, leaving_no_threads():
+    with (tmp_path / "output").open("w") as output, monkeypatch.context() as patch, assert_no_leaked_threads():
         patch.setattr(sys, "stdout", output)
         jobs_cli.main(WORK, standalone_mode=False)
 
@@ -62,7 +62,7 @@ def test_no_thread_is_left_with_a_broker(open_shop: Callable[..., InProcessShop]
         with shop.context():
             for word in ("first", "second"):
                 shop.jobs.dispatch(Note(word))
-                with leaving_no_threads():
+                with assert_no_leaked_threads():
                     assert shop.app.test_cli_runner().invoke(jobs_cli, WORK).exit_code == 0
         shop.close()
 

@@ -1,4 +1,4 @@
-"""A shop on each store, whose jobs are run by workers within the test."""
+"""Fixtures for a test app on each store, with in-process workers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ STORES = ("sqlite", "postgresql", "mariadb", "redis")
 
 
 def connection_on(request, store, folder):
-    """The settings of a connection on this store, which is empty; and what ends it."""
+    """Return the settings for a connection to an empty store of this kind."""
     match store:
         case "sqlite":
             return {"driver": "database", "url": f"sqlite:///{folder / 'jobs.sqlite'}"}
@@ -37,7 +37,7 @@ def store(request):
 
 @pytest.fixture
 def open_on(request, tmp_path):
-    """Makes shops with a connection "main" on a store, and one named "other" on SQLite."""
+    """A factory for test apps with a "main" connection on the given store and an "other" connection on SQLite."""
     shops = []
 
     def open_(store="sqlite", also=None, clock="store", **config):
@@ -61,7 +61,7 @@ def open_on(request, tmp_path):
 
 @pytest.fixture
 def shop(open_on, store):
-    """A shop on each store, within an app context."""
+    """A test app on each store, inside an app context."""
     shop = open_on(store)
     with shop.context():
         yield shop

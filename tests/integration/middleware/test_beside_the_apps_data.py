@@ -1,4 +1,4 @@
-"""Middleware where the jobs, locks and counts live in the SQLite file that the jobs' own bodies write to."""
+"""Middleware when jobs, locks and counters share the SQLite file that the jobs write to."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOver
 from flask_jobs.drivers.database import BUSY_TIMEOUT
 from tests.support.apps import InProcessShop, Order, note
 
-# A connection that waits for the write lock of another one takes at least this long.
-SOON = BUSY_TIMEOUT
+# A connection blocked by another connection's write lock takes at least this long.
+LOCK_WAIT = BUSY_TIMEOUT
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def shop(tmp_path):
 
 
 def register(shop, layers, *, name="charge"):
-    """A job that writes, and raises before it has committed."""
+    """Register a job that writes and then raises before committing."""
 
     class Charge(Job):
         max_attempts = 1
@@ -42,54 +42,54 @@ def register(shop, layers, *, name="charge"):
 
 
 def work_timed(shop):
-    began = time.monotonic()
+    start = time.monotonic()
     shop.work()
-    return time.monotonic() - began
+    return time.monotonic() - start
 
 
-def test_an_error_after_a_flush_is_counted_and_nothing_waits_for_the_bodys_write_lock(shop, caplog):
+def test_error_after_flush_is_counted_without_waiting_for_the_write_lock(shop, caplog):
     charge = register(shop, [ThrottlesExceptions("bank", max_exceptions=1, decay=100)])
     shop.jobs.dispatch(charge())
     shop.jobs.dispatch(charge())
 
-    took = work_timed(shop)
+    elapsed = work_timed(shop)
 
     assert shop.noted == ["charged"]
-    assert took < SOON
+    assert elapsed < LOCK_WAIT
     assert "Cleanup of a middleware failed" not in caplog.text
 
 
-def test_a_lock_is_let_go_of_after_a_body_that_flushed_and_raised(shop, caplog):
+def test_lock_is_released_after_a_job_flushes_and_raises(shop, caplog):
     charge = register(shop, [WithoutOverlapping("account", release_after=100)])
     shop.jobs.dispatch_many([charge(), charge()])
 
-    took = work_timed(shop)
+    elapsed = work_timed(shop)
 
     assert shop.noted == ["charged", "charged"]
-    assert took < SOON
+    assert elapsed < LOCK_WAIT
     assert "Cleanup of a middleware failed" not in caplog.text
 
 
-def test_a_start_that_was_not_used_is_given_back_though_a_middleware_has_flushed(shop, caplog):
-    class Refuses:
+def test_unused_rate_limit_slot_is_refunded_after_a_middleware_flushes(shop, caplog):
+    class FlushesAndRaises:
         def handle(self, job, call_next):
             shop.session.add(Order(state="looked at"))
             shop.session.flush()
             raise ConnectionError("no card can be charged today")
 
     shop.jobs.limiter("bank", lambda job: Limit.per_day(1))
-    refused = register(shop, [RateLimited("bank"), Refuses()], name="refused")
+    refused = register(shop, [RateLimited("bank"), FlushesAndRaises()], name="refused")
     charge = register(shop, [RateLimited("bank")])
     shop.jobs.dispatch_many([refused(), charge()])
 
-    took = work_timed(shop)
+    elapsed = work_timed(shop)
 
     assert shop.noted == ["charged"]
-    assert took < SOON
+    assert elapsed < LOCK_WAIT
     assert "Cleanup of a middleware failed" not in caplog.text
 
 
-def test_what_is_told_of_an_open_circuit_may_use_the_session_which_is_removed_again(shop):
+def test_circuit_report_callback_can_use_the_session_and_it_is_cleaned_up(shop):
     def report(error):
         shop.session.add(Order(state=f"told: {error}"))
         shop.session.commit()
@@ -99,8 +99,8 @@ def test_what_is_told_of_an_open_circuit_may_use_the_session_which_is_removed_ag
     charge = register(shop, [ThrottlesExceptions("bank", max_exceptions=1, decay=100, report=report)])
     shop.jobs.dispatch(charge())
 
-    took = work_timed(shop)
+    elapsed = work_timed(shop)
 
     assert [order.state for order in shop.session.query(Order)] == ["told: the bank does not answer"]
     assert shop.driver().count_failed() == 1
-    assert took < SOON
+    assert elapsed < LOCK_WAIT

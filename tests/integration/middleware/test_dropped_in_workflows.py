@@ -1,4 +1,4 @@
-"""A middleware that drops a job ends it quietly: its chain goes on, its batch counts it as skipped."""
+"""A job dropped by middleware is not a failure: its chain continues and its batch counts it as skipped."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ DROPPING = [
 dropping = pytest.mark.parametrize("layer", DROPPING)
 
 
-def use_up(shop, layer):
-    """Let no job get a start or a place."""
+def exhaust(shop, layer):
+    """Exhaust the rate limit or take the lock, so that the middleware blocks every job."""
     if isinstance(layer, RateLimited):
         shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
         shop.jobs.dispatch(register(shop, "first", layers=[layer])("first"))
@@ -31,8 +31,8 @@ def use_up(shop, layer):
 
 
 @dropping
-def test_a_link_that_is_dropped_lets_the_next_one_run(shop, layer):
-    use_up(shop, layer)
+def test_chain_continues_after_a_dropped_link(shop, layer):
+    exhaust(shop, layer)
     mail, plain = register(shop, layers=[layer]), register(shop, "plain")
     chain = shop.jobs.chain([plain("before"), mail("dropped"), plain("after")], catch=plain("caught"))
 
@@ -44,8 +44,8 @@ def test_a_link_that_is_dropped_lets_the_next_one_run(shop, layer):
 
 
 @dropping
-def test_a_member_that_is_dropped_counts_as_skipped(shop, layer):
-    use_up(shop, layer)
+def test_dropped_batch_member_counts_as_skipped(shop, layer):
+    exhaust(shop, layer)
     mail, plain = register(shop, layers=[layer]), register(shop, "plain")
     batch = shop.jobs.batch([plain("member"), mail("dropped")], then=plain("then"), catch=plain("caught"))
 
@@ -56,7 +56,7 @@ def test_a_member_that_is_dropped_counts_as_skipped(shop, layer):
     assert [word for word in shop.noted if word != "first"] == ["member", "then"]
 
 
-def test_the_fake_drops_links_and_members_as_workers_do(open_on):
+def test_fake_drops_chain_links_and_batch_members_like_a_worker(open_on):
     shop = open_on()
     with shop.context():
         shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))

@@ -1,4 +1,4 @@
-"""Limits, locks and the circuit breaker as workers keep them, beside the jobs on each store."""
+"""Rate limits, locks and the circuit breaker, with workers on each store."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
 
-# A window so long, in seconds, that none is likely to end within a test.
+# A rate limit window, in seconds, that is unlikely to roll over during a test.
 DAYS = 200_000
 
 
 def register(shop, name="mail", *, layers=(), body=lambda job: note(job.word), **options):
-    """A job class of the shop whose instances have a word."""
+    """Register and return a job class that takes a `word` argument."""
 
     class Mail(Job):
         def __init__(self, word="x"):
@@ -50,15 +50,15 @@ def stored(shop):
     return sorted(shop.driver().jobs("default"), key=lambda job: job.envelope.id)
 
 
-def work_in_threads(shop, amount):
-    """So many workers at once, each until nothing is due."""
-    threads = [threading.Thread(target=worker(shop.app).run) for _ in range(amount)]
+def work_in_threads(shop, count):
+    """Start concurrent workers that each run until no job is due."""
+    threads = [threading.Thread(target=worker(shop.app).run) for _ in range(count)]
     for thread in threads:
         thread.start()
     return threads
 
 
-def test_each_blocked_job_comes_back_in_its_own_turn_and_says_why_it_waits(shop):
+def test_rate_limited_jobs_are_rescheduled_to_their_own_slots_with_a_reason(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS, 2))
     mail = register(shop, layers=[RateLimited("emails")])
     shop.jobs.dispatch_many(mail(str(number)) for number in range(5))
@@ -76,11 +76,11 @@ def test_each_blocked_job_comes_back_in_its_own_turn_and_says_why_it_waits(shop)
     assert [window - windows[0] for window in windows] == [0, 0, 1]
     assert [job.counters.attempts for job in waiting] == [0, 0, 0]
     assert [job.counters.releases for job in waiting] == [1, 1, 1]
-    said = shop.app.test_cli_runner().invoke(jobs_cli, ["explain", waiting[0].envelope.id]).output
-    assert "the limit 'emails' of 2 in 200000 s is exhausted" in " ".join(said.split())
+    output = shop.app.test_cli_runner().invoke(jobs_cli, ["explain", waiting[0].envelope.id]).output
+    assert "the limit 'emails' of 2 in 200000 s is exhausted" in " ".join(output.split())
 
 
-def test_a_limited_job_runs_when_its_turn_has_come(shop):
+def test_rate_limited_job_runs_when_its_slot_is_due(shop):
     shop.jobs.limiter("emails", lambda job: [Limit.per_second(1), Limit.per_minute(50).by("all")])
     mail = register(shop, layers=[RateLimited("emails")])
     shop.jobs.dispatch_many(mail(str(number)) for number in range(4))
@@ -92,7 +92,7 @@ def test_a_limited_job_runs_when_its_turn_has_come(shop):
     assert shop.driver().count_failed() == 0
 
 
-def test_limits_by_a_key_are_limits_apart(shop):
+def test_each_key_has_a_separate_limit(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS).by(job.word))
     mail = register(shop, layers=[RateLimited("emails")])
     shop.jobs.dispatch_many(mail(word) for word in ("a", "b", "a", "b", "A"))
@@ -103,7 +103,7 @@ def test_limits_by_a_key_are_limits_apart(shop):
     assert len(stored(shop)) == 2
 
 
-def test_a_job_that_does_not_run_leaves_its_start_to_others(shop):
+def test_job_released_by_inner_middleware_does_not_consume_the_limit(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     seen = []
 
@@ -123,13 +123,13 @@ def test_a_job_that_does_not_run_leaves_its_start_to_others(shop):
     assert shop.noted == ["c"]
 
 
-def test_a_job_that_is_failed_instead_of_waiting_gives_its_turn_back(shop):
+def test_job_that_exceeds_max_releases_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails")])
-    hasty = register(shop, "hasty", layers=[RateLimited("emails")], max_releases=0)
+    no_releases = register(shop, "hasty", layers=[RateLimited("emails")], max_releases=0)
     shop.jobs.dispatch(mail("first"))
     shop.work()
-    shop.jobs.dispatch(hasty("failed"))
+    shop.jobs.dispatch(no_releases("failed"))
     shop.work()
     shop.jobs.dispatch(mail("next"))
     shop.work()
@@ -141,10 +141,10 @@ def test_a_job_that_is_failed_instead_of_waiting_gives_its_turn_back(shop):
     assert waiting.due - time.time() <= DAYS
 
 
-def test_a_job_that_is_failed_instead_of_waiting_gives_its_turn_back_in_another_store_too(shop):
+def test_job_that_exceeds_max_releases_frees_its_slot_in_another_store(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
-    hasty = register(shop, layers=[RateLimited("emails", store="other")], max_releases=0)
-    ran, failed = (shop.jobs.dispatch(hasty(word)) for word in "ab")
+    no_releases = register(shop, layers=[RateLimited("emails", store="other")], max_releases=0)
+    ran, failed = (shop.jobs.dispatch(no_releases(word)) for word in "ab")
 
     shop.work()
 
@@ -154,7 +154,7 @@ def test_a_job_that_is_failed_instead_of_waiting_gives_its_turn_back_in_another_
     assert not shop.driver("other").store.give_back(ran.id)
 
 
-def test_a_job_that_is_skipped_further_out_gives_its_turn_back(shop):
+def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(2))
     skipped = []
     mail = register(shop, layers=[Skip.when(lambda job: job.word in skipped), RateLimited("emails")])
@@ -171,7 +171,7 @@ def test_a_job_that_is_skipped_further_out_gives_its_turn_back(shop):
     assert not shop.driver().store.give_back(second.id)
 
 
-def test_one_job_with_a_key_runs_at_a_time_and_the_other_says_which_holds_it(shop):
+def test_overlapping_job_is_released_with_a_reason_naming_the_lock_holder(shop):
     inside, gate = threading.Event(), threading.Event()
 
     def body(job):
@@ -197,7 +197,7 @@ def test_one_job_with_a_key_runs_at_a_time_and_the_other_says_which_holds_it(sho
     assert shop.noted == ["first", "second"]
 
 
-def test_a_dropped_job_ends_and_is_never_run(shop):
+def test_dropped_overlapping_job_is_deleted_without_running(shop):
     inside, gate = threading.Event(), threading.Event()
 
     def body(job):
@@ -222,8 +222,8 @@ def test_a_dropped_job_ends_and_is_never_run(shop):
     assert shop.noted == ["first"]
 
 
-def test_a_lock_is_held_while_its_job_runs_beyond_its_lease(shop):
-    """The lease of 3 s is renewed, and the lock with it."""
+def test_lock_is_held_while_a_job_outlasts_its_initial_lease(shop):
+    """The lock is renewed together with the 3 s lease."""
     inside, gate = threading.Event(), threading.Event()
 
     def body(job):
@@ -235,9 +235,9 @@ def test_a_lock_is_held_while_its_job_runs_beyond_its_lease(shop):
     shop.jobs.dispatch(slow("first"))
     threads = work_in_threads(shop, 1)
     assert inside.wait(20)
-    began = time.monotonic()
+    start = time.monotonic()
     shop.jobs.dispatch(slow("second"))
-    while time.monotonic() - began < 4:
+    while time.monotonic() - start < 4:
         shop.work()
         time.sleep(0.1)
 
@@ -251,14 +251,14 @@ def test_a_lock_is_held_while_its_job_runs_beyond_its_lease(shop):
     assert shop.noted == ["first", "second"]
 
 
-def test_so_many_with_a_key_run_at_once_and_no_more(shop):
-    running, most = [], []
+def test_concurrency_limit_caps_running_jobs_per_key(shop):
+    running, concurrency = [], []
     lock = threading.Lock()
 
     def body(job):
         with lock:
             running.append(job.word)
-            most.append(len(running))
+            concurrency.append(len(running))
         time.sleep(0.3)
         with lock:
             running.remove(job.word)
@@ -272,18 +272,18 @@ def test_so_many_with_a_key_run_at_once_and_no_more(shop):
         thread.join(60)
     wait_until(lambda: shop.work() and len(shop.noted) == 8, what="all jobs", within=60)
 
-    assert max(most) == 2
+    assert max(concurrency) == 2
     assert sorted(shop.noted) == [str(number) for number in range(8)]
 
 
-def test_after_too_many_errors_jobs_wait_and_the_errors_are_counted_as_ever(shop):
-    told = []
+def test_open_circuit_delays_jobs_and_earlier_errors_still_count_as_failures(shop):
+    reported = []
 
     def body(job):
         note(job.word)
         raise ConnectionError("the bank does not answer")
 
-    layer = ThrottlesExceptions("bank", max_exceptions=2, decay=100, report=told.append)
+    layer = ThrottlesExceptions("bank", max_exceptions=2, decay=100, report=reported.append)
     charge = register(shop, layers=[layer], body=body, max_attempts=1)
     shop.jobs.dispatch_many(charge(str(number)) for number in range(4))
 
@@ -291,14 +291,14 @@ def test_after_too_many_errors_jobs_wait_and_the_errors_are_counted_as_ever(shop
 
     waiting = stored(shop)
     assert len(shop.noted) == 2
-    assert [str(error) for error in told] == ["the bank does not answer"]
+    assert [str(error) for error in reported] == ["the bank does not answer"]
     assert shop.driver().count_failed() == 2
     assert all("the circuit 'bank' is open until" in job.history[0].reason for job in waiting)
     assert all("after 2 errors" in job.history[0].reason for job in waiting)
     assert all(0 < job.due - time.time() <= 100 for job in waiting)
 
 
-def test_a_job_that_goes_well_ends_the_count(shop):
+def test_success_resets_the_error_count(shop):
     def body(job):
         note(job.word)
         if job.word == "bad":
@@ -314,7 +314,7 @@ def test_a_job_that_goes_well_ends_the_count(shop):
     assert shop.noted == ["bad", "good", "bad", "good", "bad", "bad"]
 
 
-def test_a_store_that_is_named_guards_jobs_of_another_connection(shop):
+def test_middleware_can_use_the_store_of_another_connection(shop):
     held = []
 
     def body(job):
@@ -337,7 +337,7 @@ def test_a_store_that_is_named_guards_jobs_of_another_connection(shop):
     assert shop.driver("other").store.tally("errors/x", 0, seconds=1).count == 0
 
 
-def test_a_lock_in_another_store_is_extended_while_its_job_runs(shop):
+def test_lock_in_another_store_is_renewed_while_the_job_runs(shop):
     inside, gate = threading.Event(), threading.Event()
 
     def body(job):
@@ -350,9 +350,9 @@ def test_a_lock_in_another_store_is_extended_while_its_job_runs(shop):
     shop.jobs.dispatch(slow("first"))
     threads = work_in_threads(shop, 1)
     assert inside.wait(20)
-    began = time.monotonic()
+    start = time.monotonic()
     shop.jobs.dispatch(slow("second"))
-    while time.monotonic() - began < 5:
+    while time.monotonic() - start < 5:
         shop.work()
         time.sleep(0.1)
 
@@ -366,7 +366,7 @@ def test_a_lock_in_another_store_is_extended_while_its_job_runs(shop):
     assert shop.noted == ["first", "second"]
 
 
-def test_a_job_whose_batch_is_cancelled_while_it_waits_gives_its_turn_back(shop):
+def test_waiting_job_frees_its_slot_when_its_batch_is_cancelled(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(5))
     mail = register(shop, layers=[RateLimited("emails")])
     wait_until(lambda: time.time() % 5 < 2, what="the beginning of a window")
@@ -382,7 +382,7 @@ def test_a_job_whose_batch_is_cancelled_while_it_waits_gives_its_turn_back(shop)
     assert not shop.driver().store.give_back(waiting.envelope.id)
 
 
-def test_a_job_that_ends_with_its_row_gives_its_turn_back(shop):
+def test_job_discarded_for_a_missing_row_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(5))
     mail = register(shop, layers=[RateLimited("emails")])
 

@@ -1,4 +1,4 @@
-"""What middleware is told to do, and that it is the same under worker, sync and fake."""
+"""Middleware options, under a worker, the sync connection and the fake."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def shop(open_on):
 # Limits
 
 
-def test_the_fake_gives_each_job_its_turn_and_leaves_nothing_in_a_store(shop):
+def test_fake_reschedules_rate_limited_jobs_without_writing_to_the_store(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS, 2))
     mail = register(shop, layers=[RateLimited("emails")])
     with shop.jobs.fake() as queue:
@@ -52,7 +52,7 @@ def test_the_fake_gives_each_job_its_turn_and_leaves_nothing_in_a_store(shop):
     assert shop.rows("SELECT * FROM flask_jobs_limits", shop.file.parent / "jobs.sqlite") == []
 
 
-def test_a_job_run_by_itself_meets_its_limits_and_leaves_nothing_behind(shop):
+def test_jobs_run_does_not_persist_rate_limit_usage(shop):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[RateLimited("emails"), WithoutOverlapping("k")])
 
@@ -62,7 +62,7 @@ def test_a_job_run_by_itself_meets_its_limits_and_leaves_nothing_behind(shop):
     assert shop.rows("SELECT * FROM flask_jobs_slices", shop.file.parent / "jobs.sqlite") == []
 
 
-def test_sync_jobs_are_limited_in_the_memory_of_their_process(shop, caplog):
+def test_sync_jobs_are_rate_limited_in_process_memory(shop, caplog):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails", drop=True), WithoutOverlapping("k")])
 
@@ -73,7 +73,7 @@ def test_sync_jobs_are_limited_in_the_memory_of_their_process(shop, caplog):
     assert "this process's memory" not in caplog.text
 
 
-def test_sync_jobs_are_guarded_by_the_store_that_the_app_names(open_on):
+def test_sync_jobs_use_the_configured_store(open_on):
     shop = open_on(JOBS_STORE="main", JOBS_DEFAULT="sync")
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails", drop=True), WithoutOverlapping("k")])
@@ -85,7 +85,7 @@ def test_sync_jobs_are_guarded_by_the_store_that_the_app_names(open_on):
         assert shop.rows("SELECT count(*) FROM flask_jobs_limits", shop.file.parent / "jobs.sqlite") == [(1,)]
 
 
-def test_the_memory_as_a_store_says_once_that_it_guards_one_process(open_on, caplog):
+def test_memory_store_warns_once_that_it_is_per_process(open_on, caplog):
     shop = open_on(JOBS_STORE="memory")
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails", drop=True), WithoutOverlapping("k")])
@@ -97,7 +97,7 @@ def test_the_memory_as_a_store_says_once_that_it_guards_one_process(open_on, cap
     assert caplog.text.count("they do not limit jobs of other processes") == 1
 
 
-def test_a_limiter_that_there_is_not_is_told_where_the_job_is_dispatched(shop):
+def test_unknown_limiter_is_rejected_at_dispatch(shop):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[RateLimited("emials")])
 
@@ -109,7 +109,7 @@ def test_a_limiter_that_there_is_not_is_told_where_the_job_is_dispatched(shop):
     assert stored(shop) == []
 
 
-def test_a_limiter_that_is_gone_when_the_job_runs_is_an_error_of_the_job(shop):
+def test_limiter_missing_at_run_time_fails_the_job(shop):
     names = ["emails"]
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=lambda job: [RateLimited(names[0])], max_attempts=1)
@@ -123,7 +123,7 @@ def test_a_limiter_that_is_gone_when_the_job_runs_is_an_error_of_the_job(shop):
     assert shop.noted == []
 
 
-def test_a_limiter_that_gives_no_limit_lets_everything_through(shop):
+def test_limiter_returning_none_means_unlimited(shop):
     @shop.jobs.limiter("emails")
     def emails(job):
         return None if job.word == "free" else Limit.every(DAYS)
@@ -137,22 +137,22 @@ def test_a_limiter_that_gives_no_limit_lets_everything_through(shop):
 
 
 @pytest.mark.parametrize(
-    ("given", "kind"), [([30], "int"), (0, "int"), (False, "bool"), ("", "str"), ("30", "str"), ([None], "NoneType")]
+    ("returned", "kind"), [([30], "int"), (0, "int"), (False, "bool"), ("", "str"), ("30", "str"), ([None], "NoneType")]
 )
-def test_a_limiter_that_gives_anything_else_is_an_error_that_says_so(shop, given, kind):
-    shop.jobs.limiter("emails", lambda job: given)
+def test_limiter_returning_an_invalid_type_fails_the_job(shop, returned, kind):
+    shop.jobs.limiter("emails", lambda job: returned)
     mail = register(shop, layers=[RateLimited("emails")])
 
     shop.jobs.run(mail(), attempt=3).assert_failed_with(InvalidArgument, f"returned an object of type {kind}.")
     assert shop.noted == []
 
 
-def test_a_limit_in_place_of_a_limiters_function_is_refused_at_once(shop):
+def test_limiter_must_be_a_function(shop):
     with pytest.raises(InvalidArgument, match=r"must be a function: jobs.limiter\('emails', lambda job: "):
         shop.jobs.limiter("emails", Limit.per_minute(30))
 
 
-def test_one_name_is_one_limiter(shop):
+def test_duplicate_limiter_name_is_rejected(shop):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
 
     with pytest.raises(ConfigurationError, match="'emails' is already registered"):
@@ -160,7 +160,7 @@ def test_one_name_is_one_limiter(shop):
 
 
 @pytest.mark.parametrize(
-    ("limit", "words"),
+    ("limit", "expected"),
     [
         (Limit.per_second(5), "5 per second"),
         (Limit.per_minute(30), "30 per minute"),
@@ -171,8 +171,8 @@ def test_one_name_is_one_limiter(shop):
         (Limit.per_minute(3).rolling(), "3 per minute"),
     ],
 )
-def test_a_limit_says_what_it_allows(limit, words):
-    assert str(limit) == words
+def test_limit_str_describes_the_rate(limit, expected):
+    assert str(limit) == expected
 
 
 @pytest.mark.parametrize(
@@ -197,18 +197,18 @@ def test_a_limit_says_what_it_allows(limit, words):
         lambda: ConcurrencyLimit("k", 3).in_store(MemoryStore()),
         lambda: RateLimited("emails", store=object()),
         lambda: ThrottlesExceptions("k", store=True),
-        # Other processes would have another text, and so another key.
+        # These objects have a different string form in each process, so their keys would differ.
         lambda: WithoutOverlapping(MemoryStore()),
         lambda: ThrottlesExceptions("k").by(object()),
         lambda: Limit.per_minute(1).by("a", object()),
     ],
 )
-def test_what_makes_no_sense_is_refused_where_it_is_written(make):
+def test_invalid_arguments_are_rejected_at_construction(make):
     with pytest.raises(InvalidArgument):
         make()
 
 
-def test_a_store_that_is_no_name_is_refused_at_dispatch(shop):
+def test_store_object_instead_of_a_name_is_rejected_at_dispatch(shop):
     mail = register(shop, layers=lambda job: [WithoutOverlapping("k", store=MemoryStore())])
 
     with pytest.raises(InvalidArgument, match=r"the name of a connection, or 'memory', not an object of type Memory"):
@@ -218,26 +218,26 @@ def test_a_store_that_is_no_name_is_refused_at_dispatch(shop):
 
 
 @pytest.mark.parametrize("middleware", [RateLimited("emails", store="redsi"), WithoutOverlapping("k", store="redsi")])
-def test_a_test_notices_a_store_that_there_is_not(shop, middleware):
+def test_jobs_run_reports_an_unknown_store(shop, middleware):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[middleware], max_attempts=1)
 
     shop.jobs.run(mail()).assert_failed_with(InvalidArgument, "no connection 'redsi'")
 
 
-def test_the_largest_amounts_that_every_store_can_count_are_taken(shop):
+def test_maximum_32_bit_limits_are_accepted(shop):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(2**31 - 1))
     mail = register(shop, layers=[RateLimited("emails"), ConcurrencyLimit("k", 2**31 - 1)])
 
     shop.jobs.run(mail()).assert_done()
 
 
-def test_values_of_two_parts_are_keys_of_two_parts():
+def test_composite_limit_keys_do_not_collide():
     assert Limit.per_minute(1).by("a", "b") != Limit.per_minute(1).by("a|b")
     assert Limit.per_minute(1).by("a|", "b") != Limit.per_minute(1).by("a", "|b")
 
 
-def test_release_after_overrides_the_turn_and_books_none(shop):
+def test_release_after_sets_a_fixed_delay_and_reserves_no_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails").release_after(7)])
     shop.jobs.dispatch_many(mail(word) for word in "abc")
@@ -249,7 +249,7 @@ def test_release_after_overrides_the_turn_and_books_none(shop):
     assert shop.rows("SELECT count(*) FROM flask_jobs_bookings", shop.file.parent / "jobs.sqlite") == [(0,)]
 
 
-def test_a_job_that_is_skipped_further_out_gives_its_turn_back(shop):
+def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     skips = []
     mail = register(shop, layers=lambda job: [Skip.when(lambda job: job.word in skips), RateLimited("emails")])
@@ -263,7 +263,7 @@ def test_a_job_that_is_skipped_further_out_gives_its_turn_back(shop):
     assert sorted(shop.noted) == ["a", "c"]
 
 
-# What a release costs
+# Releases and attempts
 
 
 @pytest.mark.parametrize(
@@ -275,7 +275,7 @@ def test_a_job_that_is_skipped_further_out_gives_its_turn_back(shop):
         (False, WithoutOverlapping("k", spend_attempt=True), True),
     ],
 )
-def test_a_release_costs_an_attempt_if_the_app_or_the_middleware_says_so(open_on, setting, layer, spends):
+def test_release_spends_an_attempt_if_the_app_or_middleware_is_configured_to(open_on, setting, layer, spends):
     shop = open_on(JOBS_RELEASES_SPEND_ATTEMPTS=setting)
 
     class Busy:
@@ -297,7 +297,7 @@ def test_a_release_costs_an_attempt_if_the_app_or_the_middleware_says_so(open_on
         last.assert_released()
 
 
-def test_a_release_of_the_body_has_spent_its_attempt_all_the_same(shop):
+def test_release_from_handle_always_spends_an_attempt(shop):
     def body(job):
         raise ReleaseJob(3, spend_attempt=False)
 
@@ -309,7 +309,7 @@ def test_a_release_of_the_body_has_spent_its_attempt_all_the_same(shop):
 # Locks
 
 
-def test_a_key_is_one_of_its_kind_of_job_unless_it_is_shared(shop):
+def test_lock_key_is_scoped_to_the_job_class_unless_shared(shop):
     inner = []
 
     def body(job):
@@ -331,7 +331,7 @@ def test_a_key_is_one_of_its_kind_of_job_unless_it_is_shared(shop):
     assert inner == ["outer", "inner", "inner"]
 
 
-def test_a_job_keeps_its_lock_key_when_it_is_given_a_new_name(shop):
+def test_renamed_job_with_a_lock_runs(shop):
     class Old(Job):
         def middleware(self):
             return [WithoutOverlapping("k")]
@@ -346,7 +346,7 @@ def test_a_job_keeps_its_lock_key_when_it_is_given_a_new_name(shop):
     assert shop.noted == ["ran"]
 
 
-def test_a_lock_is_let_go_of_when_its_job_raises_or_is_released(shop):
+def test_lock_is_freed_when_the_job_raises_or_is_released(shop):
     def body(job):
         note(job.word)
         if job.word == "raises":
@@ -366,9 +366,9 @@ def test_a_lock_is_let_go_of_when_its_job_raises_or_is_released(shop):
 
 
 @pytest.mark.parametrize("middleware", [WithoutOverlapping("k"), RateLimited("emails"), ThrottlesExceptions("k")])
-def test_a_store_that_is_away_is_an_error_of_the_job_and_not_an_answer(open_on, middleware):
-    away = {"driver": "redis", "url": "redis://127.0.0.1:1/0"}
-    shop = open_on(also={"away": away}, JOBS_STORE="away")
+def test_unavailable_store_is_recorded_as_a_job_error(open_on, middleware):
+    unavailable = {"driver": "redis", "url": "redis://127.0.0.1:1/0"}
+    shop = open_on(also={"away": unavailable}, JOBS_STORE="away")
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[middleware], backoff=5)
     with shop.context():
@@ -381,7 +381,7 @@ def test_a_store_that_is_away_is_an_error_of_the_job_and_not_an_answer(open_on, 
     assert ConnectionLost.__name__ in waiting.history[0].reason
 
 
-def test_a_connection_that_keeps_no_locks_says_what_to_set(open_on):
+def test_connection_without_lock_support_fails_the_job_with_a_hint(open_on):
     shop = open_on()
     mail = register(shop, layers=[WithoutOverlapping("k", store="sync")], max_attempts=1)
     with shop.context():
@@ -393,12 +393,12 @@ def test_a_connection_that_keeps_no_locks_says_what_to_set(open_on):
     assert "JOBS_STORE" in failed.error.message
 
 
-def test_a_store_that_there_is_not_is_refused_when_the_app_is_made(open_on):
+def test_unknown_store_is_rejected_at_app_creation(open_on):
     with pytest.raises(ConfigurationError, match="JOBS_STORE names the store 'reddis'"):
         open_on(JOBS_STORE="reddis")
 
 
-def test_an_error_of_the_wrong_kind_fails_the_job_for_good(shop):
+def test_fail_on_exception_fails_matching_errors_permanently(shop):
     def body(job):
         raise {"type": TypeError("t"), "key": KeyError("k"), "value": ValueError("final")}[job.word]
 
@@ -409,7 +409,7 @@ def test_an_error_of_the_wrong_kind_fails_the_job_for_good(shop):
     shop.jobs.run(mail("key")).assert_released()
 
 
-def test_only_the_errors_that_a_condition_names_are_counted(shop):
+def test_throttle_counts_only_errors_matching_its_condition(shop):
     def body(job):
         note(job.word)
         raise {"bank": ConnectionError, "mine": ValueError}[job.word]
@@ -424,7 +424,7 @@ def test_only_the_errors_that_a_condition_names_are_counted(shop):
 
 
 @pytest.mark.parametrize(("backoff", "delay"), [(0, 100), (dt.timedelta(0), 100), (30, 30)])
-def test_an_open_circuit_releases_for_the_backoff_or_until_it_closes(shop, backoff, delay):
+def test_open_circuit_releases_for_the_backoff_or_until_it_closes(shop, backoff, delay):
     layer = ThrottlesExceptions(max_exceptions=1, decay=100, retry_after=5).backoff(backoff)
     mail = register(shop, layers=[layer], body=lambda job: 1 / 0, backoff=0)
     shop.jobs.dispatch(mail())
@@ -433,7 +433,7 @@ def test_an_open_circuit_releases_for_the_backoff_or_until_it_closes(shop, backo
     shop.jobs.work_one().assert_released(delay, delta=10)
 
 
-def test_a_timeout_is_counted_as_an_error_is(shop):
+def test_throttle_counts_a_timeout_as_an_error(shop):
 
     def body(job):
         note(job.word)
@@ -450,7 +450,7 @@ def test_a_timeout_is_counted_as_an_error_is(shop):
     assert "the circuit 'mail' is open" in stored(shop)[0].history[0].reason
 
 
-def test_a_report_that_raises_changes_nothing(shop, caplog):
+def test_error_in_report_callback_is_logged_and_does_not_change_the_outcome(shop, caplog):
     def body(job):
         raise ConnectionError("the bank")
 
@@ -475,7 +475,7 @@ def test_a_report_that_raises_changes_nothing(shop, caplog):
         (Skip.unless(lambda job: job.word == "x"), False),
     ],
 )
-def test_a_job_is_skipped_when_a_condition_says_so(shop, layer, skipped):
+def test_skip_when_and_unless_follow_their_condition(shop, layer, skipped):
     mail = register(shop, layers=[layer])
 
     result = shop.jobs.run(mail("x"))

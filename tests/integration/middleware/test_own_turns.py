@@ -1,4 +1,4 @@
-"""However many jobs wait for a limit, each is popped a few times only: it comes back in its own turn."""
+"""Each rate-limited job is rescheduled to its own slot, so it is popped only a few times however large the backlog."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WINDOW = 20
 
 
 class Counting:
-    """Counts what is popped."""
+    """Rate-limiting middleware that counts pops."""
 
     def __init__(self) -> None:
         self.popped = 0
@@ -30,7 +30,7 @@ class Counting:
 
 
 def pops_per_job(shop, jobs, limit):
-    """Run so many jobs behind a limit of so many per window, and tell how often each was popped in the mean."""
+    """Run `jobs` jobs limited to `limit` per window, and return the mean number of pops per job."""
     counting, done = Counting(), []
     shop.jobs.limiter("emails", lambda job: Limit.every(WINDOW, limit))
     mail = register(shop, layers=[counting], body=lambda job: done.append(time.time()))
@@ -45,7 +45,7 @@ def pops_per_job(shop, jobs, limit):
     assert (left.ready, left.delayed, left.reserved) == (0, 0, 0)
     assert shop.driver().count_failed() == 0
     windows = [at // WINDOW for at in done]
-    # A job that was let through at the very end of a window may begin in the next one.
+    # A job admitted at the very end of a window may start in the next one.
     assert max(windows.count(window) for window in set(windows)) <= limit + 1
     return counting.popped / jobs
 
@@ -53,7 +53,7 @@ def pops_per_job(shop, jobs, limit):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("store", STORES)
-def test_jobs_behind_a_limit_are_popped_fewer_than_three_times_each(open_on, store):
+def test_rate_limited_jobs_average_fewer_than_three_pops(open_on, store):
     pops = pops_per_job(open_on(store, clock="local"), 200, limit=20)
     print(f"{pops:.2f} pops for each job")
 
@@ -63,7 +63,7 @@ def test_jobs_behind_a_limit_are_popped_fewer_than_three_times_each(open_on, sto
 @pytest.mark.volume
 @pytest.mark.timeout(2_400)
 @pytest.mark.parametrize("store", STORES)
-def test_ten_thousand_jobs_behind_a_limit_are_popped_fewer_than_three_times_each(open_on, store):
+def test_ten_thousand_rate_limited_jobs_average_fewer_than_three_pops(open_on, store):
     pops = pops_per_job(open_on(store, clock="local"), 10_000, limit=100)
     print(f"{pops:.2f} pops for each job")
 
@@ -71,7 +71,7 @@ def test_ten_thousand_jobs_behind_a_limit_are_popped_fewer_than_three_times_each
 
 
 @pytest.mark.slow
-def test_cancelled_jobs_leave_their_turns_to_those_that_come_after(open_on, store):
+def test_slot_of_a_cancelled_job_is_reused_by_a_later_job(open_on, store):
     shop = open_on(store)
     shop.jobs.limiter("emails", lambda job: Limit.every(200_000))
     mail = register(shop, layers=[RateLimited("emails")])

@@ -1,4 +1,4 @@
-"""A small shop on each kind of session, and a commit handler that records its calls."""
+"""A small test app for each kind of session, and a commit handler that records its calls."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ OUTBOX = sa.Table("outbox", sa.MetaData(), sa.Column("job", sa.String))
 
 
 class Outbox:
-    """A commit handler: stores what it may through the app's connection, and keeps a log of all it is told."""
+    """A commit handler that logs every call and stores jobs through the app's connection where it can."""
 
     def __init__(self, engine: sa.Engine | None = None, *, unshared: Sequence[str] = ()) -> None:
         self.engine = engine
@@ -54,10 +54,10 @@ class Outbox:
         self.reasons: list[Reason] = []
         self.error_within: BaseException | None = None
         self.error_after: BaseException | None = None
-        self.look_after: Callable[[], None] = lambda: None
+        self.on_after_commit: Callable[[], None] = lambda: None
 
-    def told(self, what: str) -> list[list[str]]:
-        return [items for told, items in self.log if told == what]
+    def calls(self, event: str) -> list[list[str]]:
+        return [items for name, items in self.log if name == event]
 
     def shares(self, item: str, engine: sa.Engine) -> bool:
         return engine is self.engine and item not in self.unshared
@@ -74,7 +74,7 @@ class Outbox:
 
     def store_after_commit(self, items: Sequence[str]) -> None:
         self.log.append(("after", list(items)))
-        self.look_after()
+        self.on_after_commit()
         if self.error_after is not None:
             raise self.error_after
 
@@ -84,14 +84,14 @@ class Outbox:
 
 
 class TwoDatabaseShop:
-    """One app with a database of orders, an archive beside it, and one kind of session."""
+    """An app with an orders database, an archive database and one kind of session."""
 
     def __init__(self, kind: str, folder: Path, *, expire_on_commit: bool = True) -> None:
         self.kind = kind
         self.file = folder / "shop.db"
         self.app = Flask(__name__, instance_path=str(folder))
         self.factory: sessionmaker[Session] | None = None
-        self._made: list[Session] = []
+        self._open_sessions: list[Session] = []
         self.sessions = self._connect(f"sqlite:///{self.file}", f"sqlite:///{folder / 'archive.db'}", expire_on_commit)
         with self.context():
             self.engine, self.archive = self._engines()
@@ -124,7 +124,7 @@ class TwoDatabaseShop:
 
     @contextmanager
     def context(self) -> Iterator[None]:
-        """What a request is to this kind: its session is gone behind it."""
+        """Simulate a request: the session is closed on exit."""
         flask_kinds = ("flask_sqlalchemy", "flask_sqlalchemy_lite")
         scope: AbstractContextManager[object] = self.app.app_context() if self.kind in flask_kinds else nullcontext()
         with scope:
@@ -139,20 +139,20 @@ class TwoDatabaseShop:
         if self.kind != "sessionmaker":
             return self.sessions.current()
         assert self.factory is not None
-        if not self._made:
-            self._made.append(self.factory())
-        return self._made[0]
+        if not self._open_sessions:
+            self._open_sessions.append(self.factory())
+        return self._open_sessions[0]
 
     def end(self) -> None:
-        """End the session as the app would at the end of a request."""
+        """Close the session as the app would at the end of a request."""
         if self.kind == "sessionmaker":
-            while self._made:
-                self._made.pop().close()
+            while self._open_sessions:
+                self._open_sessions.pop().close()
         else:
             self.sessions.remove()
 
     def dispatch(self, *jobs: str, after_commit: bool | None = None, to: Outbox | None = None) -> bool:
-        """Dispatch as the library does, and say whether the jobs wait."""
+        """Dispatch as the library does, and return whether the jobs were deferred."""
         outbox = to or self.outbox
         if transactions.must_wait(self.session, outbox, call=after_commit, default=True):
             transactions.defer(self.session, outbox, jobs)
@@ -166,7 +166,7 @@ class TwoDatabaseShop:
         return order
 
     def visible(self, table: str, column: str) -> list[str]:
-        """What another connection sees in the table."""
+        """Return the column's values as seen from another connection."""
         connection = sqlite3.connect(self.file)
         try:
             return [row[0] for row in connection.execute(f"SELECT {column} FROM {table} ORDER BY rowid")]
@@ -182,7 +182,7 @@ class TwoDatabaseShop:
         return self.visible("outbox", "job")
 
     def share(self, **options: Sequence[str]) -> Outbox:
-        """From now on the jobs live in the app's own database."""
+        """Store jobs in the app's own database from now on."""
         session_events.begin_before_savepoint(self.engine)
         self.outbox = Outbox(self.engine, **options)
         return self.outbox
@@ -219,10 +219,10 @@ def make_shop(tmp_path: Path) -> Iterator[Callable[..., TwoDatabaseShop]]:
 
 @pytest.fixture(params=KINDS)
 def shop(request: pytest.FixtureRequest, make_shop: Callable[..., TwoDatabaseShop]) -> Iterator[TwoDatabaseShop]:
-    """A shop of each kind, within what a request is to it."""
-    made: TwoDatabaseShop = make_shop(request.param)
-    with made.context():
-        yield made
+    """A test app for each kind of session, inside a simulated request."""
+    shop: TwoDatabaseShop = make_shop(request.param)
+    with shop.context():
+        yield shop
 
 
 @pytest.fixture

@@ -8,21 +8,21 @@ from sqlalchemy.pool import StaticPool
 from flask_jobs.dispatch import session_events
 
 
-def test_a_savepoint_lies_within_a_transaction_also_on_an_engine_at_the_address_of_an_earlier_one() -> None:
-    kept, addresses, strays = [], set(), []
+def test_savepoint_begins_a_transaction_on_an_engine_with_a_reused_address() -> None:
+    kept, addresses, missed = [], set(), []
     for _ in range(300):
         engine = sa.create_engine("sqlite://", poolclass=StaticPool)
         is_reused = id(engine) in addresses
         addresses.add(id(engine))
-        kept.append(engine.dialect)  # as caches of compiled statements do
+        kept.append(engine.dialect)  # as the compiled statement cache does
         session_events.begin_before_savepoint(engine)
         if is_reused and not has_begun_after_a_savepoint(engine):
-            strays.append(id(engine))
+            missed.append(id(engine))
         engine.dispose()
         del engine
 
     assert len(addresses) < 300
-    assert strays == []
+    assert missed == []
 
 
 def has_begun_after_a_savepoint(engine: sa.Engine) -> bool:

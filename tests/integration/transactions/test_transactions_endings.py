@@ -1,4 +1,4 @@
-"""A job waits for the commit of a transaction that has written, and shares its fate."""
+"""A job dispatched in a transaction with writes is pushed on commit and discarded on rollback."""
 
 import pytest
 import sqlalchemy as sa
@@ -12,13 +12,13 @@ from flask_jobs.errors import PushFailed
 
 
 def not_stored(name):
-    """The error of a commit handler that could not store the job of this name, which is its id as well."""
+    """Return the error a commit handler raises when it cannot store a job. `name` is also the job's id."""
     return PushFailed(
         f"{name} is not stored.", packages=[Push(Envelope(name, name, "default", "{}"))], ids=[name], causes=[]
     )
 
 
-def test_a_commit_releases_the_jobs_in_the_order_of_their_dispatch(shop):
+def test_commit_pushes_jobs_in_dispatch_order(shop):
     shop.add("paid")
     shop.dispatch("A")
     shop.dispatch("B", "C")
@@ -30,18 +30,18 @@ def test_a_commit_releases_the_jobs_in_the_order_of_their_dispatch(shop):
     assert shop.orders == ["paid"]
 
 
-def test_the_jobs_are_released_when_the_data_is_visible_and_the_session_is_free(shop, model):
+def test_jobs_are_pushed_once_the_data_is_visible_and_the_session_is_usable(shop, model):
     shop.add("paid")
     shop.dispatch("A")
     seen = []
-    shop.outbox.look_after = lambda: seen.append((shop.orders, shop.session.scalars(sa.select(model.state)).all()))
+    shop.outbox.on_after_commit = lambda: seen.append((shop.orders, shop.session.scalars(sa.select(model.state)).all()))
 
     shop.session.commit()
 
     assert seen == [(["paid"], ["paid"])]
 
 
-def test_a_rollback_discards_the_jobs_in_one_call_with_its_reason(shop):
+def test_rollback_discards_jobs_in_one_call_with_a_reason(shop):
     shop.add("paid")
     shop.dispatch("A")
     shop.dispatch("B")
@@ -92,7 +92,7 @@ def test_a_request_that_never_commits_discards_its_jobs(make_shop, kind):
 
 
 @pytest.mark.parametrize("kind", ["flask_sqlalchemy", "flask_sqlalchemy_lite", "scoped_session"])
-def test_an_exception_out_of_a_request_discards_its_jobs(make_shop, kind):
+def test_exception_in_a_request_discards_its_jobs(make_shop, kind):
     shop = make_shop(kind)
 
     @shop.app.get("/fail")
@@ -122,7 +122,7 @@ def test_a_discarded_job_can_be_dispatched_again_in_a_transaction_that_commits(s
     assert shop.outbox.log == [("discarded", ["A"]), ("after", ["A"])]
 
 
-def test_an_exception_out_of_a_begin_block_discards_the_jobs(shop):
+def test_exception_in_a_begin_block_discards_the_jobs(shop):
     def fail():
         with shop.session.begin():
             shop.add("paid")
@@ -135,7 +135,7 @@ def test_an_exception_out_of_a_begin_block_discards_the_jobs(shop):
     assert shop.outbox.log == [("discarded", ["A"])]
 
 
-def test_a_begin_block_releases_the_jobs_when_it_is_left(shop):
+def test_begin_block_pushes_jobs_on_exit(shop):
     with shop.session.begin():
         shop.add("paid")
         shop.dispatch("A")
@@ -145,7 +145,7 @@ def test_a_begin_block_releases_the_jobs_when_it_is_left(shop):
     assert shop.orders == ["paid"]
 
 
-def test_each_of_two_transactions_in_a_row_releases_its_own(shop):
+def test_consecutive_transactions_each_push_their_own_jobs(shop):
     shop.add("one")
     shop.dispatch("A")
     shop.session.commit()
@@ -157,14 +157,14 @@ def test_each_of_two_transactions_in_a_row_releases_its_own(shop):
     assert shop.outbox.log == [("after", ["A"]), ("after", ["B"])]
 
 
-def test_a_dispatch_behind_the_commit_goes_at_once(shop):
+def test_dispatch_after_the_commit_is_immediate(shop):
     shop.add("paid")
     shop.session.commit()
 
     assert not shop.dispatch("A")
 
 
-def test_a_transaction_that_only_read_is_not_waited_for(shop, model):
+def test_read_only_transaction_does_not_defer(shop, model):
     shop.add("paid")
     shop.session.commit()
     order = shop.session.scalars(sa.select(model)).one()
@@ -174,7 +174,7 @@ def test_a_transaction_that_only_read_is_not_waited_for(shop, model):
     assert not shop.dispatch("A")
 
 
-def test_the_call_can_wait_for_a_transaction_that_only_read(shop, model):
+def test_after_commit_true_defers_in_a_read_only_transaction(shop, model):
     shop.session.scalars(sa.select(model)).all()
 
     assert shop.dispatch("A", after_commit=True)
@@ -183,24 +183,24 @@ def test_the_call_can_wait_for_a_transaction_that_only_read(shop, model):
     assert shop.outbox.log == [("after", ["A"])]
 
 
-def test_the_call_waits_for_nothing_where_no_transaction_is_open(shop):
+def test_after_commit_true_does_not_defer_without_a_transaction(shop):
     assert not shop.dispatch("A", after_commit=True)
 
 
-def test_the_call_can_refuse_to_wait(shop):
+def test_after_commit_false_does_not_defer(shop):
     shop.add("paid")
 
     assert not shop.dispatch("A", after_commit=False)
 
 
-def test_the_connection_can_be_set_not_to_wait(shop):
+def test_connection_default_can_disable_deferral(shop):
     shop.add("paid")
 
     assert not transactions.must_wait(shop.session, shop.outbox, call=None, default=False)
     assert transactions.must_wait(shop.session, shop.outbox, call=True, default=False)
 
 
-def test_without_a_session_nothing_is_waited_for(shop):
+def test_dispatch_without_a_session_is_not_deferred(shop):
     assert not transactions.must_wait(None, shop.outbox, call=True, default=True)
 
 
@@ -229,7 +229,7 @@ WRITES = {
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_every_kind_of_write_is_waited_for(make_shop, model, write):
+def test_every_kind_of_write_defers_the_dispatch(make_shop, model, write):
     shop = make_shop()
     with shop.context():
         shop.add("there")
@@ -262,7 +262,7 @@ READS = {
 
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
-def test_nothing_that_only_reads_is_waited_for(make_shop, model, read):
+def test_reads_do_not_defer_the_dispatch(make_shop, model, read):
     shop = make_shop()
     with shop.context():
         shop.add("there")
@@ -272,7 +272,7 @@ def test_nothing_that_only_reads_is_waited_for(make_shop, model, read):
         assert not shop.dispatch("A")
 
 
-def test_what_a_transaction_wrote_is_forgotten_with_it(shop, model):
+def test_write_tracking_resets_when_the_transaction_ends(shop, model):
     shop.add("paid")
     shop.session.commit()
     shop.add("other")
@@ -284,13 +284,13 @@ def test_what_a_transaction_wrote_is_forgotten_with_it(shop, model):
 
 
 @pytest.mark.parametrize("expire", [True, False])
-def test_objects_expire_on_commit_as_the_session_says(make_shop, expire):
+def test_expire_on_commit_is_respected(make_shop, expire):
     shop = make_shop(expire_on_commit=expire)
     with shop.context():
         order = shop.add("paid")
         shop.dispatch("A")
         states = []
-        shop.outbox.look_after = lambda: states.append(sa.inspect(order).expired)
+        shop.outbox.on_after_commit = lambda: states.append(sa.inspect(order).expired)
 
         shop.session.commit()
 
@@ -298,7 +298,7 @@ def test_objects_expire_on_commit_as_the_session_says(make_shop, expire):
         assert order.state == "paid"
 
 
-def test_an_error_behind_the_commit_leaves_the_data_and_the_session_in_order(shop):
+def test_push_failure_after_commit_keeps_the_data_and_a_usable_session(shop):
     shop.add("paid")
     shop.dispatch("A")
     shop.outbox.error_after = not_stored("A")
@@ -312,7 +312,7 @@ def test_an_error_behind_the_commit_leaves_the_data_and_the_session_in_order(sho
     assert shop.orders == ["paid", "next"]
 
 
-def test_an_error_behind_a_begin_block_leaves_the_session_in_order(shop):
+def test_push_failure_after_a_begin_block_leaves_the_session_usable(shop):
     def pay():
         with shop.session.begin():
             shop.add("paid")
@@ -327,7 +327,7 @@ def test_an_error_behind_a_begin_block_leaves_the_session_in_order(shop):
     assert shop.orders == ["paid", "next"]
 
 
-def test_an_error_behind_the_block_of_a_session_factory_leaves_the_data(make_shop, model, make_outbox):
+def test_push_failure_after_a_sessionmaker_block_keeps_the_data(make_shop, model, make_outbox):
     shop = make_shop("sessionmaker")
     outbox = make_outbox()
     outbox.error_after = not_stored("A")
@@ -343,7 +343,7 @@ def test_an_error_behind_the_block_of_a_session_factory_leaves_the_data(make_sho
     assert shop.orders == ["paid"]
 
 
-def test_all_handlers_are_tried_before_one_error_names_what_is_missing(shop, make_outbox):
+def test_all_handlers_run_and_their_failures_are_combined(shop, make_outbox):
     first, second, third = make_outbox(), make_outbox(), make_outbox()
     first.error_after = not_stored("A")
     second.error_after = not_stored("B")
@@ -358,7 +358,7 @@ def test_all_handlers_are_tried_before_one_error_names_what_is_missing(shop, mak
     assert third.log == [("after", ["C"])]
 
 
-def test_a_release_that_is_cut_short_tells_what_was_not_tried(shop, make_outbox):
+def test_interrupted_push_reports_the_remaining_jobs_as_discarded(shop, make_outbox):
     first, second = make_outbox(), make_outbox()
     first.error_after = KeyboardInterrupt()
     shop.add("paid")
@@ -385,7 +385,7 @@ def test_a_failed_commit_discards_the_jobs(shop):
     assert shop.outbox.log == [("discarded", ["A"])]
 
 
-def test_a_dispatch_beside_a_failed_flush_does_not_wait_for_its_rollback(shop):
+def test_dispatch_after_a_failed_flush_is_not_deferred(shop):
     shop.add("paid")
     shop.session.commit()
     shop.add("paid")
@@ -398,7 +398,7 @@ def test_a_dispatch_beside_a_failed_flush_does_not_wait_for_its_rollback(shop):
     assert not shop.dispatch("tell the operator")
 
 
-def test_a_block_defers_before_any_transaction_has_begun(shop):
+def test_deferring_block_applies_before_a_transaction_begins(shop):
     with transactions.deferring(shop.outbox):
         assert shop.dispatch("A")
         shop.add("paid")
@@ -410,26 +410,26 @@ def test_a_block_defers_before_any_transaction_has_begun(shop):
     assert shop.outbox.log == [("after", ["A", "B"])]
 
 
-def test_a_block_defers_what_does_not_wait_by_default_but_not_what_refuses_to(shop):
+def test_deferring_block_overrides_the_default_but_not_the_call(shop):
     with transactions.deferring(shop.outbox):
         assert transactions.must_wait(shop.session, shop.outbox, call=None, default=False)
         assert not transactions.must_wait(shop.session, shop.outbox, call=False, default=True)
     assert not transactions.must_wait(shop.session, shop.outbox, call=None, default=True)
 
 
-def test_a_block_defers_for_its_own_handler_only(shop, make_outbox):
+def test_deferring_block_applies_only_to_its_own_handler(shop, make_outbox):
     with transactions.deferring(make_outbox()):
         assert not shop.dispatch("A")
 
 
-def test_blocks_can_be_nested(shop):
+def test_deferring_blocks_can_be_nested(shop):
     with transactions.deferring(shop.outbox):
         with transactions.deferring(shop.outbox):
             assert shop.dispatch("A")
         assert shop.dispatch("B")
 
 
-def test_what_a_block_deferred_is_discarded_when_the_session_ends_without_a_commit(shop):
+def test_jobs_from_a_deferring_block_are_discarded_without_a_commit(shop):
     with transactions.deferring(shop.outbox):
         shop.dispatch("A")
 
@@ -439,7 +439,7 @@ def test_what_a_block_deferred_is_discarded_when_the_session_ends_without_a_comm
     assert shop.outbox.reasons == [Reason.CLOSED]
 
 
-def test_a_listener_that_fails_behind_the_commit_does_not_turn_it_into_a_rollback(shop):
+def test_failing_after_commit_listener_does_not_discard_jobs(shop):
     @sa.event.listens_for(shop.session, "after_commit")
     def fail(session):
         raise ZeroDivisionError
@@ -454,7 +454,7 @@ def test_a_listener_that_fails_behind_the_commit_does_not_turn_it_into_a_rollbac
 
 
 @pytest.mark.parametrize("name", ["before_commit", "after_flush", "after_flush_postexec", "after_commit"])
-def test_a_job_dispatched_by_a_listener_of_the_commit_is_not_lost(shop, name):
+def test_job_dispatched_by_a_commit_listener_is_not_lost(shop, name):
     shop.add("paid")
     shop.session.flush()
     shop.add("more")

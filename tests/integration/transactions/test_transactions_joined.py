@@ -1,4 +1,4 @@
-"""A session on a connection with a transaction of its own: the session's outermost commit is what counts."""
+"""Sessions joined to an external transaction. The session's outermost commit pushes the jobs."""
 
 import pytest
 import sqlalchemy as sa
@@ -17,7 +17,7 @@ def shop(make_shop):
 
 @pytest.fixture
 def connection(shop):
-    """A connection in a transaction that the test rolls back, as in many a test suite."""
+    """A connection in a transaction that is rolled back on teardown, a common test suite pattern."""
     session_events.begin_before_savepoint(shop.engine)
     with shop.engine.connect() as connection:
         connection.begin()
@@ -40,7 +40,7 @@ def make_session(connection):
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_the_commit_of_the_session_releases_the_jobs(make_session, make_outbox, model, mode):
+def test_session_commit_pushes_the_jobs(make_session, make_outbox, model, mode):
     session, outbox = make_session(mode), make_outbox()
     session.add(model(state="paid"))
     assert transactions.must_wait(session, outbox, call=None, default=True)
@@ -55,7 +55,7 @@ def test_the_commit_of_the_session_releases_the_jobs(make_session, make_outbox, 
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_rollback_of_the_session_discards_the_jobs(make_session, make_outbox, model, mode):
+def test_session_rollback_discards_the_jobs(make_session, make_outbox, model, mode):
     session, outbox = make_session(mode), make_outbox()
     session.add(model(state="paid"))
     transactions.defer(session, outbox, ["A"])
@@ -66,7 +66,7 @@ def test_a_rollback_of_the_session_discards_the_jobs(make_session, make_outbox, 
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_jobs_in_the_same_database_share_the_fate_of_the_outer_transaction(
+def test_jobs_in_the_same_database_roll_back_with_the_outer_transaction(
     shop, connection, make_session, make_outbox, model, mode
 ):
     session, outbox = make_session(mode), make_outbox(shop.engine)
@@ -81,7 +81,9 @@ def test_jobs_in_the_same_database_share_the_fate_of_the_outer_transaction(
     assert (shop.orders, shop.jobs) == ([], [])
 
 
-def test_a_session_that_controls_the_outer_transaction_commits_both(shop, connection, make_session, make_outbox, model):
+def test_session_controlling_the_outer_transaction_commits_data_and_jobs(
+    shop, connection, make_session, make_outbox, model
+):
     session, outbox = make_session("control_fully"), make_outbox(shop.engine)
     session.add(model(state="paid"))
     transactions.defer(session, outbox, ["A"])
@@ -92,7 +94,7 @@ def test_a_session_that_controls_the_outer_transaction_commits_both(shop, connec
     assert (shop.orders, shop.jobs) == (["paid"], ["A"])
 
 
-def test_an_outer_commit_is_not_the_session_s(shop, connection, make_session, make_outbox, model):
+def test_committing_the_outer_transaction_does_not_push_the_jobs(shop, connection, make_session, make_outbox, model):
     session, outbox = make_session("rollback_only"), make_outbox(shop.engine)
     session.add(model(state="paid"))
     session.flush()
@@ -106,7 +108,7 @@ def test_an_outer_commit_is_not_the_session_s(shop, connection, make_session, ma
     assert shop.jobs == []
 
 
-def test_a_session_on_a_connection_without_a_transaction_commits_its_own(shop, make_outbox, model):
+def test_session_on_a_connection_without_a_transaction_commits_data_and_jobs(shop, make_outbox, model):
     outbox = make_outbox(shop.engine)
     with shop.engine.connect() as connection, Session(connection) as session:
         session_events.watch(session)
@@ -117,7 +119,7 @@ def test_a_session_on_a_connection_without_a_transaction_commits_its_own(shop, m
     assert (shop.orders, shop.jobs) == (["paid"], ["A"])
 
 
-def test_an_error_on_such_a_connection_leaves_nothing_for_its_next_transaction(shop, make_outbox, model):
+def test_store_error_leaves_no_writes_for_the_connections_next_transaction(shop, make_outbox, model):
     outbox = make_outbox(shop.engine)
     outbox.error_within = ZeroDivisionError()
     with shop.engine.connect() as connection, Session(connection) as session:
@@ -134,7 +136,7 @@ def test_an_error_on_such_a_connection_leaves_nothing_for_its_next_transaction(s
     assert (shop.orders, shop.jobs) == (["paid"], [])
 
 
-def test_an_error_in_the_outer_transaction_reaches_the_caller_and_names_the_jobs(
+def test_store_error_in_the_outer_transaction_raises_and_discards_the_jobs(
     shop, connection, make_session, make_outbox, model
 ):
     session, outbox = make_session("create_savepoint"), make_outbox(shop.engine)
@@ -148,11 +150,11 @@ def test_an_error_in_the_outer_transaction_reaches_the_caller_and_names_the_jobs
     session.add(model(state="next"))
     session.commit()
 
-    assert outbox.told("discarded") == [["A"]]
+    assert outbox.calls("discarded") == [["A"]]
     assert outbox.reasons == [Reason.REFUSED]
 
 
-def test_with_another_engine_written_to_the_jobs_do_not_join_the_outer_transaction(
+def test_jobs_do_not_join_the_outer_transaction_after_a_write_to_another_engine(
     shop, connection, make_outbox, model, old_model
 ):
     outbox = make_outbox(shop.engine)
@@ -166,7 +168,7 @@ def test_with_another_engine_written_to_the_jobs_do_not_join_the_outer_transacti
     assert outbox.log == [("after", ["A"])]
 
 
-def test_a_transaction_that_only_read_joins_the_outer_one_all_the_same(shop, make_session, make_outbox, model):
+def test_jobs_of_a_read_only_session_still_join_the_outer_transaction(shop, make_session, make_outbox, model):
     session, outbox = make_session("rollback_only"), make_outbox(shop.engine)
     session.scalars(sa.select(model)).all()
     transactions.defer(session, outbox, ["A"])
@@ -176,7 +178,7 @@ def test_a_transaction_that_only_read_joins_the_outer_one_all_the_same(shop, mak
     assert outbox.log == [("within", ["A"]), ("committed", ["A"])]
 
 
-def test_on_a_connection_without_a_transaction_jobs_of_a_read_follow_the_commit(shop, make_outbox, model):
+def test_read_only_session_without_an_outer_transaction_pushes_after_commit(shop, make_outbox, model):
     outbox = make_outbox(shop.engine)
     with shop.engine.connect() as connection, Session(connection) as session:
         session_events.watch(session)
@@ -187,7 +189,7 @@ def test_on_a_connection_without_a_transaction_jobs_of_a_read_follow_the_commit(
     assert outbox.log == [("after", ["A"])]
 
 
-def test_what_one_session_writes_on_a_connection_counts_for_all_that_joined_it(make_session, make_outbox, model):
+def test_write_counts_for_all_sessions_joined_to_the_connection(make_session, make_outbox, model):
     first, second = make_session("rollback_only"), make_session("rollback_only")
     first.scalars(sa.select(model)).all()
     second.scalars(sa.select(model)).all()
@@ -198,7 +200,7 @@ def test_what_one_session_writes_on_a_connection_counts_for_all_that_joined_it(m
     assert transactions.has_written(second)
 
 
-def test_a_connection_used_again_says_nothing_of_the_session_before(make_session, connection, model):
+def test_reused_connection_does_not_carry_over_earlier_writes(make_session, connection, model):
     first, second = make_session("rollback_only"), make_session("rollback_only")
     first.add(model(state="paid"))
     first.commit()

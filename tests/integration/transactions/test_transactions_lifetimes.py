@@ -1,4 +1,4 @@
-"""Watching keeps nothing alive, and a transaction that began before it was watched is waited for."""
+"""Watching sessions leaks no objects, and a transaction that began before it was watched defers dispatches."""
 
 import gc
 import subprocess
@@ -18,8 +18,8 @@ from flask_jobs.dispatch.commit_queue import CommitQueue, Reason
 from flask_jobs.dispatch.session_discovery import sessions_of, watch_from_first_context
 
 
-class Keeper:
-    """A commit handler that belongs to an app, as the library's own does."""
+class AppHandler:
+    """A commit handler that references its app, like the real one."""
 
     def __init__(self, app):
         self.app = app
@@ -35,13 +35,13 @@ class Keeper:
 
 
 def use_once(app):
-    """What an app does with the library: a commit, a rollback and a session left alone."""
+    """Defer a job in a committed, a rolled back and an unfinished transaction."""
     sessions = sessions_of(app)
     with app.app_context():
         sessions.watch()
         for ending in ("commit", "rollback", "flush"):
             sessions.current().execute(sa.text("CREATE TABLE IF NOT EXISTS x (id INTEGER)"))
-            transactions.defer(sessions.current(), Keeper(app), ["A"])
+            transactions.defer(sessions.current(), AppHandler(app), ["A"])
             getattr(sessions.current(), ending)()
         engines = sessions.engines()
     for engine in engines:
@@ -65,7 +65,7 @@ def lite_app(db):
 @pytest.mark.parametrize(
     ("db", "make_app"), [(SQLAlchemy(), flask_sqlalchemy_app), (SQLAlchemyLite(), lite_app)], ids=["full", "lite"]
 )
-def test_200_apps_on_one_extension_object_come_and_go(db, make_app):
+def test_200_apps_sharing_one_extension_are_garbage_collected(db, make_app):
     apps, engines = [], []
     for _ in range(200):
         app = make_app(db)
@@ -81,7 +81,7 @@ def test_200_apps_on_one_extension_object_come_and_go(db, make_app):
     assert [ref() for ref in engines if ref() is not None] == []
 
 
-def test_every_app_on_one_extension_object_is_watched(tmp_path):
+def test_every_app_sharing_one_extension_is_watched(tmp_path):
     db = SQLAlchemyLite()
     for number in range(8):
         app = Flask("one of many")
@@ -99,24 +99,24 @@ def test_every_app_on_one_extension_object_is_watched(tmp_path):
         gc.collect()
 
 
-def test_sessions_and_their_connections_are_let_go_of(make_shop, make_outbox, model):
+def test_sessions_and_connections_are_garbage_collected(make_shop, make_outbox, model):
     shop = make_shop("sessionmaker")
-    gone = []
+    refs = []
     for number in range(50):
         session = shop.factory()
         session.add(model(state=str(number)))
         transactions.defer(session, make_outbox(), ["A"])
-        gone += [weakref.ref(session), weakref.ref(session.connection())]
+        refs += [weakref.ref(session), weakref.ref(session.connection())]
         session.commit()
         session.close()
         del session
 
     gc.collect()
 
-    assert [ref() for ref in gone if ref() is not None] == []
+    assert [ref() for ref in refs if ref() is not None] == []
 
 
-def test_a_long_lived_connection_keeps_nothing_of_the_sessions_that_joined_it(make_shop, model):
+def test_long_lived_connection_does_not_retain_joined_sessions(make_shop, model):
     shop = make_shop("sessionmaker")
     factory = sessionmaker(join_transaction_mode="rollback_only")
     session_events.watch(factory)
@@ -131,7 +131,7 @@ def test_a_long_lived_connection_keeps_nothing_of_the_sessions_that_joined_it(ma
         assert sum(isinstance(kept, CommitQueue) for kept in gc.get_objects()) <= 1
 
 
-def test_a_session_dropped_without_an_end_tells_of_its_jobs(make_shop, make_outbox, model):
+def test_garbage_collected_session_reports_its_jobs_as_discarded(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     session = Session(shop.engine)
     session.add(model(state="paid"))
@@ -144,7 +144,7 @@ def test_a_session_dropped_without_an_end_tells_of_its_jobs(make_shop, make_outb
     assert outbox.reasons == [Reason.DROPPED]
 
 
-def test_a_transaction_that_was_open_before_it_was_watched_is_waited_for(make_shop, make_outbox, model):
+def test_transaction_begun_before_watching_defers_dispatches(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     with Session(shop.engine) as session:
         session.add(model(state="paid"))
@@ -161,7 +161,7 @@ def test_a_transaction_that_was_open_before_it_was_watched_is_waited_for(make_sh
     assert outbox.log == [("discarded", ["lost"]), ("after", ["A"])]
 
 
-def test_a_savepoint_within_such_a_transaction_is_followed(make_shop, make_outbox, model):
+def test_savepoint_is_tracked_in_a_transaction_begun_before_watching(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     with Session(shop.engine) as session:
         session.add(model(state="paid"))
@@ -174,7 +174,7 @@ def test_a_savepoint_within_such_a_transaction_is_followed(make_shop, make_outbo
     assert outbox.log == [("after", ["A"])]
 
 
-def test_the_jobs_of_such_a_transaction_follow_the_commit(make_shop, make_outbox, model, old_model):
+def test_transaction_begun_before_watching_pushes_after_commit(make_shop, make_outbox, model, old_model):
     shop = make_shop("sessionmaker")
     outbox = make_outbox(shop.archive)
     with Session(shop.engine, binds={old_model: shop.archive}) as session:
@@ -187,7 +187,7 @@ def test_the_jobs_of_such_a_transaction_follow_the_commit(make_shop, make_outbox
     assert outbox.log == [("after", ["A"])]
 
 
-def test_they_do_so_on_a_connection_in_a_transaction_too(make_shop, make_outbox, model, old_model):
+def test_joined_transaction_begun_before_watching_pushes_after_commit(make_shop, make_outbox, model, old_model):
     shop = make_shop("sessionmaker")
     outbox = make_outbox(shop.archive)
     with shop.archive.connect() as connection, connection.begin() as outer:
@@ -202,7 +202,7 @@ def test_they_do_so_on_a_connection_in_a_transaction_too(make_shop, make_outbox,
     assert outbox.log == [("after", ["A"])]
 
 
-def test_a_session_that_defers_before_it_begins_is_known_from_its_start(make_shop, make_outbox, model):
+def test_deferring_before_begin_tracks_the_whole_transaction(make_shop, make_outbox, model):
     shop = make_shop("sessionmaker")
     outbox = make_outbox(shop.engine)
     with Session(shop.engine) as session:
@@ -213,7 +213,7 @@ def test_a_session_that_defers_before_it_begins_is_known_from_its_start(make_sho
     assert outbox.log == [("within", ["A"]), ("committed", ["A"])]
 
 
-def test_the_next_transaction_of_such_a_session_is_known_from_its_start(make_shop, make_outbox, model):
+def test_next_transaction_of_a_late_watched_session_is_fully_tracked(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     with Session(shop.engine) as session:
         session.scalars(sa.select(model)).all()
@@ -224,7 +224,7 @@ def test_the_next_transaction_of_such_a_session_is_known_from_its_start(make_sho
         assert not transactions.must_wait(session, outbox, call=None, default=True)
 
 
-def test_one_session_makes_its_whole_factory_known(make_shop, make_outbox, model):
+def test_using_one_session_watches_its_whole_factory(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     factory = sessionmaker(shop.engine)
     with factory() as session:
@@ -237,7 +237,7 @@ def test_one_session_makes_its_whole_factory_known(make_shop, make_outbox, model
         assert not transactions.must_wait(session, outbox, call=None, default=True)
 
 
-def test_sessions_are_known_from_the_first_context_of_the_app_on(tmp_path, model, make_outbox):
+def test_sessions_are_watched_from_the_first_app_context(tmp_path, model, make_outbox):
     db, app = SQLAlchemy(), Flask("late")
     receiver = watch_from_first_context(app, lambda: sessions_of(app))
     app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path / 'late.db'}"
@@ -250,7 +250,7 @@ def test_sessions_are_known_from_the_first_context_of_the_app_on(tmp_path, model
     assert receiver is not None
 
 
-def test_a_session_that_is_not_watched_is_left_alone(make_shop, model):
+def test_unwatched_session_is_not_modified(make_shop, model):
     shop = make_shop("sessionmaker")
     with Session(shop.engine) as session, session.begin():
         session.add(model(state="paid"))
@@ -261,7 +261,7 @@ def test_a_session_that_is_not_watched_is_left_alone(make_shop, model):
     assert shop.orders == ["paid", "more"]
 
 
-def test_an_end_that_another_listener_hid_is_made_up_for_at_the_next_beginning(make_shop, make_outbox, model):
+def test_transaction_end_hidden_by_a_listener_is_handled_at_the_next_begin(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     factory = sessionmaker(shop.engine)
     session_events.watch(factory)
@@ -281,7 +281,7 @@ def test_an_end_that_another_listener_hid_is_made_up_for_at_the_next_beginning(m
     assert outbox.log == [("after", ["A"]), ("discarded", ["B"])]
 
 
-LISTENERS_THAT_CAME_FIRST = """
+EARLIER_LISTENERS_SCRIPT = """
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, sessionmaker
 
@@ -312,15 +312,15 @@ for ending in ("commit", "rollback", "close"):
 """
 
 
-def test_listeners_that_fail_and_were_there_before_change_nothing():
+def test_failing_listeners_registered_earlier_do_not_affect_jobs():
     ran = subprocess.run(
-        [sys.executable, "-c", LISTENERS_THAT_CAME_FIRST], capture_output=True, text=True, check=True, timeout=60
+        [sys.executable, "-c", EARLIER_LISTENERS_SCRIPT], capture_output=True, text=True, check=True, timeout=60
     )
 
     assert ran.stdout.split("\n")[:3] == ["after commit", "discarded rollback", "discarded close"]
 
 
-def test_many_threads_may_begin_to_watch_at_once(make_shop, make_outbox, model):
+def test_threads_can_start_watching_concurrently(make_shop, make_outbox, model):
     shop = make_shop("sessionmaker")
     factory = sessionmaker(shop.engine)
     outboxes = [make_outbox() for _ in range(8)]

@@ -1,4 +1,4 @@
-"""Jobs belong to the savepoint that they were dispatched in; only the outermost commit releases them."""
+"""Jobs belong to the savepoint in which they were dispatched. Only the outermost commit pushes them."""
 
 import threading
 
@@ -10,7 +10,9 @@ from flask_jobs.dispatch.commit_queue import Reason
 
 
 def dispatch_tree(shop):
-    """A in the outer block, B in a released savepoint, D in one inside B's, C in one that is rolled back."""
+    """Dispatch A in the outer transaction, B in a released savepoint, D nested inside it, and C in a rolled back
+    one.
+    """
     shop.add("outer")
     shop.dispatch("A")
     with shop.session.begin_nested():
@@ -27,40 +29,40 @@ def dispatch_tree(shop):
 
 @pytest.fixture(params=["elsewhere", "in the app's database"])
 def stored(request, shop):
-    """The shop with its jobs stored elsewhere, or in the app's own transaction."""
+    """The test app, storing jobs either in a separate store or in its own transaction."""
     if request.param == "in the app's database":
         shop.share()
     return shop
 
 
-def handed_over(shop):
-    return [job for what in ("within", "after") for jobs in shop.outbox.told(what) for job in jobs]
+def pushed_jobs(shop):
+    return [job for event in ("within", "after") for jobs in shop.outbox.calls(event) for job in jobs]
 
 
-def test_a_commit_releases_all_but_the_rolled_back_savepoint_in_order(stored):
+def test_commit_pushes_jobs_in_order_except_from_a_rolled_back_savepoint(stored):
     dispatch_tree(stored)
-    assert handed_over(stored) == []
+    assert pushed_jobs(stored) == []
     assert (stored.orders, stored.jobs) == ([], [])
 
     stored.session.commit()
 
-    assert handed_over(stored) == ["A", "B", "D"]
+    assert pushed_jobs(stored) == ["A", "B", "D"]
     assert stored.orders == ["outer", "released", "inner"]
-    assert stored.outbox.told("discarded") == [["C"]]
+    assert stored.outbox.calls("discarded") == [["C"]]
     assert stored.outbox.reasons == [Reason.SAVEPOINT]
 
 
-def test_a_rollback_discards_all_in_one_call(stored):
+def test_rollback_discards_all_jobs_in_one_call(stored):
     dispatch_tree(stored)
 
     stored.session.rollback()
 
-    assert [set(jobs) for jobs in stored.outbox.told("discarded")] == [{"A", "B", "C", "D"}]
-    assert handed_over(stored) == []
+    assert [set(jobs) for jobs in stored.outbox.calls("discarded")] == [{"A", "B", "C", "D"}]
+    assert pushed_jobs(stored) == []
     assert (stored.orders, stored.jobs) == ([], [])
 
 
-def test_an_exception_discards_all_in_one_call(stored):
+def test_exception_discards_all_jobs_in_one_call(stored):
     def fail():
         with stored.session.begin():
             dispatch_tree(stored)
@@ -69,41 +71,41 @@ def test_an_exception_discards_all_in_one_call(stored):
     with pytest.raises(ZeroDivisionError):
         fail()
 
-    assert [set(jobs) for jobs in stored.outbox.told("discarded")] == [{"A", "B", "C", "D"}]
+    assert [set(jobs) for jobs in stored.outbox.calls("discarded")] == [{"A", "B", "C", "D"}]
     assert (stored.orders, stored.jobs) == ([], [])
 
 
-def test_the_end_of_the_request_discards_all_in_one_call(stored):
+def test_request_teardown_discards_all_jobs_in_one_call(stored):
     dispatch_tree(stored)
 
     stored.end()
 
-    assert [set(jobs) for jobs in stored.outbox.told("discarded")] == [{"A", "B", "C", "D"}]
+    assert [set(jobs) for jobs in stored.outbox.calls("discarded")] == [{"A", "B", "C", "D"}]
     assert (stored.orders, stored.jobs) == ([], [])
 
 
-def test_with_a_second_engine_written_to_the_jobs_follow_the_commit(shop, old_model):
+def test_write_to_a_second_engine_pushes_jobs_after_commit(shop, old_model):
     shop.share()
     dispatch_tree(shop)
     shop.session.add(old_model())
 
     shop.session.commit()
 
-    assert shop.outbox.told("after") == [["A", "B", "D"]]
+    assert shop.outbox.calls("after") == [["A", "B", "D"]]
     assert shop.jobs == []
 
 
-def test_with_a_second_engine_a_rollback_discards_all(shop, old_model):
+def test_rollback_with_a_second_engine_discards_all_jobs(shop, old_model):
     shop.share()
     shop.session.add(old_model())
     dispatch_tree(shop)
 
     shop.session.rollback()
 
-    assert [set(jobs) for jobs in shop.outbox.told("discarded")] == [{"A", "B", "C", "D"}]
+    assert [set(jobs) for jobs in shop.outbox.calls("discarded")] == [{"A", "B", "C", "D"}]
 
 
-def test_a_second_engine_written_to_in_a_rolled_back_savepoint_does_not_count(shop, old_model):
+def test_rolled_back_write_to_a_second_engine_is_ignored(shop, old_model):
     shop.share()
     shop.add("paid")
     shop.dispatch("A")
@@ -114,7 +116,7 @@ def test_a_second_engine_written_to_in_a_rolled_back_savepoint_does_not_count(sh
 
     shop.session.commit()
 
-    assert shop.outbox.told("within") == [["A"]]
+    assert shop.outbox.calls("within") == [["A"]]
 
 
 @pytest.mark.parametrize("kind", ["flask_sqlalchemy", "flask_sqlalchemy_lite", "scoped_session"])
@@ -125,7 +127,7 @@ def test_each_thread_has_its_own_transaction(make_shop, make_outbox, kind):
 
     def work(ending):
         with shop.context():
-            # Only flushed when both wait: one SQLite file takes one writer at a time.
+            # Not flushed until both threads reach the barrier, because SQLite allows one writer at a time.
             shop.add(ending)
             shop.dispatch(ending, to=outboxes[ending])
             both_have_dispatched.wait()
@@ -153,11 +155,11 @@ def test_a_commit_with_savepoints_still_open_commits_them_all(stored):
 
     stored.session.commit()
 
-    assert handed_over(stored) == ["A", "B", "C"]
+    assert pushed_jobs(stored) == ["A", "B", "C"]
     assert stored.orders == ["outer", "inner"]
 
 
-def test_a_begin_block_left_with_savepoints_still_open_commits_them_all(stored):
+def test_exiting_a_begin_block_commits_open_savepoints(stored):
     with stored.session.begin():
         stored.add("outer")
         stored.dispatch("A")
@@ -165,11 +167,11 @@ def test_a_begin_block_left_with_savepoints_still_open_commits_them_all(stored):
         stored.add("inner")
         stored.dispatch("B")
 
-    assert handed_over(stored) == ["A", "B"]
+    assert pushed_jobs(stored) == ["A", "B"]
     assert stored.orders == ["outer", "inner"]
 
 
-def test_rolling_back_an_outer_savepoint_discards_those_released_and_open_within(shop):
+def test_savepoint_rollback_discards_jobs_of_nested_savepoints(shop):
     shop.add("outer")
     shop.dispatch("A")
     outer = shop.session.begin_nested()
@@ -183,11 +185,11 @@ def test_rolling_back_an_outer_savepoint_discards_those_released_and_open_within
 
     shop.session.commit()
 
-    assert shop.outbox.told("after") == [["A", "E"]]
-    assert [set(jobs) for jobs in shop.outbox.told("discarded")] == [{"B", "C", "D"}]
+    assert shop.outbox.calls("after") == [["A", "E"]]
+    assert [set(jobs) for jobs in shop.outbox.calls("discarded")] == [{"B", "C", "D"}]
 
 
-def test_a_closed_savepoint_is_a_rolled_back_one(shop):
+def test_closing_a_savepoint_discards_its_jobs(shop):
     shop.add("outer")
     savepoint = shop.session.begin_nested()
     shop.dispatch("A")
@@ -197,7 +199,7 @@ def test_a_closed_savepoint_is_a_rolled_back_one(shop):
     assert shop.outbox.log == [("discarded", ["A"])]
 
 
-def test_what_only_a_rolled_back_savepoint_wrote_is_not_waited_for(shop):
+def test_write_in_a_rolled_back_savepoint_does_not_defer(shop):
     savepoint = shop.session.begin_nested()
     shop.add("undone")
     shop.session.flush()
@@ -206,14 +208,14 @@ def test_what_only_a_rolled_back_savepoint_wrote_is_not_waited_for(shop):
     assert not shop.dispatch("A")
 
 
-def test_what_a_released_savepoint_wrote_is_waited_for(shop):
+def test_write_in_a_released_savepoint_defers(shop):
     with shop.session.begin_nested():
         shop.add("kept")
 
     assert shop.dispatch("A")
 
 
-def test_a_failed_savepoint_lets_a_job_of_its_handler_wait_for_the_outer_commit(shop):
+def test_job_dispatched_after_a_savepoint_fails_waits_for_the_outer_commit(shop):
     shop.add("paid")
     shop.session.flush()
     savepoint = shop.session.begin_nested()
@@ -226,11 +228,11 @@ def test_a_failed_savepoint_lets_a_job_of_its_handler_wait_for_the_outer_commit(
 
     shop.session.commit()
 
-    assert shop.outbox.told("after") == [["kept"]]
-    assert shop.outbox.told("discarded") == [["lost"]]
+    assert shop.outbox.calls("after") == [["kept"]]
+    assert shop.outbox.calls("discarded") == [["lost"]]
 
 
-def test_a_failed_savepoint_in_a_transaction_that_only_read_is_not_waited_for(shop, model):
+def test_failed_savepoint_in_a_read_only_transaction_does_not_defer(shop, model):
     shop.add("paid")
     shop.session.commit()
     shop.session.scalars(sa.select(model)).all()

@@ -1,4 +1,4 @@
-"""Where jobs live in the app's own database, they are stored by the app's own transaction."""
+"""Jobs in the app's own database are stored in the app's transaction."""
 
 import pytest
 import sqlalchemy as sa
@@ -36,7 +36,7 @@ def test_the_jobs_are_written_only_when_the_transaction_commits(shop, outbox):
     assert shop.jobs == []
 
 
-def test_jobs_that_live_elsewhere_follow_the_commit(shop):
+def test_jobs_for_another_store_are_pushed_after_commit(shop):
     outbox = shop.share(unshared=["B"])
     shop.add("paid")
     shop.dispatch("A", "B", "C")
@@ -47,7 +47,7 @@ def test_jobs_that_live_elsewhere_follow_the_commit(shop):
 
 
 @pytest.mark.parametrize("name", ["before_commit", "after_flush", "after_flush_postexec"])
-def test_a_job_dispatched_on_the_way_to_the_commit_is_stored_with_the_data(shop, outbox, name):
+def test_job_dispatched_during_the_commit_is_stored_with_the_data(shop, outbox, name):
     shop.add("paid")
     shop.session.flush()
     shop.add("more")
@@ -56,7 +56,7 @@ def test_a_job_dispatched_on_the_way_to_the_commit_is_stored_with_the_data(shop,
     shop.session.commit()
 
     assert shop.jobs == ["A"]
-    assert outbox.told("after") == []
+    assert outbox.calls("after") == []
 
 
 def test_an_error_while_the_jobs_are_stored_rolls_the_commit_back(shop, outbox):
@@ -69,11 +69,11 @@ def test_an_error_while_the_jobs_are_stored_rolls_the_commit_back(shop, outbox):
     shop.session.rollback()
 
     assert (shop.orders, shop.jobs) == ([], [])
-    assert outbox.told("discarded") == [["A"]]
+    assert outbox.calls("discarded") == [["A"]]
     assert outbox.reasons == [Reason.ROLLED_BACK]
 
 
-def test_an_error_while_the_jobs_are_stored_leaves_nothing_behind_on_the_connection(shop, outbox):
+def test_store_error_leaves_no_writes_on_the_connection(shop, outbox):
     shop.add("lost")
     shop.dispatch("A")
     outbox.error_within = ZeroDivisionError()
@@ -86,10 +86,10 @@ def test_an_error_while_the_jobs_are_stored_leaves_nothing_behind_on_the_connect
     shop.session.commit()
 
     assert (shop.orders, shop.jobs) == (["paid"], [])
-    assert outbox.told("discarded") == [["A"]]
+    assert outbox.calls("discarded") == [["A"]]
 
 
-def test_after_such_an_error_the_session_works_again(shop, outbox):
+def test_session_is_usable_after_a_store_error(shop, outbox):
     shop.add("lost")
     shop.dispatch("A")
     outbox.error_within = ZeroDivisionError()
@@ -105,7 +105,7 @@ def test_after_such_an_error_the_session_works_again(shop, outbox):
     assert (shop.orders, shop.jobs) == (["paid"], ["B"])
 
 
-def test_an_error_of_the_commit_itself_takes_the_jobs_with_it(shop, outbox):
+def test_failed_commit_discards_the_jobs(shop, outbox):
     def fail(connection):
         raise ZeroDivisionError
 
@@ -117,11 +117,11 @@ def test_an_error_of_the_commit_itself_takes_the_jobs_with_it(shop, outbox):
     sa.event.remove(shop.engine, "commit", fail)
     shop.session.rollback()
 
-    assert outbox.told("discarded") == [["A"]]
-    assert outbox.told("committed") == []
+    assert outbox.calls("discarded") == [["A"]]
+    assert outbox.calls("committed") == []
 
 
-def test_the_jobs_follow_the_commit_if_another_engine_was_written_to(shop, outbox, old_model):
+def test_jobs_are_pushed_after_commit_if_another_engine_was_also_written_to(shop, outbox, old_model):
     shop.add("paid")
     shop.session.add(old_model())
     shop.dispatch("A")
@@ -131,7 +131,7 @@ def test_the_jobs_follow_the_commit_if_another_engine_was_written_to(shop, outbo
     assert outbox.log == [("after", ["A"])]
 
 
-def test_the_jobs_follow_the_commit_if_only_another_engine_was_written_to(shop, outbox, old_model):
+def test_jobs_are_pushed_after_commit_if_only_another_engine_was_written_to(shop, outbox, old_model):
     shop.session.add(old_model())
     shop.dispatch("A")
 
@@ -140,7 +140,7 @@ def test_the_jobs_follow_the_commit_if_only_another_engine_was_written_to(shop, 
     assert outbox.log == [("after", ["A"])]
 
 
-def test_reading_from_another_engine_changes_nothing(shop, outbox, old_model):
+def test_reading_from_another_engine_keeps_jobs_in_the_transaction(shop, outbox, old_model):
     shop.add("paid")
     shop.session.scalars(sa.select(old_model)).all()
     shop.dispatch("A")
@@ -150,7 +150,7 @@ def test_reading_from_another_engine_changes_nothing(shop, outbox, old_model):
     assert shop.jobs == ["A"]
 
 
-def test_a_transaction_that_only_read_is_not_made_a_writer(shop, outbox, model):
+def test_read_only_transaction_pushes_jobs_after_commit(shop, outbox, model):
     shop.session.scalars(sa.select(model)).all()
     shop.dispatch("A", after_commit=True)
 
@@ -159,7 +159,7 @@ def test_a_transaction_that_only_read_is_not_made_a_writer(shop, outbox, model):
     assert outbox.log == [("after", ["A"])]
 
 
-def test_a_savepoint_that_comes_first_is_invisible_until_the_outer_commit(shop, outbox):
+def test_initial_savepoint_is_invisible_until_the_outer_commit(shop, outbox):
     with shop.session.begin_nested():
         shop.add("paid")
         shop.dispatch("A")
@@ -170,7 +170,7 @@ def test_a_savepoint_that_comes_first_is_invisible_until_the_outer_commit(shop, 
     assert (shop.orders, shop.jobs) == (["paid"], ["A"])
 
 
-def test_a_savepoint_that_comes_first_is_undone_with_the_outer_transaction(shop, outbox):
+def test_initial_savepoint_rolls_back_with_the_outer_transaction(shop, outbox):
     with shop.session.begin_nested():
         shop.add("paid")
         shop.dispatch("A")
@@ -180,7 +180,7 @@ def test_a_savepoint_that_comes_first_is_undone_with_the_outer_transaction(shop,
     assert (shop.orders, shop.jobs) == ([], [])
 
 
-def test_a_savepoint_finds_a_transaction_that_the_app_begins_itself(make_shop):
+def test_savepoint_works_when_the_app_emits_begin_itself(make_shop):
     shop = make_shop()
     shop.share()
     sa.event.listen(shop.engine, "connect", lambda dbapi, _: setattr(dbapi, "isolation_level", None))
@@ -198,7 +198,7 @@ def test_a_savepoint_finds_a_transaction_that_the_app_begins_itself(make_shop):
     assert (shop.orders, shop.jobs) == (["paid"], ["A"])
 
 
-def test_a_savepoint_on_a_connection_without_transactions_is_left_alone(make_shop):
+def test_savepoint_on_an_autocommit_connection_is_unaffected(make_shop):
     shop = make_shop()
     shop.share()
     with shop.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
@@ -219,8 +219,8 @@ def test_preparing_an_engine_twice_is_harmless(make_shop):
     assert shop.orders == []
 
 
-def pretend_two_phases(engine):
-    """SQLite knows no two-phase commit; for SQLAlchemy's side of it a plain transaction will do."""
+def emulate_two_phase_commit(engine):
+    """SQLite has no two-phase commit. A plain transaction is enough to exercise SQLAlchemy's side of it."""
     dialect = engine.dialect
     dialect.do_begin_twophase = lambda connection, xid: None
     dialect.do_prepare_twophase = lambda connection, xid: None
@@ -230,14 +230,14 @@ def pretend_two_phases(engine):
 
 @pytest.fixture
 def two_phase_session(shop, outbox, model):
-    pretend_two_phases(shop.engine)
+    emulate_two_phase_commit(shop.engine)
     session = sa.orm.Session(shop.engine, twophase=True)
     session_events.watch(session)
     yield session
     session.close()
 
 
-def test_a_two_phase_transaction_takes_the_jobs_in_before_it_is_prepared(shop, outbox, model, two_phase_session):
+def test_two_phase_transaction_stores_jobs_before_prepare(shop, outbox, model, two_phase_session):
     two_phase_session.add(model(state="paid"))
     transactions.defer(two_phase_session, outbox, ["A"])
     two_phase_session.flush()
@@ -256,10 +256,10 @@ def test_a_two_phase_transaction_rolls_back_if_the_jobs_cannot_be_stored(shop, o
     transactions.defer(two_phase_session, outbox, ["A"])
     outbox.error_within = ZeroDivisionError()
 
-    # SQLAlchemy 2.0 trips over its own rollback when preparing fails; what matters is the outcome.
+    # SQLAlchemy 2.0 raises from its own rollback when prepare fails. Only the outcome matters here.
     with pytest.raises((ZeroDivisionError, IllegalStateChangeError)):
         two_phase_session.commit()
     two_phase_session.close()
 
     assert (shop.orders, shop.jobs) == ([], [])
-    assert outbox.told("discarded") == [["A"]]
+    assert outbox.calls("discarded") == [["A"]]

@@ -13,7 +13,9 @@ from tests.support.servers import own_prefix, required_redis
 
 
 class Step(Job):
-    """Writes its word, and does what it was told: fails so many times, or ends itself in some other way."""
+    """Records its word, fails the first `failures` attempts, and then fails, deletes or releases as `does`
+    specifies.
+    """
 
     backoff = 0
     max_attempts = 1
@@ -36,7 +38,7 @@ class Step(Job):
 
 
 class Once(Job):
-    """One at a time for each word."""
+    """Unique per word."""
 
     unique = True
     max_attempts = 1
@@ -55,7 +57,7 @@ class Once(Job):
 
 
 class UntilRunning(Once):
-    """Its successor may be dispatched as soon as it runs."""
+    """Unique only until it starts running."""
 
     unique = "until_processing"
 
@@ -67,7 +69,7 @@ QUEUED = ("fake", "database", "redis", *SERVERS)
 
 
 class Stage:
-    """A shop whose jobs go to one kind of connection, and what runs them there."""
+    """A test app bound to one kind of connection, with helpers to dispatch and run jobs on it."""
 
     def __init__(self, shop: InProcessShop, kind: str, enter: Callable[[Any], Any]) -> None:
         self.shop = shop
@@ -86,31 +88,31 @@ class Stage:
         return self.shop.noted
 
     def dispatch(self, job: Job, **options: Any) -> Any:
-        return self._called(self.shop.jobs.dispatch, job, **options)
+        return self._call(self.shop.jobs.dispatch, job, **options)
 
     def chain(self, jobs: Iterable[Job], **options: Any) -> Any:
-        return self._called(self.shop.jobs.chain, jobs, **options)
+        return self._call(self.shop.jobs.chain, jobs, **options)
 
     def batch(self, jobs: Iterable[Job], **options: Any) -> Any:
-        return self._called(self.shop.jobs.batch, jobs, **options)
+        return self._call(self.shop.jobs.batch, jobs, **options)
 
     def work(self) -> None:
-        """Run what is due, on queues default and mail, until nothing is."""
+        """Run all due jobs on the `default` and `mail` queues."""
         if self.queue is not None:
             self.queue.drain()
         elif self.kind != "sync":
             self.shop.work(self.connection, queues=("default", "mail"))
 
-    def _called(self, call: Callable[..., Any], what: Any, **options: Any) -> Any:
+    def _call(self, call: Callable[..., Any], jobs: Any, **options: Any) -> Any:
         try:
-            return call(what, connection=self.connection, **options)
-        except ValueError:  # a sync connection raises a job's error in its dispatch
+            return call(jobs, connection=self.connection, **options)
+        except ValueError:  # a sync connection raises the job's error from the dispatch call
             assert self.kind == "sync"
             return None
 
 
 def open_stage(request: pytest.FixtureRequest, stack: ExitStack) -> Stage:
-    """The stage of the kind that the fixture's parameter names, within an app context."""
+    """Return a `Stage` for the fixture's parameter, inside an app context."""
     kind, open_shop = request.param, request.getfixturevalue("open_shop")
     if kind in SERVERS:
         shop = open_shop(url=request.getfixturevalue("databases").url(SERVERS[kind]).render_as_string(False))
@@ -132,6 +134,6 @@ def stage(request: pytest.FixtureRequest) -> Iterator[Stage]:
 
 @pytest.fixture(params=QUEUED)
 def queued(request: pytest.FixtureRequest) -> Iterator[Stage]:
-    """Only the connections on which jobs wait for a worker."""
+    """Like `stage`, but only for connections that queue jobs."""
     with ExitStack() as stack:
         yield open_stage(request, stack)

@@ -11,20 +11,20 @@ from tests.support.apps import Draft, Order, Tidy, note
 
 from .conftest import Once, Stage, Step
 
-# How long SQLite waits for the write lock of another transaction.
-SOON = 5
+# Seconds that SQLite waits for another transaction's write lock.
+BUSY_TIMEOUT = 5
 
 CALLBACKS: dict[str, Any] = {"then": Step("then"), "catch": Step("catch"), "finally_": Step("finally")}
 
 
 def counts(batch: Batch) -> tuple[int, int, int, int]:
-    """Pending, done, failed, skipped."""
+    """Return the pending, done, failed and skipped counts."""
     state = batch.state()
     assert state.total == state.pending + state.done + state.failed + state.skipped
     return state.pending, state.done, state.failed, state.skipped
 
 
-def test_when_all_are_done_then_and_finally_run_once(stage: Stage) -> None:
+def test_then_and_finally_run_once_when_all_members_succeed(stage: Stage) -> None:
     batch = stage.batch([Step("1"), Step("2"), Step("3")], name="statements", **CALLBACKS)
     stage.work()
 
@@ -43,14 +43,14 @@ def test_the_first_failure_cancels_the_rest(queued: Stage) -> None:
     assert batch.is_cancelled
 
 
-def test_failures_may_be_allowed(stage: Stage) -> None:
+def test_allow_failures_runs_the_remaining_members(stage: Stage) -> None:
     stage.batch([Step("1"), Step("2", does="fail"), Step("3")], allow_failures=True, **CALLBACKS)
     stage.work()
 
     assert sorted(stage.noted) == sorted(["1", "2", "3", "catch", "finally"])
 
 
-def test_members_count_however_they_end(queued: Stage) -> None:
+def test_members_are_counted_for_every_outcome(queued: Stage) -> None:
     draft = Draft()
     queued.shop.session.add(draft)
     queued.shop.session.commit()
@@ -81,16 +81,16 @@ def test_a_retried_member_keeps_its_batch(queued: Stage) -> None:
     assert queued.noted.count("finally") == queued.noted.count("catch") == 1
 
 
-def test_a_retried_member_runs_although_its_own_failure_has_cancelled_the_batch(queued: Stage) -> None:
+def test_retried_member_runs_even_if_its_failure_cancelled_the_batch(queued: Stage) -> None:
     batch = queued.batch([Step("1", failures=1), Step("2")], **CALLBACKS)
     queued.work()
     before = counts(batch)
-    Step.handle, kept = (lambda self: note(f"{self.word} again")), Step.handle  # type: ignore[method-assign]
+    Step.handle, original = (lambda self: note(f"{self.word} again")), Step.handle  # type: ignore[method-assign]
     try:
         queued.driver.retry(queued.driver.failed()[0].envelope.id, new_id())
         queued.work()
     finally:
-        Step.handle = kept  # type: ignore[method-assign]
+        Step.handle = original  # type: ignore[method-assign]
 
     assert before == (0, 0, 1, 1)
     assert counts(batch) == (0, 1, 0, 1)
@@ -98,7 +98,7 @@ def test_a_retried_member_runs_although_its_own_failure_has_cancelled_the_batch(
 
 
 @pytest.mark.parametrize("options", [{"name": None}, {"name": 5}, {"name": "\0"}, {"allow_failures": "no"}])
-def test_what_cannot_be_an_option_of_a_batch_is_refused(stage: Stage, options: Any) -> None:
+def test_invalid_batch_arguments_are_rejected(stage: Stage, options: Any) -> None:
     with pytest.raises(InvalidArgument):
         stage.shop.jobs.batch([Step("1")], connection=stage.connection, **options)
     with pytest.raises(InvalidArgument, match="takes a list of jobs"):
@@ -107,7 +107,7 @@ def test_what_cannot_be_an_option_of_a_batch_is_refused(stage: Stage, options: A
         stage.shop.jobs.chain(None, connection=stage.connection)
 
 
-def test_a_member_that_has_begun_has_its_next_attempt_although_the_batch_is_cancelled(queued: Stage) -> None:
+def test_started_member_is_retried_even_if_the_batch_is_cancelled(queued: Stage) -> None:
     begun = Step("1", failures=1)
     begun.max_attempts = 2
     batch = queued.batch([begun, Step("2", does="fail"), Step("3")])
@@ -117,7 +117,7 @@ def test_a_member_that_has_begun_has_its_next_attempt_although_the_batch_is_canc
     assert sorted(queued.noted) == ["1", "1", "2"]
 
 
-def test_an_empty_batch_finishes_at_once(stage: Stage) -> None:
+def test_empty_batch_finishes_immediately(stage: Stage) -> None:
     batch = stage.batch([], **CALLBACKS)
     stage.work()
 
@@ -125,8 +125,8 @@ def test_an_empty_batch_finishes_at_once(stage: Stage) -> None:
     assert (batch.progress, batch.is_finished) == (1.0, True)
 
 
-def test_a_member_and_a_callback_find_their_batch(stage: Stage) -> None:
-    class Look(Job):
+def test_members_and_callbacks_can_access_their_batch(stage: Stage) -> None:
+    class Inspect(Job):
         def __init__(self, word: str) -> None:
             self.word = word
 
@@ -135,26 +135,26 @@ def test_a_member_and_a_callback_find_their_batch(stage: Stage) -> None:
             assert batch is not None
             note(f"{self.word} {batch.id} {batch.state().pending} {batch.progress}")
 
-    stage.shop.jobs.register("look")(Look)
-    batch = stage.batch([Look("member")], finally_=Look("finally"))
+    stage.shop.jobs.register("look")(Inspect)
+    batch = stage.batch([Inspect("member")], finally_=Inspect("finally"))
     stage.work()
 
     assert stage.noted == [f"member {batch.id} 1 0.0", f"finally {batch.id} 0 1.0"]
 
 
-def test_a_job_without_a_batch_has_none(stage: Stage) -> None:
-    class Look(Job):
+def test_standalone_job_has_no_batch_or_chain(stage: Stage) -> None:
+    class Inspect(Job):
         def handle(self) -> None:
             note(str((current_job.batch, current_job.chain)))
 
-    stage.shop.jobs.register("look")(Look)
-    stage.dispatch(Look())
+    stage.shop.jobs.register("look")(Inspect)
+    stage.dispatch(Inspect())
     stage.work()
 
     assert stage.noted == ["(None, None)"]
 
 
-def test_members_add_members_while_it_runs(stage: Stage) -> None:
+def test_members_can_add_members_to_a_running_batch(stage: Stage) -> None:
     class Spread(Job):
         def __init__(self, left: int) -> None:
             self.left = left
@@ -173,7 +173,7 @@ def test_members_add_members_while_it_runs(stage: Stage) -> None:
     assert counts(batch) == (0, 3, 0, 0)
 
 
-def test_adding_from_a_callback_is_refused_and_loops_nowhere(stage: Stage) -> None:
+def test_adding_members_from_a_callback_is_rejected(stage: Stage) -> None:
     class AddMore(Job):
         max_attempts = 1
 
@@ -193,14 +193,14 @@ def test_adding_from_a_callback_is_refused_and_loops_nowhere(stage: Stage) -> No
 
 def test_a_cancelled_batch_runs_no_more_members_and_finishes(queued: Stage) -> None:
     batch = queued.batch([Step("1"), Step("2")], **CALLBACKS)
-    told: list[str] = []
+    cancelled: list[str] = []
 
-    with batch_cancelled.connected_to(lambda sender, **facts: told.append(facts["batch_id"])):
+    with batch_cancelled.connected_to(lambda sender, **details: cancelled.append(details["batch_id"])):
         assert batch.cancel()
         assert not batch.cancel()
     queued.work()
 
-    assert told == [batch.id]
+    assert cancelled == [batch.id]
 
     assert queued.noted == ["finally"]
     assert counts(batch) == (0, 0, 0, 2)
@@ -240,40 +240,40 @@ def test_a_batch_waits_for_the_commit(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("call", [lambda batch: batch.add([Step("2")]), Batch.cancel], ids=["add", "cancel"])
-def test_what_is_asked_of_a_batch_that_is_not_committed_yet_is_refused_everywhere(stage: Stage, call: Any) -> None:
+def test_add_and_cancel_on_an_uncommitted_batch_fail_fast(stage: Stage, call: Any) -> None:
     session = stage.shop.session
     session.add(Order())
     session.flush()
     batch = stage.batch([Step("1")])
-    began = time.monotonic()
+    start = time.monotonic()
     with pytest.raises(BatchNotFound, match="commit"):
         call(batch)
-    took = time.monotonic() - began
+    elapsed = time.monotonic() - start
     session.commit()
     stage.work()
 
-    assert took < SOON
+    assert elapsed < BUSY_TIMEOUT
     assert stage.noted == ["1"]
     assert counts(batch) == (0, 1, 0, 0)
 
 
 @pytest.mark.parametrize("call", [lambda batch: batch.add([Step("2")]), Batch.cancel], ids=["add", "cancel"])
-def test_what_sqlite_cannot_write_beside_ones_own_transaction_is_refused_at_once(queued: Stage, call: Any) -> None:
+def test_add_and_cancel_fail_fast_if_the_caller_holds_the_sqlite_lock(queued: Stage, call: Any) -> None:
     batch = queued.batch([Step("1")])
     session = queued.shop.session
     session.add(Order())
     session.flush()
-    began = time.monotonic()
+    start = time.monotonic()
     if queued.kind == "database":
         with pytest.raises(StoreRefused, match="commit"):
             call(batch)
     else:
         call(batch)
-    took = time.monotonic() - began
+    elapsed = time.monotonic() - start
     session.commit()
     call(batch)
 
-    assert took < SOON
+    assert elapsed < BUSY_TIMEOUT
 
 
 def test_a_batch_is_found_by_its_id(stage: Stage) -> None:

@@ -1,4 +1,4 @@
-"""Cancelling the first job of a partition with a commit."""
+"""Cancelling the first job of a partition inside a transaction."""
 
 from tests.support.apps import Order
 

@@ -12,39 +12,39 @@ from .conftest import Once, Stage, Step
 
 
 def steps(*words: str, at: int = 0, **does: Any) -> list[Step]:
-    """A step for each word; the one at this place does something else than to succeed."""
-    return [Step(word, **(does if place == at else {})) for place, word in enumerate(words)]
+    """Return a step for each word. The step at index `at` is constructed with the `does` options."""
+    return [Step(word, **(does if index == at else {})) for index, word in enumerate(words)]
 
 
-def test_links_run_one_after_the_other(stage: Stage) -> None:
-    answer = stage.chain(steps("1", "2", "3"))
+def test_links_run_in_order(stage: Stage) -> None:
+    result = stage.chain(steps("1", "2", "3"))
     stage.work()
 
-    assert answer
-    assert answer.chain is not None
+    assert result
+    assert result.chain is not None
     assert stage.noted == ["1", "2", "3"]
-    assert stage.shop.jobs.find_chain(answer.chain, connection=stage.connection) is None
+    assert stage.shop.jobs.find_chain(result.chain, connection=stage.connection) is None
 
 
-def test_a_chain_shows_where_it_stands(queued: Stage) -> None:
-    answer = queued.chain([Step("1"), Step("2"), Once("3")], catch=Step("sorry"))
+def test_find_chain_reports_progress(queued: Stage) -> None:
+    result = queued.chain([Step("1"), Step("2"), Once("3")], catch=Step("sorry"))
 
-    stored = queued.shop.jobs.find_chain(answer.chain, connection=queued.connection)
+    stored = queued.shop.jobs.find_chain(result.chain, connection=queued.connection)
     assert stored is not None
-    assert (stored.link, stored.total, stored.job_id) == (1, 3, answer.id)
+    assert (stored.link, stored.total, stored.job_id) == (1, 3, result.id)
     assert [envelope.name for envelope in stored.waiting] == ["step", "once"]
     assert stored.catch is not None
 
 
 @pytest.mark.parametrize("does", ["delete"])
-def test_a_link_that_ends_quietly_lets_the_next_one_run(stage: Stage, does: str) -> None:
+def test_chain_continues_after_a_link_deletes_itself(stage: Stage, does: str) -> None:
     stage.chain(steps("1", "2", "3", at=1, does=does), catch=Step("sorry"))
     stage.work()
 
     assert stage.noted == ["1", "2", "3"]
 
 
-def test_a_link_whose_model_is_gone_quietly_lets_the_next_one_run(queued: Stage) -> None:
+def test_chain_continues_after_a_link_is_discarded_for_a_missing_row(queued: Stage) -> None:
     draft = Draft()
     queued.shop.session.add(draft)
     queued.shop.session.commit()
@@ -63,7 +63,7 @@ def test_a_failure_stops_the_chain_and_runs_catch_once(stage: Stage) -> None:
     assert stage.noted == ["1", "2", "sorry"]
 
 
-def test_a_link_that_fails_once_goes_on_after_its_retry(queued: Stage) -> None:
+def test_chain_continues_after_a_link_succeeds_on_retry(queued: Stage) -> None:
     flaky = Step("2", failures=1)
     flaky.max_attempts = 2
     queued.chain([Step("1"), flaky, Step("3")], catch=Step("sorry"))
@@ -72,33 +72,33 @@ def test_a_link_that_fails_once_goes_on_after_its_retry(queued: Stage) -> None:
     assert queued.noted == ["1", "2", "2", "3"]
 
 
-def test_a_release_changes_nothing(queued: Stage) -> None:
-    patient = Step("2", does="release")
-    patient.max_attempts = 3
-    queued.chain([Step("1"), patient, Step("3")])
+def test_chain_waits_for_a_released_link(queued: Stage) -> None:
+    releasing = Step("2", does="release")
+    releasing.max_attempts = 3
+    queued.chain([Step("1"), releasing, Step("3")])
     queued.work()
 
     assert queued.noted == ["1", "2", "2", "2", "3"]
 
 
-def test_a_retry_of_the_failed_link_brings_the_rest_along(queued: Stage) -> None:
+def test_retrying_the_failed_link_resumes_the_chain(queued: Stage) -> None:
     queued.chain([Step("1"), Step("2", failures=1), Step("3")], catch=Step("sorry"))
     queued.work()
     failed = queued.driver.failed()[0].envelope.id
 
     assert queued.noted == ["1", "2", "sorry"]
     queued.driver.retry(failed, new_id())
-    # A retry begins with attempt 1, at which this step fails. So it gets a `handle` that succeeds.
-    Step.handle, kept = (lambda self: note(f"{self.word} again")), Step.handle  # type: ignore[method-assign]
+    # A retry restarts at attempt 1, where this step fails, so swap in a `handle` that succeeds.
+    Step.handle, original = (lambda self: note(f"{self.word} again")), Step.handle  # type: ignore[method-assign]
     try:
         queued.work()
     finally:
-        Step.handle = kept  # type: ignore[method-assign]
+        Step.handle = original  # type: ignore[method-assign]
 
     assert queued.noted == ["1", "2", "sorry", "2 again", "3 again"]
 
 
-def test_each_link_goes_to_its_own_queue_else_to_the_chains(queued: Stage) -> None:
+def test_link_uses_its_own_queue_or_falls_back_to_the_chains(queued: Stage) -> None:
     class Mail(Step):
         queue = "mail"
 
@@ -117,17 +117,17 @@ def test_each_link_goes_to_its_own_queue_else_to_the_chains(queued: Stage) -> No
     assert queued.noted == ["1 on default", "2 on mail", "3 on default"]
 
 
-def test_a_job_knows_its_place_in_the_chain(stage: Stage) -> None:
+def test_job_can_read_its_position_in_the_chain(stage: Stage) -> None:
     class Where(Job):
         def handle(self) -> None:
             assert current_job.chain is not None
             note(f"{current_job.chain.link} of {current_job.chain.id}")
 
     stage.shop.jobs.register("where")(Where)
-    answer = stage.chain([Where(), Where()])
+    result = stage.chain([Where(), Where()])
     stage.work()
 
-    assert stage.noted == [f"1 of {answer.chain}", f"2 of {answer.chain}"]
+    assert stage.noted == [f"1 of {result.chain}", f"2 of {result.chain}"]
 
 
 class AtOnce(Step):
@@ -144,9 +144,7 @@ class AtOnce(Step):
         lambda jobs: jobs.batch([Step("1")], then=AtOnce("2")),
     ],
 )
-def test_a_job_of_another_connection_than_its_chain_or_batch_is_refused(
-    jobs_shop: InProcessShop, dispatch: Any
-) -> None:
+def test_job_on_a_different_connection_than_its_workflow_is_rejected(jobs_shop: InProcessShop, dispatch: Any) -> None:
     jobs_shop.jobs.register("step")(Step)
     jobs_shop.jobs.register("at-once")(AtOnce)
 
@@ -165,15 +163,15 @@ def test_a_chain_goes_to_the_connection_of_its_first_link(jobs_shop: InProcessSh
     assert jobs_shop.noted == ["1", "2"]
 
 
-def test_an_empty_chain_ends_at_once_as_an_empty_batch_does(jobs_shop: InProcessShop) -> None:
-    answer = jobs_shop.jobs.chain([], catch=Note("sorry"))
+def test_empty_chain_finishes_immediately(jobs_shop: InProcessShop) -> None:
+    result = jobs_shop.jobs.chain([], catch=Note("sorry"))
 
-    assert answer.status is Status.RAN
-    assert jobs_shop.jobs.find_chain(str(answer.chain)) is None
+    assert result.status is Status.RAN
+    assert jobs_shop.jobs.find_chain(str(result.chain)) is None
     assert jobs_shop.stored() == []
 
 
-def test_a_chain_waits_for_the_commit_as_a_whole(stage: Stage) -> None:
+def test_whole_chain_is_deferred_until_commit(stage: Stage) -> None:
     session = stage.shop.session
     order = Order(state="new")
     session.add(order)
@@ -194,7 +192,7 @@ def test_a_chain_waits_for_the_commit_as_a_whole(stage: Stage) -> None:
     assert stage.noted == ["ship paid", "2"]
 
 
-def test_a_later_link_that_is_a_duplicate_is_dropped_with_the_rest_and_logged(
+def test_duplicate_link_drops_the_rest_of_the_chain_and_is_logged(
     queued: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     holder = queued.dispatch(Once("a"), delay=3_600)
@@ -209,12 +207,12 @@ def test_a_later_link_that_is_a_duplicate_is_dropped_with_the_rest_and_logged(
 
 @pytest.mark.parametrize("how", ["cancel", "clear"])
 def test_cancel_and_clear_end_the_chain(queued: Stage, how: str) -> None:
-    answer = queued.chain([Step("1"), Step("2")], catch=Step("sorry"))
+    result = queued.chain([Step("1"), Step("2")], catch=Step("sorry"))
     if how == "cancel":
-        queued.driver.cancel(answer.id)
+        queued.driver.cancel(result.id)
     else:
         queued.driver.clear("default")
     queued.work()
 
     assert queued.noted == []
-    assert queued.shop.jobs.find_chain(answer.chain, connection=queued.connection) is None
+    assert queued.shop.jobs.find_chain(result.chain, connection=queued.connection) is None

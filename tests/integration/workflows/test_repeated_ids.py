@@ -12,7 +12,7 @@ from .conftest import Stage, Step
 
 
 @pytest.mark.parametrize("cleared", [False, True])
-def test_the_id_of_a_cancelled_job_gives_a_false_result(queued: Stage, cleared: bool) -> None:
+def test_reusing_the_id_of_a_cancelled_job_returns_a_falsy_result(queued: Stage, cleared: bool) -> None:
     first = queued.dispatch(Step("a"), delay=60)
     assert queued.driver.clear("default") if cleared else queued.shop.jobs.cancel(first)
 
@@ -37,14 +37,14 @@ def test_an_id_cancelled_in_the_same_transaction_is_reported_at_the_commit(
     assert "the id belongs to a cancelled job" in caplog.text
 
 
-def test_the_id_of_a_job_that_has_run_is_still_pushed(queued: Stage) -> None:
+def test_reusing_the_id_of_a_finished_job_reports_pushed(queued: Stage) -> None:
     ids = [queued.dispatch(Step("a", does)).id for does in ("", "fail")]
     queued.work()
 
     assert [queued.dispatch(Step("a"), id=id_).status for id_ in ids] == [Status.PUSHED] * 2
 
 
-def test_a_repeated_id_is_a_duplicate_if_the_store_cannot_tell_more(
+def test_repeated_id_is_a_duplicate_if_the_cancellation_lookup_fails(
     queued: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unavailable(job_id: str) -> bool:

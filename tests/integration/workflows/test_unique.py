@@ -15,7 +15,7 @@ from tests.support.apps import InProcessShop, Order, Ship, note
 from .conftest import Once, Stage, UntilRunning
 
 
-def test_a_duplicate_is_false_and_names_the_job_that_waits(queued: Stage) -> None:
+def test_duplicate_is_falsy_and_names_the_queued_job(queued: Stage) -> None:
     first, again, other = (queued.dispatch(Once(word)) for word in ("a", "a", "b"))
 
     assert bool(first), bool(other)
@@ -25,7 +25,7 @@ def test_a_duplicate_is_false_and_names_the_job_that_waits(queued: Stage) -> Non
     assert sorted(queued.noted) == ["a", "b"]
 
 
-def test_the_key_is_free_when_the_job_has_ended(stage: Stage) -> None:
+def test_key_is_freed_when_the_job_finishes(stage: Stage) -> None:
     stage.dispatch(Once("a"))
     stage.work()
     stage.dispatch(Once("b", does="fail"))
@@ -39,25 +39,25 @@ def test_the_key_is_free_when_the_job_has_ended(stage: Stage) -> None:
 
 
 def test_a_unique_job_that_dispatches_itself_while_it_runs_is_a_duplicate(stage: Stage) -> None:
-    answers: list[Any] = []
+    results: list[Any] = []
 
     class Self(Job):
         unique = True
 
         def handle(self) -> None:
             note("ran")
-            answers.append(stage.dispatch(Self()))
+            results.append(stage.dispatch(Self()))
 
     stage.shop.jobs.register("self")(Self)
     stage.dispatch(Self())
     stage.work()
 
-    assert [answer.status for answer in answers] == [Status.DUPLICATE]
+    assert [result.status for result in results] == [Status.DUPLICATE]
     assert stage.noted == ["ran"]
 
 
-def test_until_processing_lets_the_next_one_in_when_the_body_runs(stage: Stage) -> None:
-    answers: list[Any] = []
+def test_until_processing_allows_a_new_dispatch_once_the_job_starts(stage: Stage) -> None:
+    results: list[Any] = []
 
     class Follow(Job):
         unique = "until_processing"
@@ -68,17 +68,17 @@ def test_until_processing_lets_the_next_one_in_when_the_body_runs(stage: Stage) 
         def handle(self) -> None:
             note(f"ran {self.left}")
             if self.left:
-                answers.append(stage.dispatch(Follow(self.left - 1)))
+                results.append(stage.dispatch(Follow(self.left - 1)))
 
     stage.shop.jobs.register("follow")(Follow)
     stage.dispatch(Follow(1))
     stage.work()
 
-    assert [bool(answer) for answer in answers] == [True]
+    assert [bool(result) for result in results] == [True]
     assert stage.noted == ["ran 1", "ran 0"]
 
 
-def test_a_job_with_a_key_never_blocks_its_own_retry(queued: Stage) -> None:
+def test_unique_job_does_not_block_its_own_retry(queued: Stage) -> None:
     class Flaky(Job):
         unique = True
         unique_for = 3_600
@@ -97,7 +97,7 @@ def test_a_job_with_a_key_never_blocks_its_own_retry(queued: Stage) -> None:
     assert queued.dispatch(Flaky())
 
 
-def test_a_delayed_job_holds_its_key_as_long_as_it_waits(queued: Stage) -> None:
+def test_delayed_job_holds_its_key(queued: Stage) -> None:
     first = queued.dispatch(Once("a"), delay=dt.timedelta(days=30))
 
     assert queued.dispatch(Once("a")).holder == first.id
@@ -129,30 +129,30 @@ def test_an_exception_in_a_request_leaves_no_key(queued: Stage) -> None:
         queued.dispatch(Once("a"))
         raise RuntimeError
 
-    with ThreadPoolExecutor(1) as server:  # whose requests have contexts and sessions of their own
-        answer = server.submit(queued.shop.app.test_client().post, "/").result(timeout=30)
+    with ThreadPoolExecutor(1) as server:  # so that the request gets its own context and session
+        response = server.submit(queued.shop.app.test_client().post, "/").result(timeout=30)
 
-    assert answer.status_code == 500
+    assert response.status_code == 500
     assert queued.dispatch(Once("a")).status is Status.PUSHED
 
 
-def test_a_deferred_dispatch_sees_what_its_transaction_has_deferred_and_what_is_stored(queued: Stage) -> None:
+def test_deferred_dispatch_detects_deferred_and_stored_duplicates(queued: Stage) -> None:
     stored = queued.dispatch(Once("stored"))
     session = queued.shop.session
     session.add(Order())
     session.flush()
     first = queued.dispatch(Once("a"))
-    answers = [queued.dispatch(Once("a")), queued.dispatch(Once("stored"))]
+    results = [queued.dispatch(Once("a")), queued.dispatch(Once("stored"))]
     session.commit()
 
-    assert [(answer.status, answer.holder) for answer in answers] == [
+    assert [(result.status, result.holder) for result in results] == [
         (Status.DUPLICATE, first.id),
         (Status.DUPLICATE, stored.id),
     ]
     assert first.status is Status.PUSHED
 
 
-def test_a_key_deferred_in_a_savepoint_that_is_rolled_back_is_free_again(queued: Stage) -> None:
+def test_savepoint_rollback_frees_a_deferred_key(queued: Stage) -> None:
     session = queued.shop.session
     session.add(Order())
     session.flush()
@@ -167,27 +167,27 @@ def test_a_key_deferred_in_a_savepoint_that_is_rolled_back_is_free_again(queued:
     assert queued.noted == ["a"]
 
 
-def test_a_key_that_another_job_took_before_the_commit_drops_the_job_then(
+def test_deferred_job_is_dropped_if_its_key_is_taken_before_the_commit(
     queued: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     session = queued.shop.session
-    session.add(Order())  # not flushed, so that on one SQLite file others can still write
+    session.add(Order())  # not flushed, so other connections can still write to the SQLite file
     late = queued.dispatch(Once("a"))
     quick = queued.dispatch(Once("a"), after_commit=False)
-    heard: list[str] = []
+    discarded_ids: list[str] = []
 
-    def discarded(sender: object, **facts: Any) -> None:
-        heard.append(facts["job_id"])
+    def discarded(sender: object, **details: Any) -> None:
+        discarded_ids.append(details["job_id"])
 
     with caplog.at_level(logging.WARNING, "flask_jobs.lifecycle"), job_discarded.connected_to(discarded):
         session.commit()
 
     assert (late.status, late.holder) == (Status.DUPLICATE, quick.id)
-    assert heard == [late.id]
+    assert discarded_ids == [late.id]
     assert [quick.id in record.getMessage() for record in caplog.records] == [True]
 
 
-def test_a_key_made_of_a_model_is_free_when_the_row_is_gone(queued: Stage) -> None:
+def test_key_derived_from_a_row_is_freed_when_the_row_is_deleted(queued: Stage) -> None:
     class ShipOnce(Ship):
         unique = True
 
@@ -212,33 +212,33 @@ def test_a_failed_job_is_not_retried_while_another_one_holds_its_key(queued: Sta
     queued.work()
     holder = queued.dispatch(Once("a"))
 
-    with pytest.raises(KeyHeld, match="once:a") as refused:
+    with pytest.raises(KeyHeld, match="once:a") as raised:
         queued.driver.retry(failed.id, new_id())
 
-    assert refused.value.holder == holder.id
+    assert raised.value.holder == holder.id
 
 
-def test_duplicates_among_many_are_false_and_the_rest_is_stored(queued: Stage) -> None:
-    answers = queued.shop.jobs.dispatch_many([Once(word) for word in "abac"], connection=queued.connection)
+def test_dispatch_many_skips_duplicates_and_stores_the_rest(queued: Stage) -> None:
+    results = queued.shop.jobs.dispatch_many([Once(word) for word in "abac"], connection=queued.connection)
 
-    assert [bool(answer) for answer in answers] == [True, True, False, True]
-    assert answers[2].holder == answers[0].id
+    assert [bool(result) for result in results] == [True, True, False, True]
+    assert results[2].holder == results[0].id
     queued.work()
     assert sorted(queued.noted) == ["a", "b", "c"]
 
 
-def test_a_task_is_unique_by_a_function_of_its_arguments(queued: Stage) -> None:
+def test_task_unique_id_can_be_a_function_of_its_arguments(queued: Stage) -> None:
     @queued.shop.jobs.task("report", unique=True, unique_id=lambda day, copies: day)
     def report(day: str, copies: int) -> None:
         note(f"{day} {copies}")
 
-    answers = [queued.dispatch(report(day, copies)) for day, copies in (("monday", 1), ("monday", 2), ("tuesday", 1))]
+    results = [queued.dispatch(report(day, copies)) for day, copies in (("monday", 1), ("monday", 2), ("tuesday", 1))]
 
-    assert [bool(answer) for answer in answers] == [True, False, True]
+    assert [bool(result) for result in results] == [True, False, True]
 
 
 @pytest.mark.parametrize(
-    ("options", "complaint"),
+    ("options", "message"),
     [
         ({"unique": "for ever"}, "unique must be True"),
         ({"unique": True, "unique_for": 0}, "unique_for must be more than 0"),
@@ -247,18 +247,18 @@ def test_a_task_is_unique_by_a_function_of_its_arguments(queued: Stage) -> None:
     ],
 )
 @pytest.mark.filterwarnings("ignore:Job 'odd'")
-def test_what_cannot_be_a_key_is_refused_at_dispatch(stage: Stage, options: Any, complaint: str) -> None:
+def test_invalid_unique_options_are_rejected_at_dispatch(stage: Stage, options: Any, message: str) -> None:
     cls = type("Odd", (Job,), {**options, "handle": lambda self: None})
 
     def register_and_dispatch() -> None:
         stage.shop.jobs.register("odd")(cls)
         stage.shop.jobs.dispatch(cls(), connection=stage.connection)
 
-    with pytest.raises(InvalidArgument, match=complaint):
+    with pytest.raises(InvalidArgument, match=message):
         register_and_dispatch()
 
 
-def test_jobs_of_two_names_share_no_key(queued: Stage) -> None:
+def test_keys_are_scoped_by_job_name(queued: Stage) -> None:
     assert queued.dispatch(Once("a"))
     assert queued.dispatch(UntilRunning("a"))
 
@@ -266,23 +266,25 @@ def test_jobs_of_two_names_share_no_key(queued: Stage) -> None:
 def test_each_connection_has_its_own_keys(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("once")(Once)
 
-    answers = [jobs_shop.jobs.dispatch(Once("a"), connection=name) for name in ("database", "fake") * 2]
+    results = [jobs_shop.jobs.dispatch(Once("a"), connection=name) for name in ("database", "fake") * 2]
 
-    assert list(map(bool, answers)) == [True, True, False, False]
+    assert list(map(bool, results)) == [True, True, False, False]
 
 
-def test_explain_points_to_the_line_of_the_log_that_names_the_holder(queued: Stage, caplog: Any) -> None:
+def test_explain_points_to_the_log_line_that_names_the_holder(queued: Stage, caplog: Any) -> None:
     caplog.set_level(logging.INFO, "flask_jobs.lifecycle")
     first, again = (queued.dispatch(Once("a")) for _ in range(2))
 
-    said = queued.shop.app.test_cli_runner().invoke(jobs_cli, ["explain", again.id, "--connection", queued.connection])
+    result = queued.shop.app.test_cli_runner().invoke(
+        jobs_cli, ["explain", again.id, "--connection", queued.connection]
+    )
 
-    assert said.exit_code == 1
-    assert f"search it for [job:{again.id}]" in " ".join(said.stderr.split())
+    assert result.exit_code == 1
+    assert f"search it for [job:{again.id}]" in " ".join(result.stderr.split())
     assert [line for line in caplog.messages if line.startswith(f"[job:{again.id}]") and first.id in line]
 
 
-def test_the_fake_knows_of_which_job_another_is_a_duplicate(open_shop: Any) -> None:
+def test_fake_records_the_holder_of_each_duplicate(open_shop: Any) -> None:
     shop = open_shop()
     shop.jobs.register("once")(Once)
     with shop.context(), shop.jobs.fake() as queue:

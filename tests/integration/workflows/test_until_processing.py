@@ -46,7 +46,7 @@ def test_a_job_is_stored_if_the_holder_starts_between_insert_and_commit(queued: 
     assert queued.driver.find(second.id) is not None
 
 
-def test_a_job_is_a_duplicate_if_the_holder_still_waits_after_the_commit(
+def test_job_is_a_duplicate_if_the_holder_is_still_queued_after_the_commit(
     queued: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = queued.dispatch(UntilRunning("a"))
