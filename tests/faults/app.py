@@ -1,4 +1,4 @@
-"""The app whose workers are killed, frozen and stopped. Its jobs write a line into a ledger when they begin and end."""
+"""The app whose workers are killed, frozen and stopped. Its jobs log their start and end to a ledger file."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ from flask_jobs import (
 from flask_jobs._internal.ids import new_id
 from flask_jobs.worker.process import VARIABLE
 
-for _place, _value in json.loads(os.environ.get("FAULTS_CONSTANTS", "{}")).items():
-    _module, _, _name = _place.rpartition(".")
+for _target, _value in json.loads(os.environ.get("FAULTS_CONSTANTS", "{}")).items():
+    _module, _, _name = _target.rpartition(".")
     setattr(importlib.import_module(_module), _name, _value)
 
 
@@ -59,9 +59,9 @@ class Row(db.Model):  # type: ignore[name-defined,misc]
     number: Mapped[int] = mapped_column(default=0)
 
 
-def note(event: str, **facts: Any) -> None:
-    """Append one line to the ledger, whole or not at all."""
-    line = json.dumps({"event": event, "at": time.time(), "pid": os.getpid(), **facts}) + "\n"
+def write_ledger(event: str, **fields: Any) -> None:
+    """Append one line to the ledger atomically."""
+    line = json.dumps({"event": event, "at": time.time(), "pid": os.getpid(), **fields}) + "\n"
     ledger = os.open(Path(current_app.instance_path) / "ledger", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     try:
         os.write(ledger, line.encode())
@@ -70,36 +70,36 @@ def note(event: str, **facts: Any) -> None:
 
 
 @contextmanager
-def noted(**facts: Any) -> Iterator[None]:
-    """Begin and end of the current attempt in the ledger; an attempt that raises has no end."""
-    about = {"job": current_job.id, "attempt": current_job.attempt, **facts}
-    note("begin", **about)
+def recorded_attempt(**fields: Any) -> Iterator[None]:
+    """Record the start and end of the current attempt in the ledger. An attempt that raises records no end."""
+    about = {"job": current_job.id, "attempt": current_job.attempt, **fields}
+    write_ledger("begin", **about)
     yield
-    note("end", **about)
-    arm(facts.get("label"))
+    write_ledger("end", **about)
+    arm(fields.get("label"))
 
 
-_left: Iterator[int] | None = None
-"""How many statements may follow before this process kills itself; none yet, before the job of that label has ended."""
+_countdown: Iterator[int] | None = None
+"""Counts down the statements until this process kills itself. None until the job with that label has finished."""
 
 
 def arm(label: object) -> None:
-    """Let the statements be counted if this is the job after whose end the process is to die."""
-    global _left
-    wanted, _, statements = os.environ.get("FAULTS_DIE_AFTER", "").partition(" ")
-    if statements and label == wanted:
-        _left = iter(range(int(statements)))
+    """Start the countdown if `label` is the job named in FAULTS_DIE_AFTER."""
+    global _countdown
+    fatal_label, _, statements = os.environ.get("FAULTS_DIE_AFTER", "").partition(" ")
+    if statements and label == fatal_label:
+        _countdown = iter(range(int(statements)))
 
 
 @sa.event.listens_for(sa.Pool, "connect")
-def watch(connection: object, _record: object) -> None:
-    """Have SQLite tell of each statement before it begins."""
+def trace_statements(connection: object, _record: object) -> None:
+    """Make SQLite call `die()` before each statement."""
     if "FAULTS_DIE_AFTER" in os.environ and isinstance(connection, sqlite3.Connection):
         connection.set_trace_callback(die)
 
 
 def die(_statement: str) -> None:
-    if _left is not None and next(_left, None) is None:
+    if _countdown is not None and next(_countdown, None) is None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -110,13 +110,13 @@ class Brief(Job):
         self.seconds = seconds
 
     def handle(self) -> None:
-        with noted(label=self.label):
+        with recorded_attempt(label=self.label):
             time.sleep(self.seconds)
 
 
 @jobs.register("faults.short")
 class Short(Job):
-    """Takes a millisecond, and fails as often as it is told."""
+    """Takes a millisecond, and fails its first `fails` attempts."""
 
     backoff = 0.1
 
@@ -124,7 +124,7 @@ class Short(Job):
         self.fails = fails
 
     def handle(self) -> None:
-        with noted(fails=self.fails):
+        with recorded_attempt(fails=self.fails):
             time.sleep(0.001)
             if current_job.attempt <= self.fails:
                 raise ValueError("not yet")
@@ -132,7 +132,7 @@ class Short(Job):
 
 @jobs.register("faults.change")
 class Change(Job):
-    """One of the numbered changes of a customer, which have an order."""
+    """A numbered change to a customer. Each customer's changes must run in order."""
 
     max_attempts = 0
 
@@ -144,20 +144,20 @@ class Change(Job):
         return self.customer
 
     def handle(self) -> None:
-        with noted(customer=self.customer, number=self.number):
+        with recorded_attempt(customer=self.customer, number=self.number):
             pass
 
 
 @jobs.register("faults.gated")
 class Gated(Job):
-    """Ends when the gate of its attempt is open."""
+    """Blocks until the test opens the gate for this attempt."""
 
     def __init__(self, label: str) -> None:
         self.label = label
 
     def handle(self) -> None:
         gate = Path(current_app.instance_path) / f"{self.label}-{current_job.attempt}"
-        with noted(label=self.label):
+        with recorded_attempt(label=self.label):
             while not gate.exists():
                 time.sleep(0.01)
 
@@ -178,17 +178,17 @@ class Nap(Job):
 
     def handle(self) -> None:
         ends = time.monotonic() + self.seconds
-        with noted():
+        with recorded_attempt():
             while time.monotonic() < ends:
                 time.sleep(0.01)
 
     def failed(self, error: BaseException) -> None:
-        note("hook", error=type(error).__name__)
+        write_ledger("hook", error=type(error).__name__)
 
 
 @jobs.register("faults.blocking")
 class Blocking(Job):
-    """Spends about so long within one call, which never comes back to the interpreter in between."""
+    """Spends about `seconds` in a single native call, without returning to the interpreter."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -197,40 +197,40 @@ class Blocking(Job):
         began = time.perf_counter()
         hashlib.pbkdf2_hmac("sha256", b"", b"", 50_000)
         rounds = int(50_000 * self.seconds / (time.perf_counter() - began))
-        with noted():
+        with recorded_attempt():
             hashlib.pbkdf2_hmac("sha256", b"", b"", rounds)
 
 
 @jobs.register("faults.shelling")
-class Shelling(Job):
-    """Runs another program, which a signal to the whole process group ends, and goes on."""
+class RunsSubprocess(Job):
+    """Runs a subprocess, and carries on if a signal to the process group terminates it."""
 
     def __init__(self, seconds: int = 3) -> None:
         self.seconds = seconds
 
     def handle(self) -> None:
-        with noted():
+        with recorded_attempt():
             subprocess.run(["sleep", str(self.seconds)], check=False)
             time.sleep(0.2)
 
 
 @jobs.register("faults.deaf")
-class Deaf(Job):
-    """Shuts its ears to signals for as long as it runs."""
+class IgnoresSignals(Job):
+    """Ignores stop signals while it runs."""
 
     def __init__(self, seconds: float = 4) -> None:
         self.seconds = seconds
 
     def handle(self) -> None:
-        with noted():
+        with recorded_attempt():
             for number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 signal.signal(number, signal.SIG_IGN)
             time.sleep(self.seconds)
 
 
 @jobs.register("faults.elsewhere")
-class Elsewhere(Job):
-    """Moves to its supervisor's process group, and swallows its time limit."""
+class ChangesProcessGroup(Job):
+    """Moves to its supervisor's process group, and swallows its timeout."""
 
     timeout = 0.2
 
@@ -251,7 +251,7 @@ class Broken(Job):
         self.hook = hook
 
     def handle(self) -> None:
-        note("begin", job=current_job.id, attempt=current_job.attempt, label="broken")
+        write_ledger("begin", job=current_job.id, attempt=current_job.attempt, label="broken")
         raise ValueError(f"no{'!' * self.size}")
 
     def failed(self, error: BaseException) -> None:
@@ -260,27 +260,27 @@ class Broken(Job):
 
 
 @jobs.register("faults.weigh")
-class Weigh(Job):
-    """Tells the length and the hash of the text that it was given."""
+class HashesPayload(Job):
+    """Records the length and hash of its argument."""
 
     def __init__(self, text: str) -> None:
         self.text = text
 
     def handle(self) -> None:
-        with noted(length=len(self.text), hash=hashlib.sha256(self.text.encode()).hexdigest()):
+        with recorded_attempt(length=len(self.text), hash=hashlib.sha256(self.text.encode()).hexdigest()):
             pass
 
 
 @jobs.register("faults.count")
 class Count(Job):
-    """Counts a row of the app up, and may keep the transaction open for a while."""
+    """Increments a counter in an app row, and keeps the transaction open for `hold` seconds."""
 
     def __init__(self, row: int, *, hold: float = 0) -> None:
         self.row = row
         self.hold = hold
 
     def handle(self) -> None:
-        with noted():
+        with recorded_attempt():
             db.session.execute(sa.update(Row).where(Row.id == self.row).values(number=Row.number + 1))
             time.sleep(self.hold)
             db.session.commit()
@@ -288,7 +288,7 @@ class Count(Job):
 
 @jobs.register("faults.violate")
 class Violate(Job):
-    """Leaves the session as it is after an error, which it lets out or swallows."""
+    """Violates a constraint without rolling back the session, and either raises or swallows the error."""
 
     max_attempts = 1
 
@@ -300,7 +300,7 @@ class Violate(Job):
         try:
             db.session.flush()
         except sa.exc.IntegrityError:
-            note("violated")
+            write_ledger("violated")
             if not self.swallow:
                 raise
 
@@ -311,8 +311,8 @@ def limit(job: Job) -> Limit:
     return Limit.every(seconds, amount)
 
 
-class Witness:
-    """Notes between which two instants the limit let the job through, and what waits for its turn."""
+class RecordingRateLimited:
+    """Wraps `RateLimited` to record each check, and the interval in which the limiter admitted the job."""
 
     def __init__(self) -> None:
         self.limited = RateLimited("faults")
@@ -321,16 +321,16 @@ class Witness:
         asked = time.time()
 
         def through() -> None:
-            note("through", job=current_job.id, asked=asked, pid=os.getpid())
+            write_ledger("through", job=current_job.id, asked=asked, pid=os.getpid())
             call_next()
 
-        note("asked", job=current_job.id)
+        write_ledger("asked", job=current_job.id)
         self.limited.handle(job, through)
 
 
 @jobs.register("faults.limited")
 class Limited(Job):
-    """Runs behind the limit of the app's config, and raises so many times first."""
+    """Is rate limited by FAULTS_LIMIT, and raises in its first `raises` attempts."""
 
     backoff = 0
 
@@ -340,17 +340,17 @@ class Limited(Job):
         self.max_attempts = tries
 
     def middleware(self) -> list[Any]:
-        return [Witness()]
+        return [RecordingRateLimited()]
 
     def handle(self) -> None:
-        with noted(label=self.label):
+        with recorded_attempt(label=self.label):
             if current_job.attempt <= self.raises:
                 raise ConnectionError("no answer")
 
 
 @jobs.register("faults.exclusive")
 class Exclusive(Job):
-    """One with its key at a time. Ends when the gate of its attempt is open."""
+    """Holds a lock until the test opens the gate for this attempt."""
 
     max_attempts = 3
     backoff = 0
@@ -365,14 +365,14 @@ class Exclusive(Job):
 
     def handle(self) -> None:
         gate = Path(current_app.instance_path) / f"{self.label}-{current_job.attempt}"
-        with noted(label=self.label):
+        with recorded_attempt(label=self.label):
             while not gate.exists():
                 time.sleep(0.01)
 
 
 @jobs.register("faults.throttled")
 class Throttled(Job):
-    """Has two stopping rules, a backoff and a circuit breaker, and always fails."""
+    """Always fails. Has an attempt limit, a deadline, a backoff and a circuit breaker."""
 
     max_attempts = 3
     retry_until = timedelta(hours=1)
@@ -382,7 +382,7 @@ class Throttled(Job):
         return [ThrottlesExceptions("faults", max_exceptions=10, decay=60)]
 
     def handle(self) -> None:
-        with noted():
+        with recorded_attempt():
             raise ConnectionError("the bank does not answer")
 
 
@@ -396,16 +396,16 @@ def forget_to_commit(text: str) -> None:
 def leave_open() -> None:
     connection = db.session.connection(execution_options={"isolation_level": "READ UNCOMMITTED"})
     connection.execute(sa.update(Row).values(number=-1))
-    note("isolation", level=connection.get_isolation_level())
+    write_ledger("isolation", level=connection.get_isolation_level())
 
 
 @jobs.task("faults.read-and-write")
 def read_and_write(text: str) -> None:
-    """Tells what a job finds, and writes a row of its own."""
+    """Record the state of the session, then insert a row."""
     known = len(db.session.identity_map)
     is_in_transaction = db.session().in_transaction()
     first = db.session.get(Row, 1)
-    with noted(
+    with recorded_attempt(
         known=known,
         in_transaction=is_in_transaction,
         level=db.session.connection().get_isolation_level(),
@@ -418,18 +418,18 @@ def read_and_write(text: str) -> None:
 
 @jobs.register("faults.tick")
 class Tick(Job):
-    """Notes the tick that it was made for, by the number of its schedule."""
+    """Records its schedule's number and the time it was scheduled for."""
 
     def __init__(self, schedule: int) -> None:
         self.schedule = schedule
 
     def handle(self) -> None:
         tick = current_job.scheduled_for.timestamp()
-        note("tick", schedule=self.schedule, tick=tick, job=current_job.id)
+        write_ledger("tick", schedule=self.schedule, tick=tick, job=current_job.id)
 
 
 def declare_schedules(amount: int, *, every: float) -> None:
-    """Declare so many schedules, each due every few seconds."""
+    """Declare `amount` schedules, each due every `every` seconds."""
     for number in range(amount):
         jobs.schedule(every=timedelta(seconds=every), job=Tick(number), name=f"faults.{number}", missed="all")
 
@@ -437,38 +437,38 @@ def declare_schedules(amount: int, *, every: float) -> None:
 declare_schedules(int(os.environ.get("FAULTS_SCHEDULES", "0")), every=float(os.environ.get("FAULTS_EVERY", "1")))
 
 
-if "FAULTS_LATER" in os.environ:  # what a later release of the app knows
+if "FAULTS_LATER" in os.environ:  # simulates a newer release of the app
 
     @jobs.task("faults.later")
     def later() -> None:
-        with noted(label="later"):
+        with recorded_attempt(label="later"):
             pass
 
 
 def dispatch_for_later() -> None:
-    """Dispatch a job for every way to say when, and print the instants that were meant, in epoch seconds."""
+    """Dispatch a job with each form of `delay`, and print the expected start times as Unix timestamps."""
     due = datetime.now(UTC) + timedelta(seconds=3)
-    ways = {
+    delays = {
         "seconds": 3,
         "duration": timedelta(seconds=3),
         "in Berlin": due.astimezone(ZoneInfo("Europe/Berlin")),
         "in Lord Howe": due.astimezone(ZoneInfo("Australia/Lord_Howe")),
     }
-    meant = {}
-    for label, delay in ways.items():
-        meant[label] = time.time() + 3 if isinstance(delay, int | timedelta) else due.timestamp()
+    expected = {}
+    for label, delay in delays.items():
+        expected[label] = time.time() + 3 if isinstance(delay, int | timedelta) else due.timestamp()
         jobs.dispatch(Brief(label), delay=delay)
-    click.echo(json.dumps(meant))
+    click.echo(json.dumps(expected))
 
 
 @click.argument("amount", type=int)
 def produce(amount: int) -> None:
-    """Dispatch so many jobs one by one, each until it is stored: one in twenty is delayed, one in twenty fails once."""
+    """Dispatch AMOUNT jobs one by one, retrying until each is stored. 5 % are delayed, and 5 % fail once."""
     for number in range(amount):
         fails = int(number % 20 == 7)
         delay = 0.5 if number % 20 == 13 else None
         job_id = new_id()
-        note("made", job=job_id, fails=fails)
+        write_ledger("made", job=job_id, fails=fails)
         while True:
             try:
                 jobs.dispatch(Short(fails), id=job_id, delay=delay)
@@ -477,15 +477,15 @@ def produce(amount: int) -> None:
                 time.sleep(0.05)
 
 
-def break_off(_error: BaseException | None) -> None:
-    """A teardown function that raises after each job, so that none of those registered before it is called."""
+def raise_in_teardown(_error: BaseException | None) -> None:
+    """Raise during teardown after each job, so that teardown functions registered earlier are skipped."""
     if "FAULTS_TEARDOWN" in os.environ and current_job:
         raise RuntimeError("broken off")
 
 
-def touch(app: Flask, url: str) -> None:
-    """Use the database and Redis while the app is made, and keep the connections."""
-    import redis  # it takes a quarter of a worker's start, and few tests need it
+def open_connections(app: Flask, url: str) -> None:
+    """Connect to the database and Redis in the app factory, and keep the connections open."""
+    import redis  # slow to import (a quarter of a worker's startup), and few tests need it
 
     with app.app_context():
         db.session.execute(sa.text("SELECT 1"))
@@ -493,18 +493,18 @@ def touch(app: Flask, url: str) -> None:
     client.ping()
 
 
-def note_opened(_sender: object, *, kind: str, subject: str | None, **_facts: object) -> None:
-    """Note that the supervisor on duty has found something."""
-    note("opened", kind=kind, subject=subject)
+def on_finding_opened(_sender: object, *, kind: str, subject: str | None, **_fields: object) -> None:
+    """Record that the leader opened a finding."""
+    write_ledger("opened", kind=kind, subject=subject)
 
 
-def note_closed(_sender: object, *, kind: str, subject: str | None, **_facts: object) -> None:
-    """Note that the supervisor on duty finds this no longer."""
-    note("closed", kind=kind, subject=subject)
+def on_finding_closed(_sender: object, *, kind: str, subject: str | None, **_fields: object) -> None:
+    """Record that the leader closed a finding."""
+    write_ledger("closed", kind=kind, subject=subject)
 
 
 class Raising(logging.Filter):
-    """A part of an app's logging that raises whenever there is something wrong to be told."""
+    """A logging filter that raises for every warning or error."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno >= logging.WARNING:
@@ -513,7 +513,7 @@ class Raising(logging.Filter):
 
 
 def create_app(folder: str | None = None, config: dict[str, Any] | None = None) -> Flask:
-    """The app in a folder of its own; other processes are told of it by their environment."""
+    """Create the app in `folder`. Subprocesses get the folder and config from the environment."""
     if "FAULTS_BROKEN" in os.environ and VARIABLE in os.environ:
         if os.environ["FAULTS_BROKEN"] == "killed":
             os.kill(os.getpid(), signal.SIGKILL)
@@ -533,17 +533,17 @@ def create_app(folder: str | None = None, config: dict[str, Any] | None = None) 
     db.init_app(app)
     jobs.init_app(app)
     if "FAULTS_TOUCH" in os.environ:
-        touch(app, os.environ["FAULTS_TOUCH"])
-    app.teardown_appcontext(break_off)
-    finding_opened.connect(note_opened, app)
-    finding_closed.connect(note_closed, app)
+        open_connections(app, os.environ["FAULTS_TOUCH"])
+    app.teardown_appcontext(raise_in_teardown)
+    finding_opened.connect(on_finding_opened, app)
+    finding_closed.connect(on_finding_closed, app)
     app.cli.command("dispatch-for-later")(dispatch_for_later)
     app.cli.command("produce")(produce)
     return app
 
 
 @jobs.register("faults.one-of-a-kind")
-class OneOfAKind(Gated):
+class UniqueGated(Gated):
     """Unique by its label, with one attempt."""
 
     unique = True
@@ -555,7 +555,7 @@ class OneOfAKind(Gated):
 
 @jobs.register("faults.member")
 class Member(Job):
-    """Ends as it is told: well, with an error, too late, not at all, or with its worker."""
+    """Succeeds, raises, times out, deletes itself or kills its worker, depending on `ends`."""
 
     max_attempts = 1
     timeout = 1
@@ -564,7 +564,7 @@ class Member(Job):
         self.ends = ends
 
     def handle(self) -> None:
-        with noted(ends=self.ends):
+        with recorded_attempt(ends=self.ends):
             match self.ends:
                 case "raise":
                     raise ValueError("as told")
@@ -578,7 +578,7 @@ class Member(Job):
 
 @jobs.register("faults.cannot-be-built")
 class CannotBeBuilt(Job):
-    """Is stored in a version that the workers' code cannot read."""
+    """Is stored with a version that the workers cannot upcast."""
 
     version = int(os.environ.get("CANNOT_BE_BUILT", "1"))
 
@@ -586,17 +586,17 @@ class CannotBeBuilt(Job):
         self.word = "stored"
 
     def handle(self) -> None:
-        note("never")
+        write_ledger("never")
 
 
 @jobs.upcast("faults.cannot-be-built", 1)
-def nothing_fits(fields: dict[str, Any]) -> dict[str, Any]:
+def failing_upcast(fields: dict[str, Any]) -> dict[str, Any]:
     raise ValueError("nothing fits")
 
 
 @jobs.register("faults.callback")
 class Callback(Job):
-    """Writes what it finds of its batch."""
+    """Records the counts of its batch."""
 
     def __init__(self, role: str) -> None:
         self.role = role
@@ -605,7 +605,7 @@ class Callback(Job):
         assert current_job.batch is not None
         state = current_job.batch.state()
         counts = [state.total, state.pending, state.done, state.failed, state.skipped]
-        note("callback", role=self.role, counts=counts)
+        write_ledger("callback", role=self.role, counts=counts)
 
 
-from . import hard_jobs as hard_jobs  # noqa: E402  (its jobs are registered with what is above)
+from . import hard_jobs as hard_jobs  # noqa: E402  (its jobs need the definitions above)

@@ -16,7 +16,7 @@ STORES = ("sqlite", "postgresql", "mariadb", "redis")
 
 @pytest.fixture(params=STORES)
 def site_on_each_store(request: pytest.FixtureRequest, site: Site) -> Iterator[Site]:
-    """A site whose jobs are kept on one store after the other, which is empty."""
+    """A site with an empty store, parametrized over all stores."""
     with ExitStack() as stack:
         match request.param:
             case "postgresql" | "mariadb":

@@ -1,4 +1,4 @@
-"""Jobs that are hard on their process: they hang in every way, end it, fill it, or die before they have begun."""
+"""Jobs that abuse their process: they hang, kill it, leak memory, or crash before `handle()` starts."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from flask import current_app, g
 
 from flask_jobs import Job, JobTimeout, current_job
 
-from .app import Row, db, jobs, note, noted
+from .app import Row, db, jobs, recorded_attempt, write_ledger
 
-_kept: list[bytearray] = []
+_leaked: list[bytearray] = []
 
 
-def hold_the_interpreter(seconds: float) -> None:
-    """Spend so long in one call, which neither gives the interpreter's lock away nor looks at signals."""
+def hold_the_gil(seconds: float) -> None:
+    """Spend `seconds` in a single call that neither releases the GIL nor handles signals."""
     ends = time.monotonic() + seconds
-    # Not a line of it is Python, and only between those does the interpreter look at anything else.
+    # No bytecode runs here, and the interpreter only switches threads or handles signals between bytecodes.
     collections.deque(itertools.takewhile(ends.__gt__, iter(time.monotonic, None)), maxlen=0)
 
 
-def sleep_on(seconds: float) -> None:
+def sleep_in_steps(seconds: float) -> None:
     ends = time.monotonic() + seconds
     while time.monotonic() < ends:
         time.sleep(0.01)
@@ -55,29 +55,29 @@ def die() -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def have_all_paused() -> None:
-    """Have the supervisor tell its workers to pause, and be a short job all the same."""
+def pause_all_workers() -> None:
+    """Make the supervisor pause its workers, while still counting as a short job."""
     os.kill(os.getppid(), signal.SIGUSR2)
     time.sleep(0.03)
 
 
 WAYS: dict[str, Callable[[float], None]] = {
-    "sleep": sleep_on,
+    "sleep": sleep_in_steps,
     "sleep in one": time.sleep,
-    "hold": hold_the_interpreter,
+    "hold": hold_the_gil,
     "lock": lambda _: wait_for_a_row(),
     "swallow errors": lambda seconds: swallow(Exception, seconds),
     "swallow all": lambda seconds: swallow(BaseException, seconds),
     "sys.exit": lambda _: sys.exit(0),
     "os._exit": lambda _: os._exit(3),
     "die": lambda _: die(),
-    "pause": lambda _: have_all_paused(),
+    "pause": lambda _: pause_all_workers(),
 }
 
 
 @jobs.register("faults.hard")
-class Hard(Job):
-    """Spends its first so many attempts in the given way, and ends well in later ones."""
+class Misbehaving(Job):
+    """Misbehaves as `way` says in its first `bad` attempts, and succeeds afterwards."""
 
     backoff = 0
 
@@ -89,17 +89,17 @@ class Hard(Job):
         self.bad = bad
 
     def handle(self) -> None:
-        with noted(label=self.way):
+        with recorded_attempt(label=self.way):
             if current_job.attempt <= self.bad:
                 WAYS[self.way](self.seconds)
 
     def failed(self, error: BaseException) -> None:
-        note("hook", way=self.way, tries=self.max_attempts, error=type(error).__name__, message=str(error))
+        write_ledger("hook", way=self.way, tries=self.max_attempts, error=type(error).__name__, message=str(error))
 
 
 @jobs.register("faults.hard-to-put-off")
-class HardToPutOff(Job):
-    """Fails, and spends in the given way what it is asked for its pause: at once, or when it has failed."""
+class BadBackoff(Job):
+    """Fails, and misbehaves in `backoff()`: always, or with `when_failed` only after the failure."""
 
     max_attempts = 1
     timeout = 1
@@ -110,7 +110,7 @@ class HardToPutOff(Job):
         self.has_failed = False
 
     def handle(self) -> None:
-        note("body", way=self.way)
+        write_ledger("body", way=self.way)
         self.has_failed = True
         raise ValueError("as told")
 
@@ -120,119 +120,119 @@ class HardToPutOff(Job):
         return 1
 
 
-def fuse(name: str) -> None:
-    """Let the process die here, once, if the file of this name is there."""
+def die_once(name: str) -> None:
+    """Kill the process if the file `name` exists. The file is deleted first, so this happens only once."""
     path = Path(current_app.instance_path) / name
     if path.exists():
         path.unlink()
-        note("fused", name=name)
+        write_ledger("fused", name=name)
         die()
 
 
 @dataclass(frozen=True)
-class Fused:
-    """A value that is dangerous to load."""
+class FatalValue:
+    """A value that can kill the process while it is deserialized."""
 
     name: str
 
 
-def load_fused(name: str) -> Fused:
-    fuse(name)
-    return Fused(name)
+def load_fatal_value(name: str) -> FatalValue:
+    die_once(name)
+    return FatalValue(name)
 
 
-jobs.codec(Fused, "faults.fused", lambda fused: fused.name, load_fused)
+jobs.codec(FatalValue, "faults.fused", lambda value: value.name, load_fatal_value)
 
 
-class Fuse:
-    """A middleware that is dangerous to pass."""
+class FatalMiddleware:
+    """A middleware that can kill the process."""
 
     def __init__(self, name: str) -> None:
         self.name = name
 
     def handle(self, job: Job, call_next: Callable[[], None]) -> None:
-        fuse(self.name)
+        die_once(self.name)
         call_next()
 
 
 @jobs.register("faults.risky")
-class Risky(Job):
-    """Its worker may die while it is loaded, in its middleware, or behind it."""
+class CrashesBeforeHandle(Job):
+    """Can kill its worker during deserialization or in its middleware."""
 
     max_attempts = 1
 
     def __init__(self) -> None:
-        self.value = Fused("loading")
+        self.value = FatalValue("loading")
 
     def middleware(self) -> list[Any]:
-        return [Fuse("middleware")]
+        return [FatalMiddleware("middleware")]
 
     def handle(self) -> None:
-        with noted(label="risky"):
+        with recorded_attempt(label="risky"):
             pass
 
 
 @dataclass(frozen=True)
-class Heavy:
-    """A value that takes so many seconds to load."""
+class SlowValue:
+    """A value that takes `seconds` to deserialize."""
 
     seconds: float
 
 
-def load_heavy(seconds: float) -> Heavy:
+def load_slow_value(seconds: float) -> SlowValue:
     time.sleep(seconds)
-    return Heavy(seconds)
+    return SlowValue(seconds)
 
 
-jobs.codec(Heavy, "faults.heavy", lambda heavy: heavy.seconds, load_heavy)
+jobs.codec(SlowValue, "faults.heavy", lambda value: value.seconds, load_slow_value)
 
 
 @jobs.register("faults.lifting")
-class Lifting(Job):
-    """Takes long to load, and has the time."""
+class SlowToLoad(Job):
+    """Is slow to deserialize, and has a timeout of its own."""
 
-    timeout = 4  # not more, for some tests have short leases and no renewal
+    timeout = 4  # no higher, because some tests have short leases and no renewal
 
     def __init__(self, seconds: float) -> None:
-        self.value = Heavy(seconds)
+        self.value = SlowValue(seconds)
 
     def handle(self) -> None:
-        with noted(label="lifting"):
+        with recorded_attempt(label="lifting"):
             pass
 
 
 @jobs.register("faults.uninterrupted")
 class Uninterrupted(Job):
-    """Takes no interruption at all, and meets none."""
+    """Allows no interruptions."""
 
     max_interruptions = 0
 
     def handle(self) -> None:
-        with noted(label="uninterrupted"):
+        with recorded_attempt(label="uninterrupted"):
             pass
 
 
 @jobs.register("faults.fails-at-a-gate")
 class FailsAtAGate(Job):
-    """Fails when the gate is open, and may take its worker along in its hook."""
+    """Fails once the gate is open. Its `failed()` hook can kill the worker."""
 
     max_attempts = 1
 
     def handle(self) -> None:
         gate = Path(current_app.instance_path) / "gate"
-        with noted(label="fails at a gate"):
+        with recorded_attempt(label="fails at a gate"):
             while not gate.exists():
                 time.sleep(0.01)
             raise ValueError("as told")
 
     def failed(self, error: BaseException) -> None:
-        note("hook", error=type(error).__name__, message=str(error))
-        fuse("hook")
+        write_ledger("hook", error=type(error).__name__, message=str(error))
+        die_once("hook")
 
 
 @jobs.register("faults.slow-hook")
 class SlowHook(Job):
-    """Ends its worker, and takes its time in its hook."""
+    """Kills its worker, and has a slow `failed()` hook."""
 
     max_attempts = 1
 
@@ -244,18 +244,18 @@ class SlowHook(Job):
         die()
 
     def failed(self, error: BaseException) -> None:
-        note("hook begins", seconds=self.seconds)
+        write_ledger("hook begins", seconds=self.seconds)
         cut = ""
         try:
-            sleep_on(self.seconds)
+            sleep_in_steps(self.seconds)
         except JobTimeout as late:
             cut = str(late)
-        note("hook", seconds=self.seconds, cut=cut)
+        write_ledger("hook", seconds=self.seconds, cut=cut)
 
 
 @jobs.register("faults.dies-again")
-class DiesAgain(Job):
-    """Ends its worker together with all others of its kind, and then each worker that its hook is called in."""
+class DiesInHook(Job):
+    """Kills its worker once the file "die" exists, and then each worker that calls its `failed()` hook."""
 
     max_attempts = 1
 
@@ -263,53 +263,53 @@ class DiesAgain(Job):
         self.number = number
 
     def handle(self) -> None:
-        with noted(number=self.number):
+        with recorded_attempt(number=self.number):
             while not (Path(current_app.instance_path) / "die").exists():
                 time.sleep(0.01)
             die()
 
     def failed(self, error: BaseException) -> None:
-        note("hook", number=self.number)
+        write_ledger("hook", number=self.number)
         die()
 
 
 @jobs.register("faults.ballast")
 class Ballast(Job):
-    """Carries a large payload, and may keep so many megabytes for good."""
+    """Carries a large payload, and leaks `keep` megabytes."""
 
     def __init__(self, text: str, keep: int = 0) -> None:
         self.text = text
         self.keep = keep
 
     def handle(self) -> None:
-        with noted(keep=self.keep):
+        with recorded_attempt(keep=self.keep):
             if self.keep:
-                _kept.append(bytearray(b"x") * (self.keep * 1_048_576))
-                time.sleep(1)  # a worker looks once a second how large it is
+                _leaked.append(bytearray(b"x") * (self.keep * 1_048_576))
+                time.sleep(1)  # a worker checks its memory once a second
 
 
 @jobs.register("faults.compare")
 class Compare(Job):
-    """Asks the database and Redis for its own number, over connections that the app's factory has opened."""
+    """Round-trips its number through the database and Redis, over connections that the app factory opened."""
 
     def __init__(self, number: int) -> None:
         self.number = number
 
     def handle(self) -> None:
-        # It takes a moment, so that no worker runs all of them, and answers on their way meet.
-        asked = sa.text("SELECT CAST(:number AS integer), pg_backend_pid() FROM pg_sleep(0.02)")
-        found, backend = db.session.execute(asked, {"number": self.number}).one()
+        # Sleep briefly, so that the jobs spread over all workers and their queries overlap.
+        query = sa.text("SELECT CAST(:number AS integer), pg_backend_pid() FROM pg_sleep(0.02)")
+        found, backend = db.session.execute(query, {"number": self.number}).one()
         client = current_app.extensions["faults_redis"]
         key = f"{current_app.config['FAULTS_PREFIX']}{self.number}"
         client.set(key, self.number, ex=60)
         read = int(client.get(key) or -1)
-        with noted(number=self.number, answers=[found, read], backend=backend, client=client.client_id()):
+        with recorded_attempt(number=self.number, answers=[found, read], backend=backend, client=client.client_id()):
             pass
 
 
 @jobs.register("faults.beside-others")
-class BesideOthers(Job):
-    """Tells what it stands in, before and after others have run beside it in other threads."""
+class RecordsThreadState(Job):
+    """Records its app context and session, before and after jobs have run in other threads."""
 
     def __init__(self, label: str) -> None:
         self.label = label
@@ -318,23 +318,23 @@ class BesideOthers(Job):
         g.label = self.label
         row = Row(text=self.label)
         db.session.add(row)
-        note("in", label=self.label, thread=threading.get_ident(), context=id(g._get_current_object()))
+        write_ledger("in", label=self.label, thread=threading.get_ident(), context=id(g._get_current_object()))
         gate = Path(current_app.instance_path) / "beside"
         while not gate.exists():
             time.sleep(0.01)
         new = [one.text for one in db.session.new]
-        note("out", label=self.label, job=current_job.id, g=g.label, new=new, session=id(db.session()))
+        write_ledger("out", label=self.label, job=current_job.id, g=g.label, new=new, session=id(db.session()))
 
 
 @jobs.register("faults.ends-its-forks")
-class EndsItsForks(Job):
-    """Forks processes and asks each to end at the same instant, as a pool of `multiprocessing` does that ends early."""
+class TerminatesForks(Job):
+    """Forks processes and terminates each immediately, like a `multiprocessing` pool that exits early."""
 
     def __init__(self) -> None:
-        self.timeout = 20  # not of the class, for some tests have short leases and no renewal
+        self.timeout = 20  # not a class attribute, because some tests have short leases and no renewal
 
     def handle(self) -> None:
-        with noted():
+        with recorded_attempt():
             for _ in range(20):
                 child = os.fork()
                 if not child:
@@ -346,14 +346,14 @@ class EndsItsForks(Job):
 
 
 @jobs.register("faults.ends-its-program")
-class EndsItsProgram(Job):
-    """Starts a program and asks it to end."""
+class TerminatesSubprocess(Job):
+    """Starts a subprocess and terminates it."""
 
     def handle(self) -> None:
         program = subprocess.Popen(["sleep", "60"])
         program.terminate()
         try:
-            note("program", code=program.wait(5))
+            write_ledger("program", code=program.wait(5))
         finally:
             program.kill()
 
@@ -365,7 +365,7 @@ class RunsStatement(Job):
     max_attempts = 1
 
     def handle(self) -> None:
-        with noted():
+        with recorded_attempt():
             db.session.execute(sa.text(self.statement))
 
 

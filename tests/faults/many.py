@@ -1,4 +1,4 @@
-"""Producers and workers that share a queue, and what the ledger says of their jobs."""
+"""Producers and workers that share a queue, and assertions on their ledger."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.support.processes import wait_until
 
 
 @dataclass(frozen=True)
-class Amount:
-    """How many jobs in all, how many workers, how many seconds they may take on a busy machine; who makes the jobs."""
+class Workload:
+    """The size of a load test. `limit` is its timeout in seconds, allowing for a busy machine."""
 
     jobs: int
     workers: int
@@ -20,13 +20,13 @@ class Amount:
     producers: int = 4
 
 
-FEW = Amount(400, 3, 60, producers=2)
+FEW = Workload(400, 3, 60, producers=2)
 
 
 class Traffic:
-    """Some producers and some workers, each a process."""
+    """Producer and worker processes."""
 
-    def __init__(self, site: Site, amount: Amount, **connection: object) -> None:
+    def __init__(self, site: Site, amount: Workload, **connection: object) -> None:
         site.connection.update(connection)
         self._site = site
         self._amount = amount
@@ -35,19 +35,19 @@ class Traffic:
         self._producers = [site.flask("produce", share) for _ in range(amount.producers)]
 
     def until(self, share: float) -> None:
-        """Wait until this share of all jobs has ended."""
-        ledger, wanted = self._site.folder / "ledger", share * self._amount.jobs
-        self._wait(lambda: ledger.exists() and ledger.read_bytes().count(b'"event": "end"') >= wanted)
+        """Wait until this fraction of the jobs has finished."""
+        ledger, target = self._site.folder / "ledger", share * self._amount.jobs
+        self._wait(lambda: ledger.exists() and ledger.read_bytes().count(b'"event": "end"') >= target)
 
-    def until_all_is_done(self) -> None:
-        """Wait until everything that was made has ended and nothing waits or runs."""
+    def wait_until_done(self) -> None:
+        """Wait until every job has finished and the queue is empty."""
         for producer in self._producers:
             assert producer.ended(self._amount.limit) == 0, producer.log
         self.until(1.0)
         self._wait(lambda: self._site.sizes()[:3] == (0, 0, 0))
 
-    def said(self, level: str) -> list[str]:
-        """What workers have logged at this level."""
+    def log_lines(self, level: str) -> list[str]:
+        """Return the workers' log lines at this level."""
         return [line for worker in self.workers for line in worker.lines(level)]
 
     def _wait(self, condition: Callable[[], bool]) -> None:
@@ -65,13 +65,13 @@ class Traffic:
             raise
 
 
-def assert_each_ended_once(site: Site, amount: Amount) -> None:
-    """Everything that was made ended once, failing as often as it was to and no more."""
-    made = [line["job"] for line in site.ledger("made")]
+def assert_each_finished_once(site: Site, amount: Workload) -> None:
+    """Assert that every job finished once, and failed only as often as planned."""
+    dispatched = [line["job"] for line in site.ledger("made")]
     failing = [line["job"] for line in site.ledger("made", fails=1)]
     attempts = Counter((line["job"], line["attempt"]) for line in site.ledger("begin"))
 
-    assert len(made) == amount.jobs
+    assert len(dispatched) == amount.jobs
     assert len(failing) >= amount.jobs // 25
-    assert Counter(line["job"] for line in site.ledger("end")) == Counter(made)
-    assert attempts == Counter([(job, 1) for job in made] + [(job, 2) for job in failing])
+    assert Counter(line["job"] for line in site.ledger("end")) == Counter(dispatched)
+    assert attempts == Counter([(job, 1) for job in dispatched] + [(job, 2) for job in failing])

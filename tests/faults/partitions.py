@@ -1,6 +1,6 @@
-"""Workers that are killed at random run many partitions: never two jobs of one at a time, and never out of order.
+"""Kill workers at random, and check that each partition's jobs still run one at a time and in order.
 
-`python -m tests.faults.partitions redis --partitions 10000 --jobs 10 --workers 8 --deaths 100` does that in any size.
+For other sizes: `python -m tests.faults.partitions redis --partitions 10000 --jobs 10 --workers 8 --deaths 100`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ KINDS = ("sqlite", "postgresql", "mariadb", "redis")
 
 @dataclass(frozen=True)
 class Load:
-    """How many partitions, jobs in each, workers and their deaths; and how many seconds all may take."""
+    """The size of a run. `jobs` is per partition, and `limit` is the overall timeout in seconds."""
 
     partitions: int
     jobs: int
@@ -41,16 +41,16 @@ def run(site: Site, load: Load) -> int:
     for number in range(load.jobs):
         site.dispatch(*(Change(customer, number) for customer in range(load.partitions)))
     supervisor = site.supervise("--processes", str(load.workers)).started()
-    killed, ends = 0, time.monotonic() + load.limit
+    killed, deadline = 0, time.monotonic() + load.limit
     ledger, seen = site.folder / "ledger", 0
-    # The bytes that are written until the next death.
-    portion = 2 * load.partitions * load.jobs * _LINE // (load.deaths + 1)
-    # Counting many jobs is work, too. So the store is asked when the ledger is nearly complete.
-    while not ledger.exists() or ledger.stat().st_size < load.deaths * portion or any(site_size(site)):
-        assert time.monotonic() < ends, f"not done in time: {site_size(site)}"
+    # How much the ledger grows between two kills.
+    bytes_per_kill = 2 * load.partitions * load.jobs * _LINE // (load.deaths + 1)
+    # Counting many jobs is expensive, so query the store only once the ledger is nearly complete.
+    while not ledger.exists() or ledger.stat().st_size < load.deaths * bytes_per_kill or any(site_size(site)):
+        assert time.monotonic() < deadline, f"not done in time: {site_size(site)}"
         assert supervisor.is_alive, supervisor.log
         time.sleep(random.uniform(0.01, 0.1))
-        if ledger.exists() and ledger.stat().st_size > seen + portion and killed < load.deaths:
+        if ledger.exists() and ledger.stat().st_size > seen + bytes_per_kill and killed < load.deaths:
             seen = ledger.stat().st_size
             killed += _kill_one_of(supervisor.children, ledger)
     check(site, load)
@@ -58,19 +58,19 @@ def run(site: Site, load: Load) -> int:
 
 
 def _kill_one_of(workers: list[int], ledger: Path) -> bool:
-    """Kill one of the workers that have written the latest lines, and say whether there was one."""
+    """Kill one of the workers that wrote the latest lines. Return whether there was one."""
     with ledger.open("rb") as file:
         file.seek(-min(20 * _LINE, ledger.stat().st_size), os.SEEK_END)
         pids = {int(pid) for pid in re.findall(rb'"pid": (\d+)', file.read())}
-    if at_work := sorted(pids.intersection(workers)):
+    if active := sorted(pids.intersection(workers)):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(random.choice(at_work), signal.SIGKILL)
+            os.kill(random.choice(active), signal.SIGKILL)
             return True
     return False
 
 
 _LINE = 140
-"""About how many bytes a line of the ledger has."""
+"""The approximate size of a ledger line in bytes."""
 
 
 def site_size(site: Site) -> tuple[int, ...]:
@@ -81,10 +81,10 @@ def site_size(site: Site) -> tuple[int, ...]:
 
 
 def check(site: Site, load: Load) -> None:
-    """Compare what the jobs have written: once a job has begun, no earlier one of its partition begins or ends."""
+    """Assert that once a job has started, no earlier job of its partition starts or finishes."""
     seen: defaultdict[int, list[dict[str, Any]]] = defaultdict(list)
     for line in site.ledger():
-        if line["event"] in ("begin", "end"):  # the supervisor also notes that workers keep dying
+        if line["event"] in ("begin", "end"):  # the supervisor also records its finding that workers keep dying
             seen[line["customer"]].append(line)
     assert len(seen) == load.partitions
     for customer, lines in seen.items():
@@ -95,23 +95,22 @@ def check(site: Site, load: Load) -> None:
 
 
 def main() -> None:
-    """Run the load that the command line describes."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("store", choices=KINDS)
     parser.add_argument("--partitions", type=int, default=10_000)
     parser.add_argument("--jobs", type=int, default=10, help="in each partition")
     parser.add_argument("--workers", type=int, default=8)
     parser.add_argument("--deaths", type=int, default=100)
-    given = parser.parse_args()
-    with tempfile.TemporaryDirectory() as name, common_store(given.store, Path(name)) as store:
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as name, common_store(arguments.store, Path(name)) as store:
         site = Site(Path(name))
         store.serve(site)
         began = time.monotonic()
         try:
-            killed = run(site, Load(given.partitions, given.jobs, given.workers, given.deaths))
+            killed = run(site, Load(arguments.partitions, arguments.jobs, arguments.workers, arguments.deaths))
         finally:
             site.close()
-        jobs = given.partitions * given.jobs
+        jobs = arguments.partitions * arguments.jobs
         print(f"{jobs:,} jobs in order, {killed} workers killed, {time.monotonic() - began:.0f} s")
 
 

@@ -1,4 +1,4 @@
-"""One store of each kind behind a site, on a server that the test may stop: all by the same few verbs."""
+"""A common interface to every kind of store, on a shared server or on one that the test may stop."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
 
 
 class Store(Protocol):
-    """Where a site keeps its jobs."""
+    """The store that holds a site's jobs."""
 
     server: ServerProcess | None
 
     def serve(self, site: Site) -> None:
-        """Let the site keep its jobs here."""
+        """Configure the site to use this store."""
 
     def end_sessions(self) -> None:
-        """End all connections from the server's side."""
+        """Close all connections from the server side."""
 
     def left_behind(self) -> set[str]:
-        """What is still stored, without the ids, counts and notes that end by themselves."""
+        """Return what is still stored, apart from ids, counts and notes that expire."""
 
 
 class Tables:
-    """A database of its own, or a file."""
+    """A dedicated database or SQLite file."""
 
     def __init__(self, url: sa.URL, server: ServerProcess | None = None) -> None:
         self.server = server
@@ -58,7 +58,7 @@ class Tables:
 
 
 class Keys:
-    """A prefix of its own on a Redis server."""
+    """A dedicated key prefix on a Redis server."""
 
     def __init__(self, url: str, prefix: str, server: ServerProcess | None = None) -> None:
         self.server = server
@@ -94,15 +94,15 @@ def common_store(kind: str, folder: Path) -> Iterator[Store]:
 
 @contextmanager
 def own_server(kind: str, *settings: str) -> Iterator[ServerProcess]:
-    """A server of the test's own, which keeps over a restart what it has accepted."""
-    # Database servers run as a user who has to reach the folder.
+    """A dedicated server whose data survives a restart."""
+    # Database servers run as another user, who needs access to the folder.
     with tempfile.TemporaryDirectory(prefix="flask_jobs-") as name:
         folder = Path(name)
         if kind == "redis":
             options = [part for setting in settings for part in f"--{setting}".split("=")]
-            # What is written without a flush survives the death of the server, if not of the host.
-            keeping = ["--appendonly", "yes", "--appendfsync", "no", "--save", ""]
-            server: ServerProcess = RedisServer(folder, *keeping, *options)
+            # Writes without fsync survive a crash of the server, though not of the host.
+            persistence = ["--appendonly", "yes", "--appendfsync", "no", "--save", ""]
+            server: ServerProcess = RedisServer(folder, *persistence, *options)
         else:
             server = new_server(SERVERS[kind], folder, *settings)
         server.start()
@@ -113,7 +113,7 @@ def own_server(kind: str, *settings: str) -> Iterator[ServerProcess]:
 
 
 def store_on(server: ServerProcess) -> Store:
-    """A fresh store on a server of the test's own."""
+    """A fresh store on a dedicated server."""
     name = f"test_{secrets.token_hex(4)}"
     if isinstance(server, RedisServer):
         return Keys(server.url, name, server)

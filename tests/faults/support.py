@@ -1,4 +1,4 @@
-"""What the tests of faults share: drivers on files, and real processes."""
+"""Helpers for the fault tests: SQLite drivers and subprocesses."""
 
 import json
 import os
@@ -27,7 +27,7 @@ def job(queue="default", *, body="{}", **options):
 
 
 def start(script, *arguments, **environment):
-    """A process that runs a script of `processes/` and prints one JSON value."""
+    """Start a script from `processes/`, which prints one JSON value."""
     return subprocess.Popen(
         [sys.executable, PROCESSES / script, *map(str, arguments)],
         stdin=subprocess.PIPE,
@@ -39,7 +39,7 @@ def start(script, *arguments, **environment):
 
 
 def answer(process, timeout=100):
-    """What the process printed; its errors, if it failed."""
+    """Wait for the process and return its JSON output. Fail with its stderr if it exits with an error."""
     out, err = process.communicate(timeout=timeout)
     assert process.returncode == 0, err
     return json.loads(out)

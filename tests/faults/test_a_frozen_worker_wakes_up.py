@@ -1,4 +1,4 @@
-"""A worker that lost its lease while it was frozen cannot settle what another one holds by now."""
+"""A worker that lost its lease while frozen cannot settle a job that another worker now holds."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .workers import Site
 
 
 @pytest.mark.slow
-def test_a_worker_that_lost_its_lease_changes_nothing_says_so_once_and_goes_on(site: Site) -> None:
+def test_a_worker_that_lost_its_lease_writes_nothing_warns_once_and_continues(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))
     frozen = site.work()

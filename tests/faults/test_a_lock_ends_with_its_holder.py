@@ -1,4 +1,4 @@
-"""A lock is freed when its holder has ended in any way, and never by another process."""
+"""A lock is released however its holder ends, and never by another process."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ def site(site_on_each_store: Site) -> Site:
     return site_on_each_store
 
 
-def never_two(site: Site) -> bool:
-    """Whether no two attempts that ended were under way at the same time."""
+def has_no_overlap(site: Site) -> bool:
+    """Return whether the finished attempts all ran one at a time."""
     ended = {(line["job"], line["attempt"]): line["at"] for line in site.ledger("end")}
     begun = {(line["job"], line["attempt"]): line["at"] for line in site.ledger("begin")}
     spans = sorted((begun[attempt], end) for attempt, end in ended.items())
     return all(end <= begin for (_, end), (begin, _) in itertools.pairwise(spans))
 
 
-def test_a_killed_holder_frees_its_lock_with_its_lease(site: Site) -> None:
+def test_the_lock_of_a_killed_worker_is_released_when_its_lease_expires(site: Site) -> None:
     for gate in (("killed", 2), ("next", 1)):
         site.open_gate(*gate)
     site.dispatch(Exclusive("killed"))
@@ -48,11 +48,11 @@ def test_a_killed_holder_frees_its_lock_with_its_lease(site: Site) -> None:
     (begun,) = site.ledger("begin", label="next")
     assert begun["attempt"] == 1
     assert begun["at"] - killed < LEASE + 20
-    assert never_two(site)
+    assert has_no_overlap(site)
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
-def test_a_holder_that_ran_into_its_timeout_frees_its_lock(site: Site) -> None:
+def test_a_job_that_times_out_releases_its_lock(site: Site) -> None:
     site.open_gate("slow", 2)
     site.open_gate("next", 1)
     site.dispatch(Exclusive("slow", limit=1))
@@ -62,12 +62,12 @@ def test_a_holder_that_ran_into_its_timeout_frees_its_lock(site: Site) -> None:
 
     wait_until(lambda: site.ledger("end", label="next") and site.ledger("end", label="slow"), within=60)
 
-    assert never_two(site)
+    assert has_no_overlap(site)
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
-@pytest.mark.alone  # a successor that is starved of the processor would lose its own lease
-def test_a_holder_that_comes_too_late_does_not_free_the_lock_of_its_successor(site: Site) -> None:
+@pytest.mark.alone  # a successor starved of CPU would lose its own lease
+def test_a_stale_holder_does_not_release_its_successors_lock(site: Site) -> None:
     site.open_gate("third", 1)
     site.dispatch(Exclusive("frozen"))
     frozen = site.work()
@@ -93,7 +93,7 @@ def test_a_holder_that_comes_too_late_does_not_free_the_lock_of_its_successor(si
     wait_until(lambda: site.ledger("end", label="third") and site.ledger("end", label="successor"), within=60)
 
 
-def test_a_job_that_is_dropped_ends_and_does_not_come_back(site: Site) -> None:
+def test_a_dropped_job_is_deleted_without_running(site: Site) -> None:
     site.dispatch(Exclusive("holder"))
     site.work()
     wait_until(lambda: site.ledger("begin", label="holder"))

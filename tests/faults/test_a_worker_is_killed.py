@@ -1,4 +1,4 @@
-"""A job whose worker dies is neither lost nor marked as running for ever."""
+"""A job whose worker dies is neither lost nor stuck as running."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .app import Gated
 from .workers import Site
 
 
-def test_the_job_of_a_killed_worker_is_run_again_after_its_lease(site: Site) -> None:
+def test_the_job_of_a_killed_worker_runs_again_after_its_lease_expires(site: Site) -> None:
     site.connection["retry_after"] = 3
     site.open_gate("one", 2)
     (job_id,) = site.dispatch(Gated("one"))

@@ -1,4 +1,4 @@
-"""Many jobs in one call or command: what is kept for each is small, steps are bounded, and others go on meanwhile."""
+"""Bulk operations use little memory per job, work in chunks, and do not block other clients."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ pytestmark = pytest.mark.slow
 AMOUNTS = [2_500, pytest.param(100_000, marks=[pytest.mark.volume, pytest.mark.timeout(1_800)])]
 FAILED = metadata.tables["flask_jobs_failed"]
 
-# Tracing makes it several times as slow, and one transaction must end before its connection is given up.
+# tracemalloc slows dispatching down severalfold, and a transaction must finish before its connection times out.
 TRACED = 20_000
 
-# What a portion on its way to or from a store takes, in bytes, and the longest wait for one, in seconds.
-OF_A_PORTION = 6_000_000
-BEARABLE = 5.0
+# The memory allowed for one chunk in bytes, and the longest acceptable wait for one in seconds.
+CHUNK_MEMORY = 6_000_000
+MAX_LATENCY = 5.0
 
 
 @contextmanager
 def memory() -> Iterator[SimpleNamespace]:
-    """How many bytes were in use at most beyond what was in use before."""
+    """Measure the peak memory allocated in the block, in bytes."""
     grown = SimpleNamespace(bytes=0)
     tracemalloc.start()
     try:
@@ -51,40 +51,40 @@ def memory() -> Iterator[SimpleNamespace]:
 
 
 @contextmanager
-def neighbour(driver: Any) -> Iterator[SimpleNamespace]:
-    """A client that pushes, takes and settles jobs of another queue all the time, and notes how long each turn took."""
-    seen = SimpleNamespace(turns=[], error=None)
-    over = threading.Event()
+def concurrent_client(driver: Any) -> Iterator[SimpleNamespace]:
+    """Push, pop and ack jobs on another queue in a background thread, and record how long each round takes."""
+    seen = SimpleNamespace(latencies=[], error=None)
+    stopped = threading.Event()
 
-    def turn() -> None:
+    def run_one_job() -> None:
         driver.push([Push(Envelope(new_id(), "faults.brief", "others", "{}"))])
         settled = driver.settle([Ack(one) for one in pop(driver, "others").reservations])
         assert settled.stale == ()
 
-    def go_on() -> None:
-        while not over.is_set() and seen.error is None:
+    def loop() -> None:
+        while not stopped.is_set() and seen.error is None:
             began = time.monotonic()
             try:
-                turn()
-            except StoreRefused:  # SQLite has no queue for its lock; a worker asks again, too
+                run_one_job()
+            except StoreRefused:  # SQLite's lock is not fair; a worker retries too
                 continue
             except Exception as error:
                 seen.error = error
-            seen.turns.append(time.monotonic() - began)
+            seen.latencies.append(time.monotonic() - began)
             time.sleep(0.01)
 
-    thread = threading.Thread(target=go_on)
+    thread = threading.Thread(target=loop)
     thread.start()
     try:
         yield seen
     finally:
-        over.set()
+        stopped.set()
         thread.join()
     assert seen.error is None
 
 
-def fill_the_failed(driver: Any, amount: int) -> None:
-    """So many failed jobs; in tables one fails, and is copied."""
+def create_failed_jobs(driver: Any, amount: int) -> None:
+    """Create `amount` failed jobs. In a database, one job fails and its row is copied."""
     each = 1 if isinstance(driver, DatabaseDriver) else amount
     for start in range(0, each, PORTION):
         ids = [new_id() for _ in range(min(PORTION, each - start))]
@@ -102,52 +102,50 @@ def fill_the_failed(driver: Any, amount: int) -> None:
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_of_many_jobs_of_a_generator_little_is_kept_and_a_queue_of_them_is_cleared_in_portions(
-    site_on_each_store: Site, amount: int
-) -> None:
+def test_dispatch_many_and_clear_use_bounded_memory(site_on_each_store: Site, amount: int) -> None:
     site = site_on_each_store
     with site.driver() as driver:
         with memory() as dispatching:
-            answers = jobs.dispatch_many(Brief(f"{number:08}") for number in range(min(amount, TRACED)))
-        answers += jobs.dispatch_many(Brief(f"{number:08}") for number in range(TRACED, amount))
+            results = jobs.dispatch_many(Brief(f"{number:08}") for number in range(min(amount, TRACED)))
+        results += jobs.dispatch_many(Brief(f"{number:08}") for number in range(TRACED, amount))
         sizes = site.sizes()
-        with neighbour(driver) as other, memory() as clearing:
+        with concurrent_client(driver) as other, memory() as clearing:
             printed = site.command("clear", "--force")
 
-        assert (len({answer.id for answer in answers}), sizes) == (amount, (amount, 0, 0, 0))
-        assert dispatching.bytes < OF_A_PORTION + 1_000 * min(amount, TRACED)
+        assert (len({result.id for result in results}), sizes) == (amount, (amount, 0, 0, 0))
+        assert dispatching.bytes < CHUNK_MEMORY + 1_000 * min(amount, TRACED)
         assert f"{amount:,} jobs deleted" in printed
         assert driver.size("default").ready == 0
-        assert clearing.bytes < OF_A_PORTION
-        assert max(other.turns) < BEARABLE
+        assert clearing.bytes < CHUNK_MEMORY
+        assert max(other.latencies) < MAX_LATENCY
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_all_failed_jobs_are_retried_in_portions(site_on_each_store: Site, amount: int) -> None:
+def test_retry_all_works_in_chunks(site_on_each_store: Site, amount: int) -> None:
     site = site_on_each_store
     with site.driver() as driver:
-        fill_the_failed(driver, amount)
+        create_failed_jobs(driver, amount)
 
-        with neighbour(driver) as other, memory() as retrying:
+        with concurrent_client(driver) as other, memory() as retrying:
             printed = site.command("retry", "all")
 
         assert f"{amount:,} retried" in printed
         assert site.sizes() == (amount, 0, 0, 0)
-        assert retrying.bytes < OF_A_PORTION + 4 * len(printed)  # what it prints is kept in this process
-        assert max(other.turns) < BEARABLE
+        assert retrying.bytes < CHUNK_MEMORY + 4 * len(printed)  # the output is captured in this process
+        assert max(other.latencies) < MAX_LATENCY
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
 @pytest.mark.parametrize("command", ["flush", "prune"])
-def test_failed_jobs_are_deleted_in_portions(site_on_each_store: Site, command: str, amount: int) -> None:
+def test_failed_jobs_are_deleted_in_chunks(site_on_each_store: Site, command: str, amount: int) -> None:
     site = site_on_each_store
     age = ["--hours", "0"] if command == "prune" else []
     with site.driver() as driver:
-        fill_the_failed(driver, amount)
+        create_failed_jobs(driver, amount)
 
-        with neighbour(driver) as other, memory() as deleting:
+        with concurrent_client(driver) as other, memory() as deleting:
             site.command(command, *age, "--force")
 
         assert driver.count_failed() == 0
-        assert deleting.bytes < OF_A_PORTION
-        assert max(other.turns) < BEARABLE
+        assert deleting.bytes < CHUNK_MEMORY
+        assert max(other.latencies) < MAX_LATENCY

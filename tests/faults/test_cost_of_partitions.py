@@ -1,4 +1,4 @@
-"""Jobs that wait for their partition cost the others nothing, and jobs without a partition need no statement for it."""
+"""Jobs waiting in a partition do not slow down others, and unpartitioned jobs run no partition statements."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from flask_jobs.testing.contract.support import pop_one, push, release
 MANY = pytest.param(100_000, marks=[pytest.mark.volume, pytest.mark.timeout(600)])
 
 
-class Counted:
-    """A driver on a file, with its statements, and how many steps SQLite takes for them."""
+class InstrumentedDriver:
+    """A SQLite driver that records its statements and counts the virtual machine's steps."""
 
     def __init__(self, file: Path) -> None:
         self.statements: list[str] = []
@@ -37,7 +37,7 @@ class Counted:
         self.steps += 1
 
     def steps_of(self, jobs: int) -> int:
-        """The steps for popping and acknowledging so many jobs without a partition."""
+        """Return the steps needed to pop and ack `jobs` unpartitioned jobs."""
         push(self.driver, jobs)
         before = self.steps
         for _ in range(jobs):
@@ -46,22 +46,22 @@ class Counted:
 
 
 @pytest.mark.parametrize("waiting", [2_000, MANY])
-def test_popping_takes_as_many_steps_beside_a_partition_with_many_jobs(tmp_path: Path, waiting: int) -> None:
-    empty, full = Counted(tmp_path / "empty.db"), Counted(tmp_path / "full.db")
+def test_a_large_partition_does_not_slow_down_pops(tmp_path: Path, waiting: int) -> None:
+    empty, full = InstrumentedDriver(tmp_path / "empty.db"), InstrumentedDriver(tmp_path / "full.db")
     for _ in range(waiting // 1_000):
         full.driver.push([partitioned() for _ in range(1_000)])
-    pop_one(full.driver)  # the first of the partition runs
+    pop_one(full.driver)  # the partition's first job is running
     assert full.driver.size("default").waiting == waiting - 1
 
-    alone, beside = empty.steps_of(100), full.steps_of(100)
+    baseline, with_backlog = empty.steps_of(100), full.steps_of(100)
 
-    assert beside < 1.05 * alone
+    assert with_backlog < 1.05 * baseline
     full.driver.close()
     empty.driver.close()
 
 
-def test_jobs_without_a_partition_need_no_statement_for_it(tmp_path: Path) -> None:
-    shop = Counted(tmp_path / "jobs.db")
+def test_unpartitioned_jobs_run_no_partition_statements(tmp_path: Path) -> None:
+    shop = InstrumentedDriver(tmp_path / "jobs.db")
     shop.statements.clear()
 
     push(shop.driver, 3)
@@ -73,11 +73,11 @@ def test_jobs_without_a_partition_need_no_statement_for_it(tmp_path: Path) -> No
     shop.driver.close()
 
 
-def test_no_statement_of_a_partition_scans_a_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partition_statements_scan_no_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHECK_PARTITIONS_EVERY", 0.0)
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
     file = tmp_path / "jobs.db"
-    shop = Counted(file)
+    shop = InstrumentedDriver(file)
     sent = [partitioned(customer) for customer in range(50) for _ in range(4)]
     shop.driver.push(sent)
     run_all(shop.driver)

@@ -1,4 +1,4 @@
-"""A job whose row was overwritten leaves its queue, and no other job is affected."""
+"""A job with a corrupt row leaves its queue without affecting other jobs."""
 
 import sqlite3
 
@@ -51,7 +51,7 @@ DAMAGES = [
 
 
 def drained(driver):
-    """The ids of all jobs, each popped alone and done."""
+    """Pop and ack all jobs one at a time, and return their ids."""
     ids = []
     while reservations := driver.pop(["default"], new_id(), Room(limit=1)).reservations:
         ids.append(reservations[0].envelope.id)
@@ -60,7 +60,7 @@ def drained(driver):
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_row_does_not_keep_the_others_from_being_popped_and_listed(file, driver, damage):
+def test_a_corrupt_row_does_not_break_popping_or_listing(file, driver, damage):
     pushes = [job(), job()]
     driver.push(pushes)
     with sqlite3.connect(file) as raw:
@@ -76,7 +76,7 @@ def test_a_damaged_row_does_not_keep_the_others_from_being_popped_and_listed(fil
 
 
 @pytest.mark.parametrize("damage", [damage for damage in DAMAGES if "token" not in damage])
-def test_a_damaged_row_does_not_keep_the_others_from_being_told_as_held(file, driver, damage):
+def test_a_corrupt_row_does_not_break_listing_held_jobs(file, driver, damage):
     pushes, token = [job(), job()], new_id()
     driver.push(pushes)
     popped = driver.pop(["default"], token, room_for()).reservations
@@ -90,7 +90,7 @@ def test_a_damaged_row_does_not_keep_the_others_from_being_told_as_held(file, dr
     assert driver.settle([Ack(reservation) for reservation in held]).stale == ()
 
 
-def test_no_worker_waits_for_an_instant_that_is_no_number(file, driver):
+def test_a_non_numeric_due_time_is_ignored(file, driver):
     driver.push([job()])
     with sqlite3.connect(file) as raw:
         raw.execute("UPDATE flask_jobs SET state = 1, at = 'abc'")
@@ -102,7 +102,7 @@ def test_no_worker_waits_for_an_instant_that_is_no_number(file, driver):
 
 
 @pytest.mark.parametrize("name", ["CAST(x'ff' AS TEXT)", "x'ff'", "'two words'", "7.5", "''"])
-def test_a_queue_that_can_have_no_such_name_hides_no_other(file, driver, name):
+def test_an_invalid_queue_name_does_not_hide_other_queues(file, driver, name):
     driver.push([job("alpha"), job("omega"), job("damaged")])
     with sqlite3.connect(file) as raw:
         raw.execute(f"UPDATE flask_jobs SET queue = {name} WHERE queue = 'damaged'")
@@ -118,7 +118,7 @@ def damage(file, statement, *parameters):
 
 
 @pytest.mark.parametrize("ties", ["'{bad'", "x'ff00fe'", "'[]'"])
-def test_a_job_whose_ties_cannot_be_read_runs_alone_and_says_so(file, driver, caplog, ties):
+def test_a_job_with_corrupt_ties_runs_standalone_and_is_logged(file, driver, caplog, ties):
     push = keyed()
     driver.push([push])
     damage(file, f"UPDATE flask_jobs SET ties = {ties}")
@@ -133,7 +133,7 @@ def test_a_job_whose_ties_cannot_be_read_runs_alone_and_says_so(file, driver, ca
 
 
 @pytest.mark.parametrize("ties", ["'{bad'", "x'ff00fe'", "'[]'"])
-def test_a_failed_job_whose_ties_cannot_be_read_is_shown_retried_and_forgotten(file, driver, ties):
+def test_a_failed_job_with_corrupt_ties_can_be_listed_retried_and_forgotten(file, driver, ties):
     for _ in range(3):
         driver.push([keyed()])
         driver.settle([fail(pop_one(driver))])
@@ -147,7 +147,7 @@ def test_a_failed_job_whose_ties_cannot_be_read_is_shown_retried_and_forgotten(f
 
 
 @pytest.mark.parametrize("push", ["'{bad'", "'{}'", "x'ff00fe'", "'[]'"])
-def test_a_link_that_cannot_be_read_ends_its_chain_and_not_the_worker(file, driver, caplog, push):
+def test_a_corrupt_link_ends_its_chain_without_crashing_the_worker(file, driver, caplog, push):
     plan = chain(3)
     driver.push_chain(plan)
     damage(file, f"UPDATE flask_jobs_planned SET push = {push}")
@@ -159,7 +159,7 @@ def test_a_link_that_cannot_be_read_ends_its_chain_and_not_the_worker(file, driv
     assert plan.id in caplog.text
 
 
-def test_a_callback_that_cannot_be_read_keeps_no_other_from_running(file, driver, caplog):
+def test_a_corrupt_callback_does_not_block_the_other_callbacks(file, driver, caplog):
     plan = batch(1)
     driver.push_batch(plan)
     damage(file, "UPDATE flask_jobs_planned SET push = 'bad' WHERE role = 'then'")
@@ -172,7 +172,7 @@ def test_a_callback_that_cannot_be_read_keeps_no_other_from_running(file, driver
 
 
 @pytest.mark.parametrize("name", ["x'ff00fe'", "7", "printf('%.40000c', 'x')", "zeroblob(40000)"])
-def test_a_job_whose_name_is_no_text_or_no_end_of_it_is_kept_among_the_failed(site, name):
+def test_a_job_with_a_non_text_or_oversized_name_is_recorded_as_failed(site, name):
     damaged, _ = site.dispatch(Brief("damaged"), Brief("whole"))
     with sqlite3.connect(site.folder / "app.sqlite") as raw:
         raw.execute(f"UPDATE flask_jobs SET name = {name} WHERE id = ?", [damaged])

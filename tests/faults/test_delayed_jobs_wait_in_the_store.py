@@ -12,7 +12,7 @@ DELAY = 2.5
 LEASE = 0.4
 
 
-def test_delayed_jobs_are_started_once_when_they_are_due_and_held_by_no_worker_before(tmp_path):
+def test_delayed_jobs_are_not_reserved_early_and_start_once(tmp_path):
     driver = open_driver(tmp_path / "jobs.db", retry_after=30.0)
     ids = [pushed.id for pushed in driver.push([job(due=After(DELAY)) for _ in range(300)])]
     due = driver.find(ids[0]).due
@@ -27,11 +27,11 @@ def test_delayed_jobs_are_started_once_when_they_are_due_and_held_by_no_worker_b
     assert reserved_early == 0
     assert sorted(job_id for job_id, _, _ in starts) == sorted(ids)
     assert {attempt for _, attempt, _ in starts} == {1}
-    assert min(instant for _, _, instant in starts) >= due
+    assert min(started_at for _, _, started_at in starts) >= due
     driver.close()
 
 
-def test_a_job_without_delay_does_not_wait_behind_them(tmp_path):
+def test_a_ready_job_does_not_wait_behind_delayed_jobs(tmp_path):
     driver = open_driver(tmp_path / "jobs.db")
     driver.push([job(due=After(DELAY)) for _ in range(2_000)])
     (pushed,) = driver.push([job()])

@@ -1,6 +1,6 @@
-"""What needs an operator: the trouble is made with real processes, found by all who ask or listen, and ended.
+"""Findings with real processes: each problem shows up in `status` and in the signals, and clears once resolved.
 
-A minute takes a second here, so that no test waits for long.
+Thresholds are cut from minutes to seconds to keep the tests fast.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 _OPERATIONS = "flask_jobs.operations"
 
-SHORTER = {
+SHORT_THRESHOLDS = {
     "flask_jobs.supervisor.leader.ROUND_EVERY": 0.5,
     f"{_OPERATIONS}.queues.UNSERVED_AFTER": 1.0,
     f"{_OPERATIONS}.queues.PAUSED_AFTER": 1.0,
@@ -40,23 +40,23 @@ SHORTER = {
 
 
 @pytest.fixture
-def hasty(site: Site, monkeypatch: pytest.MonkeyPatch) -> Site:
-    """A site on which everything that counts as trouble after a while does so soon."""
-    for place, value in SHORTER.items():
-        module, _, name = place.rpartition(".")
+def fast_site(site: Site, monkeypatch: pytest.MonkeyPatch) -> Site:
+    """A site with shortened thresholds for findings."""
+    for target, value in SHORT_THRESHOLDS.items():
+        module, _, name = target.rpartition(".")
         monkeypatch.setattr(importlib.import_module(module), name, value)
-    site.environment["FAULTS_CONSTANTS"] = json.dumps(SHORTER)
+    site.environment["FAULTS_CONSTANTS"] = json.dumps(SHORT_THRESHOLDS)
     return site
 
 
-def found(site: Site) -> set[tuple[str, str | None]]:
-    """Kind and subject of all that `flask jobs status` names."""
+def status_findings(site: Site) -> set[tuple[str, str | None]]:
+    """Return the kind and subject of each finding in `flask jobs status`."""
     findings = json.loads(site.command("status", "--json"))["findings"]
     return {(finding["kind"], finding["subject"]) for finding in findings}
 
 
-def told(site: Site) -> set[tuple[str, str | None]]:
-    """Kind and subject of all findings that receivers of the signals take for open."""
+def signalled_findings(site: Site) -> set[tuple[str, str | None]]:
+    """Return the kind and subject of each finding that is open according to the signals."""
     open_ = set()
     for entry in site.ledger():
         finding = entry.get("kind"), entry.get("subject")
@@ -68,43 +68,45 @@ def told(site: Site) -> set[tuple[str, str | None]]:
 
 
 @contextmanager
-def trouble(site: Site, kind: str, subject: str | None) -> Iterator[None]:
-    """Wait until both know of this finding, then end the trouble in the block, and wait until neither does."""
+def resolving(site: Site, kind: str, subject: str | None) -> Iterator[None]:
+    """Wait until `status` and the signals report the finding, run the block that resolves it, and wait until it
+    clears.
+    """
     finding = (kind, subject)
-    wait_until(lambda: finding in found(site) and finding in told(site))
+    wait_until(lambda: finding in status_findings(site) and finding in signalled_findings(site))
     yield
-    wait_until(lambda: finding not in found(site) and finding not in told(site))
+    wait_until(lambda: finding not in status_findings(site) and finding not in signalled_findings(site))
 
 
-def test_a_queue_that_no_worker_takes(hasty: Site) -> None:
-    hasty.supervise().started()
-    hasty.dispatch(Brief(), queue="mail")
+def test_an_unserved_queue_is_reported(fast_site: Site) -> None:
+    fast_site.supervise().started()
+    fast_site.dispatch(Brief(), queue="mail")
 
-    with trouble(hasty, "unserved-queue", "mail"):
-        hasty.supervise("--queue", "mail")
-
-
-def test_a_queue_that_is_late(hasty: Site) -> None:
-    hasty.config["JOBS_LATE_AFTER"] = {"default": 1}
-    hasty.supervise().started()
-    hasty.dispatch(Gated("first"), Brief("second"))
-
-    with trouble(hasty, "late-queue", "default"):
-        hasty.open_gate("first", 1)
+    with resolving(fast_site, "unserved-queue", "mail"):
+        fast_site.supervise("--queue", "mail")
 
 
-def test_a_failure_that_is_new_since_the_deploy(hasty: Site) -> None:
-    hasty.config["JOBS_VERSION"] = "second"
-    hasty.supervise().started()
-    hasty.dispatch(Broken())
-    (cause,) = wait_until(lambda: json.loads(hasty.command("failed", "--by-cause", "--json"))["causes"])
+def test_a_late_queue_is_reported(fast_site: Site) -> None:
+    fast_site.config["JOBS_LATE_AFTER"] = {"default": 1}
+    fast_site.supervise().started()
+    fast_site.dispatch(Gated("first"), Brief("second"))
 
-    with trouble(hasty, "new-failure", cause["cause"]):
-        hasty.command("flush", "--force")
+    with resolving(fast_site, "late-queue", "default"):
+        fast_site.open_gate("first", 1)
+
+
+def test_a_failure_that_is_new_since_the_deploy_is_reported(fast_site: Site) -> None:
+    fast_site.config["JOBS_VERSION"] = "second"
+    fast_site.supervise().started()
+    fast_site.dispatch(Broken())
+    (cause,) = wait_until(lambda: json.loads(fast_site.command("failed", "--by-cause", "--json"))["causes"])
+
+    with resolving(fast_site, "new-failure", cause["cause"]):
+        fast_site.command("flush", "--force")
 
 
 @pytest.mark.alone
-def test_a_failure_is_told_of_within_15_seconds_and_its_end_as_well(site: Site) -> None:
+def test_a_failure_finding_opens_and_closes_within_15_seconds(site: Site) -> None:
     site.config["JOBS_VERSION"] = "second"
     site.supervise().started()
     site.dispatch(Broken())
@@ -118,86 +120,86 @@ def test_a_failure_is_told_of_within_15_seconds_and_its_end_as_well(site: Site) 
     assert closed["at"] - flushed < 15
 
 
-def test_a_host_that_fell_silent_and_comes_back(hasty: Site) -> None:
-    hasty.supervise("--queue", "mail").started()
-    lost = hasty.supervise().started()
+def test_a_silent_host_is_reported_until_it_returns(fast_site: Site) -> None:
+    fast_site.supervise("--queue", "mail").started()
+    lost = fast_site.supervise().started()
     lost.send_all(signal.SIGKILL)
     lost.ended()
 
-    with trouble(hasty, "silent-host", os.uname().nodename):
-        hasty.supervise()
+    with resolving(fast_site, "silent-host", os.uname().nodename):
+        fast_site.supervise()
 
 
-def test_workers_that_keep_dying(hasty: Site) -> None:
-    hasty.supervise("--queue", "mail").started()
-    supervisor = hasty.supervise().started()
+def test_workers_that_keep_dying_are_reported(fast_site: Site) -> None:
+    fast_site.supervise("--queue", "mail").started()
+    supervisor = fast_site.supervise().started()
     for _ in range(3):
         kill_worker(supervisor)
 
-    with trouble(hasty, "dying-workers", os.uname().nodename):
+    with resolving(fast_site, "dying-workers", os.uname().nodename):
         supervisor.send(signal.SIGTERM)
 
 
 def kill_worker(supervisor: Worker) -> None:
-    """Kill the only worker, and wait until the next one has begun."""
+    """Kill the only worker, and wait until its replacement has started."""
     (pid,) = wait_until(lambda: supervisor.children)
     os.kill(pid, signal.SIGKILL)
     wait_until(lambda: pid not in supervisor.children and supervisor.children)
 
 
-def test_a_job_that_runs_unusually_long(hasty: Site) -> None:
-    hasty.supervise().started()
+def test_an_unusually_long_job_is_reported(fast_site: Site) -> None:
+    fast_site.supervise().started()
     for number in range(20):
-        hasty.open_gate(f"usual-{number}", 1)
-    hasty.dispatch(*(Gated(f"usual-{number}") for number in range(20)))
-    (job_id,) = hasty.dispatch(Gated("long"))
+        fast_site.open_gate(f"usual-{number}", 1)
+    fast_site.dispatch(*(Gated(f"usual-{number}") for number in range(20)))
+    (job_id,) = fast_site.dispatch(Gated("long"))
 
-    with trouble(hasty, "long-job", job_id):
-        hasty.open_gate("long", 1)
-
-
-def test_a_queue_that_stays_paused(hasty: Site) -> None:
-    hasty.command("pause", "default")
-    hasty.supervise().started()
-    hasty.dispatch(Brief())
-
-    with trouble(hasty, "paused-queue", "default"):
-        hasty.command("resume", "default")
+    with resolving(fast_site, "long-job", job_id):
+        fast_site.open_gate("long", 1)
 
 
-def test_a_schedule_that_no_worker_fires(hasty: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_queue_that_stays_paused_is_reported(fast_site: Site) -> None:
+    fast_site.command("pause", "default")
+    fast_site.supervise().started()
+    fast_site.dispatch(Brief())
+
+    with resolving(fast_site, "paused-queue", "default"):
+        fast_site.command("resume", "default")
+
+
+def test_a_schedule_that_no_worker_fires_is_reported(fast_site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs.registry.schedules, "by_name", {})
     finding = "schedule", "faults.0"
-    hasty.supervise("--queue", "mail").started()
+    fast_site.supervise("--queue", "mail").started()
     declare_schedules(1, every=1)
-    assert finding in found(hasty)  # no worker knows it yet
+    assert finding in status_findings(fast_site)  # no worker knows it yet
 
-    hasty.environment |= {"FAULTS_SCHEDULES": "1"}
-    first = hasty.supervise()
-    wait_until(lambda: finding not in found(hasty))
+    fast_site.environment |= {"FAULTS_SCHEDULES": "1"}
+    first = fast_site.supervise()
+    wait_until(lambda: finding not in status_findings(fast_site))
     first.send(signal.SIGTERM)
-    wait_until(lambda: finding in found(hasty))
-    hasty.supervise()
-    wait_until(lambda: finding not in found(hasty))
+    wait_until(lambda: finding in status_findings(fast_site))
+    fast_site.supervise()
+    wait_until(lambda: finding not in status_findings(fast_site))
 
 
-def test_workers_that_run_old_code(hasty: Site) -> None:
-    hasty.config["JOBS_VERSION"] = "first"
-    old = hasty.supervise().started()
-    hasty.config["JOBS_VERSION"] = "second"
-    hasty.supervise().started()
+def test_workers_running_old_code_are_reported(fast_site: Site) -> None:
+    fast_site.config["JOBS_VERSION"] = "first"
+    old = fast_site.supervise().started()
+    fast_site.config["JOBS_VERSION"] = "second"
+    fast_site.supervise().started()
 
-    with trouble(hasty, "old-code", os.uname().nodename):
+    with resolving(fast_site, "old-code", os.uname().nodename):
         old.send(signal.SIGTERM)
 
 
-def test_a_store_that_may_delete_jobs(hasty: Site) -> None:
+def test_an_eviction_policy_that_may_delete_jobs_is_reported(fast_site: Site) -> None:
     with own_server("redis") as server:
         assert isinstance(server, RedisServer)
-        store_on(server).serve(hasty)
-        hasty.supervise().started()
+        store_on(server).serve(fast_site)
+        fast_site.supervise().started()
         server.client().config_set("maxmemory-policy", "allkeys-lru")
 
-        with trouble(hasty, "store", None):
+        with resolving(fast_site, "store", None):
             server.client().config_set("maxmemory-policy", "noeviction")
-        hasty.close()
+        fast_site.close()

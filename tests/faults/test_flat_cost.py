@@ -1,4 +1,4 @@
-"""Taking a job costs the same with many delayed, failed or ended jobs beside it."""
+"""The cost of a pop does not grow with the number of delayed, failed or finished jobs."""
 
 import re
 import sqlite3
@@ -50,19 +50,19 @@ def count_steps_of_a_pop(file):
 
 
 @pytest.mark.parametrize("amounts", AMOUNTS)
-def test_popping_is_as_quick_beside_many_delayed_and_failed_jobs(tmp_path, amounts):
+def test_many_delayed_and_failed_jobs_do_not_slow_down_pops(tmp_path, amounts):
     full = open_driver(tmp_path / "full.db")
     fill(full, tmp_path / "full.db", *amounts)
 
-    alone, beside = count_steps_of_a_pop(tmp_path / "empty.db"), count_steps_of_a_pop(tmp_path / "full.db")
+    baseline, with_backlog = count_steps_of_a_pop(tmp_path / "empty.db"), count_steps_of_a_pop(tmp_path / "full.db")
 
-    assert 0 < beside < 2 * alone
+    assert 0 < with_backlog < 2 * baseline
     assert full.size("default").delayed == amounts[0]
     full.close()
 
 
 @pytest.mark.parametrize("analyzed", [False, True])
-def test_no_statement_of_a_workers_day_scans_or_sorts_a_table(tmp_path, analyzed):
+def test_routine_worker_statements_neither_scan_nor_sort_a_table(tmp_path, analyzed):
     file = tmp_path / "jobs.db"
     prepared = open_driver(file)
     fill(prepared, file, 2_000, 1_000)
@@ -93,7 +93,7 @@ def test_no_statement_of_a_workers_day_scans_or_sorts_a_table(tmp_path, analyzed
     plans = plans_of(file, [text for text in statements if re.match("SELECT|INSERT|UPDATE|DELETE", text)])
     assert len(plans) > 20
     assert {step for step in plans if re.search(r"SCAN flask_jobs", step)} == set()
-    # What one pop holds is put in order when it is looked at or recovered; that is all that is ever sorted.
+    # Only the jobs of a single pop are ever sorted, by `held()` and `recover()`.
     sorted_ = {text for (text, step) in plans_by_statement(file, statements) if "TEMP B-TREE" in step}
     assert all("token = 'a-token'" in text for text in sorted_)
 
@@ -114,32 +114,32 @@ def plans_by_statement(file, statements):
     return found
 
 
-def test_what_is_remembered_of_ended_jobs_is_forgotten_in_small_portions(tmp_path):
+def test_expired_ids_of_finished_jobs_are_pruned_incrementally(tmp_path):
     driver = open_driver(tmp_path / "jobs.db", remember_ids=0.01, retry_after=0.01)
     ended = metadata.tables["flask_jobs_ended"].name
-    most = 0
+    max_rows = 0
     for _ in range(30):
         driver.push([job() for _ in range(100)])
         room = Room(100, 10.0, {"shop.send-invoice": 0.001})
         driver.settle([Ack(reservation) for reservation in driver.pop(["default"], new_id(), room).reservations])
-        most = max(most, count(driver, ended))
+        max_rows = max(max_rows, count(driver, ended))
 
-    assert most < 1_000
+    assert max_rows < 1_000
     driver.close()
 
 
-def test_notes_that_have_ended_are_deleted_in_small_portions(tmp_path):
+def test_expired_notes_are_pruned_incrementally(tmp_path):
     driver = open_driver(tmp_path / "jobs.db")
-    most = 0
+    max_rows = 0
     for number in range(30):
-        driver.write_notes([Note("minutes", f"{number}-{place}", "{}", seconds=0.0) for place in range(60)])
-        most = max(most, count(driver, metadata.tables["flask_jobs_notes"].name))
+        driver.write_notes([Note("minutes", f"{number}-{index}", "{}", seconds=0.0) for index in range(60)])
+        max_rows = max(max_rows, count(driver, metadata.tables["flask_jobs_notes"].name))
 
-    assert most < 300
+    assert max_rows < 300
     driver.close()
 
 
-def test_failed_jobs_are_flushed_in_bounded_portions(tmp_path):
+def test_failed_jobs_are_flushed_in_chunks(tmp_path):
     driver = open_driver(tmp_path / "jobs.db")
     fill(driver, tmp_path / "jobs.db", 0, 2_500)
 

@@ -34,7 +34,7 @@ def frozen_by_time_machine(at: dt.datetime) -> Iterator[Callable[[float], None]]
 
 Freeze = Callable[[dt.datetime], Any]
 each_freeze = pytest.mark.parametrize("freeze", [frozen_by_freezegun, frozen_by_time_machine])
-each_instant = pytest.mark.parametrize("at", [FUTURE, PAST], ids=["future", "past"])
+each_time = pytest.mark.parametrize("at", [FUTURE, PAST], ids=["future", "past"])
 
 
 @pytest.fixture
@@ -45,35 +45,35 @@ def shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
 
 
 @each_freeze
-@each_instant
-def test_a_delayed_job_runs_when_the_tests_clock_says_so(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
-    with freeze(at) as move:
+@each_time
+def test_a_delayed_job_follows_the_mocked_clock(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
+    with freeze(at) as advance:
         shop.jobs.dispatch(Note("sqlite"), delay=3_600)
         shop.work()
         assert shop.noted == []
-        move(3_599)
+        advance(3_599)
         shop.work()
         assert shop.noted == []
-        move(1.01)
+        advance(1.01)
         shop.work()
 
     assert shop.noted == ["sqlite"]
 
 
 @each_freeze
-@each_instant
-def test_the_fake_runs_it_when_the_tests_clock_says_so(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
-    with freeze(at) as move, shop.jobs.fake() as queue:
+@each_time
+def test_the_fake_follows_the_mocked_clock(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
+    with freeze(at) as advance, shop.jobs.fake() as queue:
         shop.jobs.dispatch(Note("fake"), delay=3_600)
         assert queue.drain() == []
-        move(3_600)
+        advance(3_600)
         assert len(queue.drain()) == 1
 
     assert shop.noted == ["fake"]
 
 
 @each_freeze
-def test_sync_does_not_wait_for_any_clock(shop: InProcessShop, freeze: Freeze) -> None:
+def test_sync_ignores_the_delay(shop: InProcessShop, freeze: Freeze) -> None:
     with freeze(FUTURE):
         shop.jobs.dispatch(Note("sync"), delay=3_600, connection="sync")
 
@@ -81,7 +81,7 @@ def test_sync_does_not_wait_for_any_clock(shop: InProcessShop, freeze: Freeze) -
 
 
 @each_freeze
-@each_instant
+@each_time
 def test_a_worker_thread_starts_works_and_stops_under_a_frozen_clock(
     shop: InProcessShop, freeze: Freeze, at: dt.datetime
 ) -> None:
@@ -99,8 +99,10 @@ def test_a_worker_thread_starts_works_and_stops_under_a_frozen_clock(
 
 
 @each_freeze
-@each_instant
-def test_after_the_freeze_the_store_is_as_good_as_before(shop: InProcessShop, freeze: Freeze, at: dt.datetime) -> None:
+@each_time
+def test_the_store_still_works_after_the_clock_is_restored(
+    shop: InProcessShop, freeze: Freeze, at: dt.datetime
+) -> None:
     with freeze(at):
         shop.jobs.dispatch(Note("frozen"))
         shop.work()
@@ -114,16 +116,14 @@ def test_after_the_freeze_the_store_is_as_good_as_before(shop: InProcessShop, fr
 
 
 @each_freeze
-def test_a_lease_is_never_written_by_a_frozen_clock_unless_testing(
-    open_shop: Callable[..., InProcessShop], freeze: Freeze
-) -> None:
+def test_leases_ignore_a_frozen_clock_unless_testing(open_shop: Callable[..., InProcessShop], freeze: Freeze) -> None:
     shop = open_shop(TESTING=False)
     real = time.time()
     with shop.context(), freeze(FUTURE):
-        answer = shop.jobs.dispatch(Note("x"))
+        result = shop.jobs.dispatch(Note("x"))
         shop.driver().pop(["default"], new_id(), Room())
 
-    leased_until = shop.driver().find(answer.id).leased_until
+    leased_until = shop.driver().find(result.id).leased_until
     assert real + 80 < leased_until < real + 120
 
 
@@ -136,7 +136,7 @@ def test_a_lease_is_never_written_by_a_frozen_clock_unless_testing(
         ({"TESTING": False, "JOBS_CONNECTIONS": {"database": {"clock": "local"}}}, True),
     ],
 )
-def test_the_clock_is_the_tests_while_testing_unless_it_is_set(
+def test_the_clock_defaults_to_local_while_testing(
     open_shop: Callable[..., InProcessShop], config: dict[str, Any], is_local: bool
 ) -> None:
     shop = open_shop(**config)
@@ -148,9 +148,9 @@ def test_the_clock_is_the_tests_while_testing_unless_it_is_set(
 
 
 @each_freeze
-def test_ids_made_under_a_frozen_clock_are_still_different(shop: InProcessShop, freeze: Freeze) -> None:
+def test_ids_created_under_a_frozen_clock_are_unique_and_ordered(shop: InProcessShop, freeze: Freeze) -> None:
     with freeze(FUTURE):
-        answers = shop.jobs.dispatch_many(Note("x") for _ in range(5_000))
+        results = shop.jobs.dispatch_many(Note("x") for _ in range(5_000))
 
-    ids = [answer.id for answer in answers]
+    ids = [result.id for result in results]
     assert ids == sorted(set(ids))

@@ -1,4 +1,4 @@
-"""An instant means the same in every time zone: what is stored are seconds since the epoch, by the store's clock."""
+"""Times are stored as Unix timestamps by the store's clock, so time zones do not affect them."""
 
 import datetime as dt
 
@@ -12,7 +12,7 @@ def utc(*parts):
 
 
 @pytest.mark.parametrize("clock", ["store", "local"])
-def test_stored_instants_do_not_depend_on_the_zone_of_any_process(tmp_path, clock):
+def test_stored_timestamps_do_not_depend_on_the_time_zone(tmp_path, clock):
     file = tmp_path / "jobs.db"
 
     pushed_at, web_zone = answer(start("instants.py", file, clock, "push", TZ="America/Phoenix"))
@@ -27,5 +27,5 @@ def test_stored_instants_do_not_depend_on_the_zone_of_any_process(tmp_path, cloc
         "autumn-second": utc(2031, 10, 26, 1, 30),
     }
     assert web_zone != worker_zone
-    for name, instant in expected.items():
-        assert stored[name] == pytest.approx([instant, instant, pushed_at], abs=1.0)
+    for name, timestamp in expected.items():
+        assert stored[name] == pytest.approx([timestamp, timestamp, pushed_at], abs=1.0)

@@ -1,4 +1,4 @@
-"""Jobs that cannot be read are neither dropped nor tried for ever, and do not affect other jobs."""
+"""Jobs that cannot be deserialized are neither dropped nor retried forever, and do not affect other jobs."""
 
 from __future__ import annotations
 
@@ -23,26 +23,26 @@ def signed(text: str) -> str:
 
 
 def push(site: Site, body: str, name: str = "faults.brief") -> str:
-    """Put a body into the store as it is."""
+    """Push a job with a raw body."""
     with site.driver() as driver:
         (pushed,) = driver.push([Push(Envelope(new_id(), name, "default", body))])
         return str(pushed.id)
 
 
 def content(site: Site) -> dict[str, Any]:
-    """What the body of a good job says."""
+    """Return the parsed body of a valid job."""
     with site.app.app_context():
         _, body = jobs.state.serializer.encode(Brief("raw"))
     return json.loads(body.rpartition(".")[0])  # type: ignore[no-any-return]
 
 
 def make_due(site: Site) -> None:
-    """Let the time pass that delayed jobs wait for."""
+    """Make all delayed jobs due now."""
     with site.driver() as driver, driver.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE flask_jobs SET at = 0 WHERE state = 1")
 
 
-def test_what_cannot_be_built_fails_as_it_is_and_the_worker_goes_on(
+def test_unreadable_jobs_fail_with_their_body_intact_and_the_worker_continues(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     good = json.dumps(content(site))
@@ -72,7 +72,7 @@ def test_what_cannot_be_built_fails_as_it_is_and_the_worker_goes_on(
     assert len([record for record in caplog.records if record.levelname == "ERROR"]) == len(bodies), caplog.text
 
 
-def test_a_job_of_an_unknown_name_waits_for_newer_code_then_fails_and_can_be_retried(site: Site) -> None:
+def test_an_unknown_job_waits_for_newer_code_then_fails_and_can_be_retried(site: Site) -> None:
     body = signed(json.dumps({**content(site), "job": "faults.later", "fields": {}}))
     job_id = push(site, body, "faults.later")
 
@@ -94,7 +94,7 @@ def test_a_job_of_an_unknown_name_waits_for_newer_code_then_fails_and_can_be_ret
     assert site.sizes() == (0, 0, 0, 0)
 
 
-def test_a_job_of_an_unknown_name_that_newer_code_meets_in_time_is_run(site: Site) -> None:
+def test_an_unknown_job_runs_if_newer_code_arrives_in_time(site: Site) -> None:
     push(site, signed(json.dumps({**content(site), "job": "faults.later", "fields": {}})), "faults.later")
     site.drain()
     make_due(site)

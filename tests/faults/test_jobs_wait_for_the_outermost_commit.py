@@ -21,8 +21,8 @@ from tests.support.processes import wait_until
 CONNECTIONS = ("database", "apart", "sync", "fake")
 
 
-class Line:
-    """A shop and one connection of it: its dispatches go there, and `ran` is what has come of them."""
+class Dispatcher:
+    """Dispatches a shop's jobs to one connection, and reports which were stored and which ran."""
 
     def __init__(self, shop: InProcessShop, connection: str, stack: ExitStack) -> None:
         self.shop = shop
@@ -32,13 +32,13 @@ class Line:
             with shop.context():
                 self._queue = stack.enter_context(shop.jobs.fake())
 
-    def dispatch(self, word: str, **given: Any) -> None:
+    def dispatch(self, word: str, **options: Any) -> None:
         connection = "database" if self.connection == "fake" else self.connection
-        self.shop.jobs.dispatch(Note(word), connection=connection, **given)
+        self.shop.jobs.dispatch(Note(word), connection=connection, **options)
 
     @property
     def visible(self) -> list[str]:
-        """What another connection, or the fake's list, shows of the jobs by now."""
+        """The jobs currently visible to another database connection, or to the fake."""
         if self._queue is not None:
             return [push.name for push in self._queue.pushed()]
         if self.connection == "sync":
@@ -46,7 +46,7 @@ class Line:
         return self.shop.stored(self.shop.file.parent / "apart.db" if self.connection == "apart" else None)
 
     def ran(self) -> list[str]:
-        """Run what is stored, and say what has run in which order."""
+        """Run the stored jobs, and return what has run, in order."""
         if self._queue is not None:
             self._queue.drain()
         elif self.connection != "sync":
@@ -55,79 +55,83 @@ class Line:
 
 
 @pytest.fixture(params=[(kind, name) for kind in KINDS for name in CONNECTIONS], ids="-".join)
-def line(request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., InProcessShop]) -> Iterator[Line]:
+def dispatcher(
+    request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., InProcessShop]
+) -> Iterator[Dispatcher]:
     kind, connection = request.param
     apart = {"apart": {"driver": "database", "url": f"sqlite:///{tmp_path / 'shop0' / 'apart.db'}"}}
     with ExitStack() as stack:
-        yield Line(open_shop(kind, JOBS_CONNECTIONS=apart), connection, stack)
+        yield Dispatcher(open_shop(kind, JOBS_CONNECTIONS=apart), connection, stack)
 
 
-def nested(line: Line) -> None:
-    """Dispatches A in the outer block, B in a released savepoint, D within B's, C in one that is rolled back."""
-    session = line.shop.session
+def dispatch_in_savepoints(dispatcher: Dispatcher) -> None:
+    """Dispatch A in the transaction, B in a released savepoint, D in one nested in B's, and C in one that rolls
+    back.
+    """
+    session = dispatcher.shop.session
     session.add(Order(state="A"))
-    line.dispatch("A")
+    dispatcher.dispatch("A")
     with session.begin_nested():
         session.add(Order(state="B"))
-        line.dispatch("B")
+        dispatcher.dispatch("B")
         with session.begin_nested():
             session.add(Order(state="D"))
-            line.dispatch("D")
+            dispatcher.dispatch("D")
     undone = session.begin_nested()
     session.add(Order(state="C"))
-    line.dispatch("C")
+    dispatcher.dispatch("C")
     undone.rollback()
 
 
-def test_only_the_outermost_commit_lets_jobs_go_and_in_order(line: Line) -> None:
-    with line.shop.context():
-        nested(line)
-        assert line.visible == []
-        line.shop.session.commit()
+def test_jobs_are_dispatched_in_order_on_the_outermost_commit(dispatcher: Dispatcher) -> None:
+    with dispatcher.shop.context():
+        dispatch_in_savepoints(dispatcher)
+        assert dispatcher.visible == []
+        dispatcher.shop.session.commit()
 
-    assert line.ran() == ["A", "B", "D"]
-    assert line.shop.rows("SELECT state FROM orders ORDER BY id") == [("A",), ("B",), ("D",)]
+    assert dispatcher.ran() == ["A", "B", "D"]
+    assert dispatcher.shop.rows("SELECT state FROM orders ORDER BY id") == [("A",), ("B",), ("D",)]
 
 
 @pytest.mark.parametrize("end", ["rollback", "close", "exception"])
-def test_no_other_end_does_and_the_next_commit_is_whole(line: Line, end: str) -> None:
+def test_jobs_are_discarded_without_a_commit_and_the_next_transaction_works(dispatcher: Dispatcher, end: str) -> None:
     def request() -> None:
-        with line.shop.context():
-            nested(line)
+        with dispatcher.shop.context():
+            dispatch_in_savepoints(dispatcher)
             if end == "exception":
                 raise ZeroDivisionError
-            getattr(line.shop.session, end)()
+            getattr(dispatcher.shop.session, end)()
 
     if end == "exception":
         with pytest.raises(ZeroDivisionError):
             request()
     else:
         request()
-    assert line.visible == []
+    assert dispatcher.visible == []
 
-    with line.shop.context():
-        line.shop.session.add(Order(state="again"))
-        line.dispatch("again")
-        line.shop.session.commit()
+    with dispatcher.shop.context():
+        dispatcher.shop.session.add(Order(state="again"))
+        dispatcher.dispatch("again")
+        dispatcher.shop.session.commit()
 
-    assert line.ran() == ["again"]
-    assert line.shop.rows("SELECT state FROM orders") == [("again",)]
+    assert dispatcher.ran() == ["again"]
+    assert dispatcher.shop.rows("SELECT state FROM orders") == [("again",)]
 
 
-def test_each_thread_has_a_session_and_jobs_of_its_own(line: Line) -> None:
+def test_each_thread_has_its_own_session_and_pending_jobs(dispatcher: Dispatcher) -> None:
     step = threading.Barrier(2, timeout=20)
     errors: list[BaseException] = []
 
     def run(word: str, end: str) -> None:
         try:
-            with line.shop.context():
+            with dispatcher.shop.context():
                 step.wait()
-                # One after the other, for SQLite has one writer; what is waiting stays with its own session.
-                with line.shop.jobs.after_commit():
-                    line.dispatch(word)
+                # The threads take turns because SQLite has one writer. Pending jobs stay with their session.
+                with dispatcher.shop.jobs.after_commit():
+                    dispatcher.dispatch(word)
                 step.wait()
-                getattr(line.shop.session, end)()
-        except BaseException as error:  # shown by the test
+                getattr(dispatcher.shop.session, end)()
+        except BaseException as error:  # asserted below
             errors.append(error)
 
     threads = [threading.Thread(target=run, args=pair) for pair in (("kept", "commit"), ("dropped", "rollback"))]
@@ -137,7 +141,7 @@ def test_each_thread_has_a_session_and_jobs_of_its_own(line: Line) -> None:
         thread.join()
 
     assert errors == []
-    assert line.ran() == ["kept"]
+    assert dispatcher.ran() == ["kept"]
 
 
 def test_with_two_engines_the_jobs_follow_the_commit_of_both(tmp_path: Path) -> None:
@@ -177,40 +181,40 @@ def test_with_two_engines_the_jobs_follow_the_commit_of_both(tmp_path: Path) -> 
             engine.dispose()
 
 
-class Counted:
-    """Counts the looks of a worker at its store."""
+class PollCounter:
+    """Counts how often a worker polls its store."""
 
     def __init__(self, driver: Any) -> None:
         self._pop = driver.pop
-        self.looks = 0
+        self.polls = 0
         driver.pop = self
 
     def __call__(self, *args: Any) -> Any:
-        self.looks += 1
+        self.polls += 1
         return self._pop(*args)
 
     def wait_for_two_more(self) -> None:
-        """Until a look has begun and ended after this call."""
-        target, deadline = self.looks + 2, time.monotonic() + 10
-        while self.looks < target:
+        """Wait until a poll has both started and finished since this call."""
+        target, deadline = self.polls + 2, time.monotonic() + 10
+        while self.polls < target:
             assert time.monotonic() < deadline, "the worker looks no more"
             time.sleep(0.001)
 
 
 @pytest.fixture(params=["database", "apart"])
-def eager(
+def polling_worker(
     request: pytest.FixtureRequest, tmp_path: Path, open_shop: Callable[..., InProcessShop]
-) -> Iterator[tuple[InProcessShop, str, Counted]]:
-    """A shop, a connection of it, and a worker that looks at it all the time."""
+) -> Iterator[tuple[InProcessShop, str, PollCounter]]:
+    """A shop, a connection name, and the poll counter of a worker that polls continuously."""
     apart = {"apart": {"driver": "database", "url": f"sqlite:///{tmp_path / 'shop0' / 'apart.db'}"}}
     shop = open_shop(JOBS_CONNECTIONS=apart)
     driver = shop.driver(request.param)
     driver.prepare()
-    counted = Counted(driver)
+    counter = PollCounter(driver)
     running = worker(shop.app, request.param, stop_when_empty=False, sleep=0.005)
     thread = threading.Thread(target=running.run)
     thread.start()
-    yield shop, request.param, counted
+    yield shop, request.param, counter
     running.stop()
     thread.join(20)
     assert not thread.is_alive()
@@ -220,8 +224,10 @@ def is_empty(shop: InProcessShop, connection: str) -> bool:
     return shop.driver(connection).size("default") == Sizes()
 
 
-def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[InProcessShop, str, Counted]) -> None:
-    shop, connection, counted = eager
+def test_a_worker_never_sees_a_job_before_its_row_is_committed(
+    polling_worker: tuple[InProcessShop, str, PollCounter],
+) -> None:
+    shop, connection, counter = polling_worker
 
     for number in range(20):
         with shop.context():
@@ -229,19 +235,21 @@ def test_a_worker_never_finds_a_job_before_its_row(eager: tuple[InProcessShop, s
             shop.session.add(order)
             shop.session.flush()
             shop.jobs.dispatch(Ship(order), connection=connection)
-            counted.wait_for_two_more()
+            counter.wait_for_two_more()
             assert len(shop.noted) == number
             shop.session.commit()
-        # Settled as well, for the next transaction keeps the shared file's only writer waiting.
+        # Wait for the ack too, because the next transaction holds the shared file's write lock.
         wait_until(lambda ran=number + 1: len(shop.noted) == ran and is_empty(shop, connection))
 
     assert shop.noted == [f"ship order {number}" for number in range(20)]
     assert shop.driver(connection).count_failed() == 0
 
 
-@pytest.mark.parametrize("eager", ["apart"], indirect=True)
-def test_without_waiting_for_the_commit_the_missing_row_is_a_failure(eager: tuple[InProcessShop, str, Counted]) -> None:
-    shop, connection, _ = eager
+@pytest.mark.parametrize("polling_worker", ["apart"], indirect=True)
+def test_with_after_commit_off_a_job_can_fail_on_an_uncommitted_row(
+    polling_worker: tuple[InProcessShop, str, PollCounter],
+) -> None:
+    shop, connection, _ = polling_worker
 
     with shop.context():
         order = Order(state="too late")

@@ -1,4 +1,4 @@
-"""A worker is killed at each command between the success of a link and the next one: none is lost or doubled."""
+"""Kill a worker at each command between two links of a chain. No link may be lost or duplicated."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 class Round:
-    """One chain of three, whose worker dies after its first link and before its second has ended."""
+    """A chain of three links, whose worker dies after the first link and before the second finishes."""
 
     def __init__(self, site: Site, number: int) -> None:
         self._site = site
@@ -37,7 +37,7 @@ class Round:
         wait_until(lambda: self._site.ledger("begin", label=self.labels[0]), within=60)
 
     def let_first_end(self) -> None:
-        """Let the first link end, and again, if its success was not stored."""
+        """Let the first link finish, including a second attempt in case its success was not stored."""
         self._site.open_gate(self.labels[0], 2)
         self._site.open_gate(self.labels[0], 1)
 
@@ -46,14 +46,14 @@ class Round:
         return bool(self._site.ledger("begin", label=self.labels[1]))
 
     def finish(self) -> None:
-        """Let the second link end, and wait for the third."""
+        """Let the second link finish, and wait for the third."""
         self._site.open_gate(self.labels[1], 1)
         self._site.open_gate(self.labels[1], 2)
         wait_until(lambda: self._site.ledger("end", label=self.labels[2]), within=60)
         wait_until(lambda: self._site.sizes() == (0, 0, 0, 0))
 
     def is_first_repeated(self) -> bool:
-        """Whether the success was not stored; fails if a link was lost or doubled."""
+        """Return whether the first link ran twice. Fail if a link was lost or duplicated."""
         ends = [line["label"] for line in self._site.ledger("end") if line["label"] in self.labels]
         ids = {(line["label"], line["job"]) for line in self._site.ledger("begin") if line["label"] in self.labels}
         is_repeated = ends.count(self.labels[0]) == 2
@@ -64,7 +64,7 @@ class Round:
 
 
 def assert_all_or_nothing(repeated: list[bool]) -> None:
-    """Up to some command the success is not stored, so that the link is repeated; from there on all of it is."""
+    """Assert that kills up to some command repeat the link, and that later kills never do."""
     assert repeated == sorted(repeated, reverse=True)
     assert not repeated[-1]
 
@@ -81,12 +81,12 @@ def opened(site: Site, kind: str, folder: Path) -> Iterator[Store]:
 
 @contextmanager
 def workers_behind_a_proxy(site: Site, kind: str) -> Iterator[Proxy]:
-    """Let only workers reach the store through a proxy."""
+    """Route the workers' store connections through a proxy, but not the test's."""
     settings = site.config["JOBS_CONNECTIONS"]["redis"] if kind == "redis" else site.connection
     url = sa.make_url(settings["url"])
     with proxy_to(url.port or PORTS[kind], is_redis=kind == "redis") as proxy:
-        near = url.set(host="127.0.0.1", port=proxy.port)
-        settings["url"] = near.render_as_string(hide_password=False)
+        proxied = url.set(host="127.0.0.1", port=proxy.port)
+        settings["url"] = proxied.render_as_string(hide_password=False)
         yield proxy
 
 
@@ -100,18 +100,18 @@ def kill(worker: Worker) -> None:
     "carried_out", [pytest.param(False, id="before it"), pytest.param(True, id="after it", marks=pytest.mark.volume)]
 )
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb", "redis"])
-def test_a_worker_that_is_killed_at_any_message_between_two_links_loses_and_doubles_none(
+def test_a_kill_at_any_message_between_links_loses_and_duplicates_no_link(
     site: Site, tmp_path: Path, kind: str, carried_out: bool, step: int
 ) -> None:
     with opened(site, kind, tmp_path) as store, workers_behind_a_proxy(site, kind) as proxy:
-        worker, message, repeated, is_over = site.work(), 0, [], False
-        while not is_over:
+        worker, message, repeated, is_done = site.work(), 0, [], False
+        while not is_done:
             chain = Round(site, message)
             chain.wait_for_first()
             proxy.halt_at(message, carry_out=carried_out)
             chain.let_first_end()
             wait_until(lambda chain=chain: proxy.halted.is_set() or chain.has_begun_second, within=60)
-            is_over = not proxy.halted.is_set()
+            is_done = not proxy.halted.is_set()
             kill(worker)
             proxy.heal()
             proxy.thaw()
@@ -128,17 +128,17 @@ def test_a_worker_that_is_killed_at_any_message_between_two_links_loses_and_doub
 
 
 @pytest.mark.parametrize("step", [SOME, EACH])
-def test_a_worker_that_dies_at_any_statement_between_two_links_loses_and_doubles_none(
+def test_a_kill_at_any_statement_between_links_loses_and_duplicates_no_link(
     site: Site, tmp_path: Path, step: int
 ) -> None:
     with opened(site, "sqlite", tmp_path) as store:
-        statement, repeated, is_over = 0, [], False
-        while not is_over:
+        statement, repeated, is_done = 0, [], False
+        while not is_done:
             chain = Round(site, statement)
             worker = site.work(FAULTS_DIE_AFTER=f"{chain.labels[0]} {statement}")
             chain.let_first_end()
             wait_until(lambda worker=worker, chain=chain: not worker.is_alive or chain.has_begun_second, within=60)
-            is_over = worker.is_alive
+            is_done = worker.is_alive
             worker.end()
             worker = site.work()
             chain.finish()

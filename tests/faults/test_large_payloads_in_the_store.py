@@ -1,4 +1,4 @@
-"""Large payloads come whole out of the store or do not go in, and listing what failed with them takes little memory."""
+"""Large payloads are stored intact or rejected, and listing large failed jobs takes little memory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flask_jobs.driver.pushes import Push
 from flask_jobs.errors import UnserializableJob
 from tests.support.memory import peak_of
 
-from .app import Broken, Weigh
+from .app import Broken, HashesPayload
 from .workers import Site
 
 
@@ -29,23 +29,23 @@ def letters(size: int) -> str:
     return Random(size).randbytes(size // 2).hex()
 
 
-def test_what_is_below_the_limit_arrives_whole_in_a_worker(limited: Site) -> None:
+def test_a_payload_below_the_limit_reaches_the_worker_intact(limited: Site) -> None:
     texts = [letters(size) for size in (60_000, 70_000, 999_000)]
-    limited.dispatch(*[Weigh(text) for text in texts])
+    limited.dispatch(*[HashesPayload(text) for text in texts])
 
     assert limited.work("--stop-when-empty").ended() == 0
-    weighed = [(line["length"], line["hash"]) for line in limited.ledger("end")]
-    assert weighed == [(len(text), sha256(text.encode()).hexdigest()) for text in texts]
+    received = [(line["length"], line["hash"]) for line in limited.ledger("end")]
+    assert received == [(len(text), sha256(text.encode()).hexdigest()) for text in texts]
 
 
-def test_what_is_above_the_limit_is_refused_with_both_sizes_and_nothing_is_stored(limited: Site) -> None:
+def test_a_payload_above_the_limit_is_rejected_and_nothing_is_stored(limited: Site) -> None:
     with pytest.raises(UnserializableJob, match=r"1100\d\d\d bytes.*1000000"):
-        limited.dispatch(Weigh("small"), Weigh(letters(1_100_000)))
+        limited.dispatch(HashesPayload("small"), HashesPayload(letters(1_100_000)))
 
     assert limited.sizes() == (0, 0, 0, 0)
 
 
-def test_a_failure_keeps_the_whole_payload_and_a_marked_part_of_a_long_error(limited: Site) -> None:
+def test_a_failed_job_keeps_its_payload_and_truncates_a_long_error(limited: Site) -> None:
     text = letters(999_000)
     limited.dispatch(Broken(text, size=5_000_000))
 

@@ -1,4 +1,4 @@
-"""Drivers skip the empty ones among many queues. Priorities, pauses, delays and leases still apply."""
+"""With many queues, drivers skip the empty ones. Priorities, pauses, delays and leases still apply."""
 
 import datetime as dt
 from contextlib import closing
@@ -80,18 +80,18 @@ def test_an_empty_pop_reports_when_the_first_pause_or_delay_ends(driver):
 def test_an_exchange_pops_the_next_job_of_the_partition(driver):
     driver.push(jobs := [partitioned(queue=QUEUES[50]) for _ in range(2)])
 
-    answer = driver.exchange([Ack(pop_one(driver, *QUEUES))], QUEUES, new_id(), Room())
+    result = driver.exchange([Ack(pop_one(driver, *QUEUES))], QUEUES, new_id(), Room())
 
-    assert ids_of(answer.popped.reservations) == ids_of(jobs[1:])
+    assert ids_of(result.popped.reservations) == ids_of(jobs[1:])
 
 
 def test_empty_queues_cost_no_statements(driver):
     driver.push([job("999")])
 
-    with counted() as asked:
+    with counted() as usage:
         pop_one(driver, *map(str, range(1_000)))
 
-    assert asked.statements < 30
+    assert usage.statements < 30
 
 
 def test_redis_runs_fewer_commands_than_there_are_queues(tmp_path):

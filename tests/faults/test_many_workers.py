@@ -23,7 +23,7 @@ def memory_of(pid: int) -> float:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("amount", [1_000, pytest.param(5_000, marks=pytest.mark.volume)])
-def test_four_workers_complete_many_short_jobs_once_each_and_leave_nothing(site: Site, amount: int) -> None:
+def test_four_workers_run_each_of_many_short_jobs_once(site: Site, amount: int) -> None:
     site.connection["retry_after"] = 5
     ids = site.dispatch(*[Brief("", 0.001)] * amount)
 
@@ -42,9 +42,7 @@ def test_four_workers_complete_many_short_jobs_once_each_and_leave_nothing(site:
 @pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="memory of other processes is read from /proc")
 @pytest.mark.parametrize(("amount", "delay"), [(500, 3), pytest.param(2_000, 8, marks=pytest.mark.volume)])
-def test_many_delayed_jobs_are_held_by_no_worker_and_start_once_when_they_are_due(
-    site: Site, amount: int, delay: float
-) -> None:
+def test_many_delayed_jobs_stay_in_the_store_and_start_once_when_due(site: Site, amount: int, delay: float) -> None:
     site.connection["retry_after"] = 2
     workers = [worker.started() for worker in [site.work() for _ in range(3)]]
     before = [memory_of(worker.pid) for worker in workers]
@@ -56,7 +54,7 @@ def test_many_delayed_jobs_are_held_by_no_worker_and_start_once_when_they_are_du
     while time.time() < due.timestamp():
         grown = [memory_of(worker.pid) - memory for worker, memory in zip(workers, before, strict=True)]
         sizes = site.sizes()
-        if time.time() < due.timestamp():  # a busy machine may have taken until then to answer
+        if time.time() < due.timestamp():  # on a busy machine the jobs may have become due during the query
             delayed.add(sizes[1])
         time.sleep(0.1)
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))

@@ -1,4 +1,4 @@
-"""Many workers in several processes end the members of a batch together: each callback is stored once."""
+"""Each callback is stored once when workers in several processes finish a batch concurrently."""
 
 import pytest
 
@@ -43,13 +43,13 @@ def driver(store):
 
 @pytest.fixture
 def start_workers(store):
-    """Starts two processes with so many workers each."""
+    """A function that starts two processes with `threads` workers each."""
     _, url, prefix = store
     return lambda threads: [start("members.py", url, prefix, threads) for _ in range(2)]
 
 
 def batch(failing):
-    """A batch of so many members, the first of which fail."""
+    """Build a batch whose first `failing` members fail."""
     id_ = new_id()
     members = tuple(
         Push(Envelope(new_id(), "shop.send-invoice", "default", body, ties=Ties(batch=id_)))
@@ -62,31 +62,29 @@ def batch(failing):
     return BatchPush(id_, members, "statements", callbacks, allow_failures=True)
 
 
-def is_over(driver, plan):
+def is_finished(driver, plan):
     stored = driver.batch(plan.id)
     return stored.finished_at is not None and stored.callbacks == 0
 
 
 @pytest.mark.parametrize(("rounds", "threads"), [(2, 5), pytest.param(50, 10, marks=[pytest.mark.volume])])
-def test_each_callback_is_stored_once_when_many_workers_end_the_last_members_together(
-    driver, start_workers, rounds, threads
-):
+def test_callbacks_are_stored_once_when_the_last_members_finish_concurrently(driver, start_workers, rounds, threads):
     workers = start_workers(threads)
     plans = [batch(failing=5 if number % 2 else 0) for number in range(rounds)]
 
     for plan in plans:
         driver.push_batch(plan)
-        wait_until(lambda plan=plan: is_over(driver, plan), what="the batch and its callbacks", within=60)
-    answers = [answer(worker) for worker in workers]
+        wait_until(lambda plan=plan: is_finished(driver, plan), what="the batch and its callbacks", within=60)
+    results = [answer(worker) for worker in workers]
 
-    followed = sorted(tuple(one) for found in answers for one in found["followed"])
+    followed = sorted(tuple(one) for result in results for one in result["followed"])
     expected = [
         (plan.id, name)
         for number, plan in enumerate(plans)
         for name in (("shop.catch", "shop.finally") if number % 2 else ("shop.finally", "shop.then"))
     ]
-    assert [found["errors"] for found in answers] == [[], []]
-    assert [found["stale"] for found in answers] == [[], []]
+    assert [result["errors"] for result in results] == [[], []]
+    assert [result["stale"] for result in results] == [[], []]
     assert followed == sorted(expected)
     for number, plan in enumerate(plans):
         stored, failing = driver.batch(plan.id), 5 if number % 2 else 0
@@ -94,7 +92,7 @@ def test_each_callback_is_stored_once_when_many_workers_end_the_last_members_tog
     assert (driver.size("default"), driver.size("callbacks")) == (Sizes(), Sizes())
 
 
-def test_members_that_are_added_while_others_end_are_all_counted(driver, start_workers):
+def test_members_added_while_others_finish_are_all_counted(driver, start_workers):
     workers = start_workers(5)
     plan = batch(failing=0)
     driver.push_batch(plan)
@@ -105,11 +103,11 @@ def test_members_that_are_added_while_others_end_are_all_counted(driver, start_w
         if driver.add_to_batch(plan.id, more) is None:
             break
         added += 2
-    wait_until(lambda: is_over(driver, plan), what="the batch and its callbacks", within=60)
-    answers = [answer(worker) for worker in workers]
+    wait_until(lambda: is_finished(driver, plan), what="the batch and its callbacks", within=60)
+    results = [answer(worker) for worker in workers]
 
     stored = driver.batch(plan.id)
-    assert [found["errors"] for found in answers] == [[], []]
+    assert [result["errors"] for result in results] == [[], []]
     assert (stored.total, stored.done, stored.pending) == (MEMBERS + added, MEMBERS + added, 0)
-    assert sorted(name for found in answers for _, name in found["followed"]) == ["shop.finally", "shop.then"]
+    assert sorted(name for result in results for _, name in result["followed"]) == ["shop.finally", "shop.then"]
     assert (driver.size("default"), driver.size("callbacks")) == (Sizes(), Sizes())

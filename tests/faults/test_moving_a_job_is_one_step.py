@@ -12,11 +12,11 @@ from .support import answer, job, open_driver, start
 
 @pytest.mark.parametrize("way", ["release", "retry"])
 @pytest.mark.parametrize("kills", [20, pytest.param(300, marks=pytest.mark.volume)])
-def test_a_job_is_in_one_place_wherever_its_mover_is_killed(tmp_path, way, kills):
+def test_a_kill_during_a_release_or_retry_leaves_exactly_one_row(tmp_path, way, kills):
     seen = answer(start("kill_in_transition.py", tmp_path / "jobs.db", way, kills))
 
     assert len(seen) == kills
-    assert {sum(places) for places in seen} == {1}
+    assert {sum(row_counts) for row_counts in seen} == {1}
 
 
 @pytest.fixture(params=["memory", "sqlite"])
@@ -26,7 +26,7 @@ def driver(request, tmp_path):
     driver.close()
 
 
-def test_a_job_that_keeps_failing_is_kept_once_and_retried_once(driver):
+def test_a_job_that_keeps_failing_is_stored_once_and_retried_once(driver):
     driver.push([job()])
     for _ in range(3):
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations

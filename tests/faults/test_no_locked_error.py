@@ -1,4 +1,4 @@
-"""The app, its workers and their leases write to one SQLite file, and no call raises "database is locked"."""
+"""The app, workers and lease renewals all write to one SQLite file without "database is locked" errors."""
 
 import re
 import sqlite3
@@ -18,7 +18,7 @@ class WebThread:
     """A part of the app that writes a row every few milliseconds."""
 
     def __init__(self, file):
-        self.taken = []
+        self.latencies = []
         self.errors = []
         self._file = file
         self._stopped = threading.Event()
@@ -38,7 +38,7 @@ class WebThread:
                 connection.commit()
             except sqlite3.Error as error:
                 self.errors.append(error)
-            self.taken.append(clock.monotonic() - before)
+            self.latencies.append(clock.monotonic() - before)
         connection.close()
 
 
@@ -51,8 +51,8 @@ def file(tmp_path):
     return file
 
 
-# SQLite serves those who wait for its lock in no order, so that on a busy machine a write may have bad luck: in the
-# usual run one in fifty may be slow, in the one that wants a machine for itself none.
+# SQLite's lock is not fair, so on a busy machine a write can starve. One write in fifty may be slow in the normal run,
+# and none in the volume run, which needs an idle machine.
 @pytest.mark.parametrize(("amount", "slow"), [(300, 0.02), pytest.param(2_000, 0.0, marks=pytest.mark.volume)])
 @pytest.mark.alone  # measures the latency of writes
 def test_workers_heartbeats_and_web_share_one_file(file, amount, slow):
@@ -60,26 +60,26 @@ def test_workers_heartbeats_and_web_share_one_file(file, amount, slow):
     ids = [pushed.id for pushed in driver.push([job() for _ in range(amount)])]
     web = WebThread(file)
     try:
-        answers = [answer(worker) for worker in [start("busy_worker.py", file) for _ in range(4)]]
+        results = [answer(worker) for worker in [start("busy_worker.py", file) for _ in range(4)]]
     finally:
         web.stop()
 
-    assert [found["errors"] for found in answers] == [[]] * 4
-    assert sorted(job_id for found in answers for job_id in found["done"]) == sorted(ids)
+    assert [result["errors"] for result in results] == [[]] * 4
+    assert sorted(job_id for result in results for job_id in result["done"]) == sorted(ids)
     assert web.errors == []
-    assert sum(seconds >= 1.0 for seconds in web.taken) <= slow * len(web.taken)
+    assert sum(seconds >= 1.0 for seconds in web.latencies) <= slow * len(web.latencies)
     driver.close()
 
 
 @pytest.mark.alone  # the writers must get the lock within SQLite's busy timeout
-def test_a_transaction_held_open_delays_the_others_and_breaks_none(file):
+def test_a_long_transaction_delays_other_writers_without_errors(file):
     driver = open_driver(file)
     driver.push([job(body="hold"), *(job() for _ in range(50))])
 
-    answers = [answer(worker) for worker in [start("busy_worker.py", file) for _ in range(3)]]
+    results = [answer(worker) for worker in [start("busy_worker.py", file) for _ in range(3)]]
 
-    assert [found["errors"] for found in answers] == [[]] * 3
-    assert sum(len(found["done"]) for found in answers) == 51
+    assert [result["errors"] for result in results] == [[]] * 3
+    assert sum(len(result["done"]) for result in results) == 51
     driver.close()
 
 

@@ -17,14 +17,14 @@ user: ContextVar[str] = ContextVar("user")
 
 
 class Write(Job):
-    """Leaves something everywhere, and ends in one of the ways in which jobs end."""
+    """Pollutes `g`, context variables and the decimal context, then ends as `end` says."""
 
     max_attempts = 2
     backoff = 3_600
 
     def __init__(self, end: str) -> None:
         self.end = end
-        if end == "hang":  # only these, for on a busy machine any job may take this long
+        if end == "hang":  # only these jobs, because on a busy machine any job may take this long
             self.timeout = 0.05
 
     def handle(self) -> None:
@@ -44,7 +44,7 @@ class Write(Job):
 
 
 class Read(Job):
-    """Notes what it finds of another job."""
+    """Records whether it sees state left by another job."""
 
     def handle(self) -> None:
         found = [
@@ -63,34 +63,34 @@ def shop(jobs_shop: InProcessShop) -> InProcessShop:
     return jobs_shop
 
 
-def ends() -> list[str]:
-    """A timeout takes a while, so there are only a few of them."""
+def outcomes() -> list[str]:
+    """Return an outcome for each round. Timeouts are slow, so there are only a few."""
     return [["return", "raise", "release", "fail"][number % 4] if number % 50 else "hang" for number in range(ROUNDS)]
 
 
-def test_a_worker_shows_no_job_anything_of_another(shop: InProcessShop) -> None:
-    shop.jobs.dispatch_many(job for end in ends() for job in (Write(end), Read()))
+def test_no_state_leaks_between_jobs_in_a_worker(shop: InProcessShop) -> None:
+    shop.jobs.dispatch_many(job for end in outcomes() for job in (Write(end), Read()))
 
     shop.work()
 
     assert shop.noted == ["clean"] * ROUNDS
-    assert shop.driver().count_failed(name="write") == ends().count("fail")
-    assert shop.driver().size("default").delayed == sum(ends().count(end) for end in ("raise", "release", "hang"))
+    assert shop.driver().count_failed(name="write") == outcomes().count("fail")
+    assert shop.driver().size("default").delayed == sum(outcomes().count(end) for end in ("raise", "release", "hang"))
 
 
-def test_the_fake_shows_no_job_anything_of_another(shop: InProcessShop) -> None:
+def test_no_state_leaks_between_jobs_in_the_fake(shop: InProcessShop) -> None:
     with shop.jobs.fake() as queue:
-        shop.jobs.dispatch_many(job for end in ends() for job in (Write(end), Read()))
+        shop.jobs.dispatch_many(job for end in outcomes() for job in (Write(end), Read()))
         queue.drain(limit=2 * ROUNDS + 1)
 
     assert shop.noted == ["clean"] * ROUNDS
 
 
-def test_a_sync_job_shows_nothing_to_the_next_nor_to_its_caller(shop: InProcessShop) -> None:
+def test_a_sync_job_leaks_no_state_to_the_next_job_or_its_caller(shop: InProcessShop) -> None:
     for end in ("return", "raise", "release", "fail") * 25:
         try:
             shop.jobs.dispatch(Write(end), connection="sync")
-        except Exception:  # how it fails is no matter here
+        except Exception:  # the type of error is irrelevant here
             assert end in ("raise", "fail")
         shop.jobs.dispatch(Read(), connection="sync")
 
@@ -101,9 +101,7 @@ def test_a_sync_job_shows_nothing_to_the_next_nor_to_its_caller(shop: InProcessS
 
 
 @pytest.mark.parametrize("connection", ["sync", "database", "fake"])
-def test_nothing_of_the_dispatching_request_travels_with_the_job(
-    open_shop: Callable[..., InProcessShop], connection: str
-) -> None:
+def test_request_state_does_not_leak_into_the_job(open_shop: Callable[..., InProcessShop], connection: str) -> None:
     shop = open_shop()
     shop.jobs.register("read")(Read)
 
@@ -121,7 +119,7 @@ def test_nothing_of_the_dispatching_request_travels_with_the_job(
         assert g.user == user.get() == "the caller"
         return "ok"
 
-    # A test client calls the app in its own context, which the next test would find.
+    # The test client runs the app in the current context, which would leak into the next test.
     assert copy_context().run(shop.app.test_client().post, "/").text == "ok"
     shop.work()
 

@@ -1,4 +1,4 @@
-"""The app and its queue share one SQLite file: workers, jobs and web write to it at once, and no lock is an error."""
+"""Workers, jobs and web requests write concurrently to one SQLite file without lock errors."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from .workers import Site
 
 
 class Web:
-    """A thread of the app that writes a row and dispatches a job, again and again."""
+    """An app thread that repeatedly writes a row and dispatches a job."""
 
     def __init__(self, site: Site, job: Job | None = None) -> None:
-        self.took: list[float] = []
+        self.latencies: list[float] = []
         self.errors: list[Exception] = []
         self._app = site.app
         self._job = job
@@ -39,22 +39,21 @@ class Web:
             began = time.monotonic()
             try:
                 with self._app.app_context():
-                    db.session.add(Row(text=f"web {len(self.took)}"))
-                    if self._job is not None and len(self.took) % 10 == 0:
+                    db.session.add(Row(text=f"web {len(self.latencies)}"))
+                    if self._job is not None and len(self.latencies) % 10 == 0:
                         jobs.dispatch(self._job)
                     db.session.commit()
             except Exception as error:
                 self.errors.append(error)
-            self.took.append(time.monotonic() - began)
+            self.latencies.append(time.monotonic() - began)
 
     @property
-    def usual(self) -> float:
-        """What nearly all writes take at most, in seconds.
+    def p95(self) -> float:
+        """The 95th percentile of the write latency, in seconds.
 
-        Four workers that do nothing but write leave to chance who gets SQLite's lock next, and now and then a writer
-        has bad luck for longer.
+        SQLite's lock is not fair, so with four workers writing constantly, a writer occasionally waits much longer.
         """
-        return sorted(self.took)[len(self.took) * 95 // 100]
+        return sorted(self.latencies)[len(self.latencies) * 95 // 100]
 
 
 def prepare(site: Site, *, rows: int = 1) -> None:
@@ -75,8 +74,9 @@ def journal(site: Site) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("wal", "amount", "usual"),
-    # With a rollback journal readers hold writers up as well. Promised is only that each wait ends with the lock.
+    ("wal", "amount", "max_p95"),
+    # With a rollback journal, readers block writers too. The only guarantee is that each write eventually gets the
+    # lock.
     [
         (True, 600, 1),
         (False, 200, 5),
@@ -85,7 +85,7 @@ def journal(site: Site) -> Any:
     ],
 )
 @pytest.mark.alone  # measures the latency of writes
-def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool, amount: int, usual: float) -> None:
+def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool, amount: int, max_p95: float) -> None:
     site.connection.update(wal=wal, retry_after=10)
     prepare(site)
     workers = [site.work().started() for _ in range(4)]
@@ -96,19 +96,19 @@ def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool
         wait_until(lambda: len(site.ledger("end")) >= amount, within=100)
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
-    total = amount + (len(web.took) + 9) // 10
+    total = amount + (len(web.latencies) + 9) // 10
     assert mode == ("wal" if wal else "delete")
     assert web.errors == []
     assert number_of(site, 1) == len(site.ledger("end")) == len(site.ledger("begin")) == total
     assert len({line["job"] for line in site.ledger("begin")}) == total
     assert not [worker for worker in workers if "locked" in worker.log or worker.lines("ERROR")]
-    assert web.usual < usual
+    assert web.p95 < max_p95
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wal", [True, False])
 @pytest.mark.alone  # the transaction must end a second before the lease does
-def test_a_job_that_holds_a_transaction_open_delays_the_others_and_breaks_none(site: Site, wal: bool) -> None:
+def test_a_long_transaction_in_a_job_delays_other_writers_without_errors(site: Site, wal: bool) -> None:
     site.connection.update(wal=wal, retry_after=4)
     prepare(site)
     workers = [site.work().started() for _ in range(3)]

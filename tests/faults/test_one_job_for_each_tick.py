@@ -20,7 +20,7 @@ from tests.support.processes import wait_until
 
 @dataclass(frozen=True)
 class Size:
-    """So many schedules with a tick each second, until so many ticks in all have had their job."""
+    """The size of a run: `schedules` tick once a second, until a total of `ticks` jobs have run."""
 
     schedules: int
     ticks: int
@@ -45,7 +45,7 @@ def test_each_tick_gets_one_job_while_hosts_die_and_the_store_restarts(
             store = stack.enter_context(common_store(kind, tmp_path))
         else:
             store = store_on(stack.enter_context(own_server(kind)))
-        site.connection["retry_after"] = 5  # jobs of dead hosts come back soon
+        site.connection["retry_after"] = 5  # so that the jobs of dead hosts are reclaimed quickly
         store.serve(site)
 
         hosts = [site.supervise(FAULTS_SCHEDULES=str(size.schedules)) for _ in range(size.supervisors)]
@@ -62,7 +62,7 @@ def test_each_tick_gets_one_job_while_hosts_die_and_the_store_restarts(
         for host in hosts:
             host.started().send(signal.SIGTERM)
         assert [host.ended() for host in hosts] == [0] * size.supervisors
-        site.work()  # knows no schedules, and runs what is left
+        site.work()  # has no schedules, and drains the remaining jobs
         wait_until(lambda: site.sizes() == (0, 0, 0, 0), within=300)
 
         assert_each_tick_has_one_job(site, size)
@@ -70,11 +70,11 @@ def test_each_tick_gets_one_job_while_hosts_die_and_the_store_restarts(
 
 
 def assert_each_tick_has_one_job(site: Site, size: Size) -> None:
-    """No tick is missing between the first and the last of a schedule, none has two jobs, none ran twice unasked."""
+    """Assert that no tick is missing or has two jobs, and that only reclaimed jobs ran twice."""
     runs: dict[int, dict[float, list[str]]] = defaultdict(lambda: defaultdict(list))
     for line in site.ledger("tick"):
         runs[line["schedule"]][line["tick"]].append(line["job"])
-    taken_back = Counter(
+    reclaimed = Counter(
         re.search(r"\[job:(.+?)\]", line)[1]
         for host in site.workers
         for line in host.lines("WARNING")
@@ -87,4 +87,4 @@ def assert_each_tick_has_one_job(site: Site, size: Size) -> None:
         assert sorted(ticks) == [min(ticks) + number for number in range(len(ticks))]
         for ids in ticks.values():
             assert len(set(ids)) == 1
-            assert len(ids) <= 1 + taken_back[ids[0]]
+            assert len(ids) <= 1 + reclaimed[ids[0]]

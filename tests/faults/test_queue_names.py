@@ -1,4 +1,4 @@
-"""A queue name is served by the worker that names it and by no other, or refused everywhere by the same rule."""
+"""Valid queue names never collide, and every driver method rejects the same invalid names."""
 
 import unicodedata
 
@@ -11,8 +11,8 @@ from flask_jobs.errors import InvalidArgument
 
 from .support import job, open_driver
 
-SERVED = ["a-b", "A.b", "a", "A", "a_b", "default", "x" * 80]
-REFUSED = [
+VALID_NAMES = ["a-b", "A.b", "a", "A", "a_b", "default", "x" * 80]
+INVALID_NAMES = [
     *["a:b", "a,b", "a b", "名前", "", "*", "{x}", "a ", " a", "a\n", "a\x00", "x" * 81, "x" * 300],
     *[unicodedata.normalize(form, "ünï") for form in ("NFC", "NFD")],
 ]
@@ -25,16 +25,16 @@ def driver(request, tmp_path):
     driver.close()
 
 
-def test_each_name_is_served_by_itself_alone(driver):
-    ids = {name: driver.push([job(name)])[0].id for name in SERVED}
+def test_similar_queue_names_do_not_collide(driver):
+    ids = {name: driver.push([job(name)])[0].id for name in VALID_NAMES}
 
-    for name in SERVED:
+    for name in VALID_NAMES:
         popped = driver.pop([name], new_id(), Room(50, 1.0, {"shop.send-invoice": 0.001}))
         assert [reservation.envelope.id for reservation in popped.reservations] == [ids[name]]
 
 
-@pytest.mark.parametrize("name", REFUSED)
-def test_every_other_name_is_refused_by_every_call(driver, name):
+@pytest.mark.parametrize("name", INVALID_NAMES)
+def test_every_driver_method_rejects_invalid_queue_names(driver, name):
     calls = [
         lambda: driver.push([job(name)]),
         lambda: driver.pop([name], new_id(), Room()),

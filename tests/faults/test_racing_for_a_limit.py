@@ -1,4 +1,4 @@
-"""Many workers at the start of a window all see room; together they must not take more than there is."""
+"""Workers that race at the start of a rate limit window must not exceed the limit."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .workers import Site
 
 @dataclass(frozen=True)
 class Race:
-    """So many workers and jobs, at most `amount` jobs in `window` seconds, watched for so many windows."""
+    """The size of a run: the limit is `amount` jobs per `window` seconds, observed for `windows` windows."""
 
     workers: int
     jobs: int
@@ -28,7 +28,7 @@ class Race:
 
     @property
     def slack(self) -> float:
-        """How much earlier than it was let through a job may seem to have been."""
+        """The tolerance for the time at which a job was admitted, in seconds."""
         return min(self.window / 2, 1.0)
 
 
@@ -39,7 +39,7 @@ FULL = pytest.param(Race(16, 200, 5, 10.0, windows=8), id="full", marks=pytest.m
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("race", [FEW, FULL])
-def test_many_workers_let_no_more_jobs_through_than_the_limit(site_on_each_store: Site, race: Race) -> None:
+def test_concurrent_workers_do_not_exceed_the_rate_limit(site_on_each_store: Site, race: Race) -> None:
     site = site_on_each_store
     site.config["FAULTS_LIMIT"] = (race.amount, race.window)
     ids = site.dispatch(*[Limited() for _ in range(race.jobs)])
@@ -50,8 +50,8 @@ def test_many_workers_let_no_more_jobs_through_than_the_limit(site_on_each_store
 
     with site.driver() as driver:
         driver.resume("default")
-    wanted = race.amount * (race.windows - 1)
-    wait_until(lambda: len(site.ledger("end")) >= wanted, within=race.window * race.windows + 100)
+    target = race.amount * (race.windows - 1)
+    wait_until(lambda: len(site.ledger("end")) >= target, within=race.window * race.windows + 100)
     for worker in workers:
         worker.send(signal.SIGTERM)
     codes = [worker.ended() for worker in workers]
@@ -67,22 +67,22 @@ def test_many_workers_let_no_more_jobs_through_than_the_limit(site_on_each_store
 
 
 def assert_within_the_limit(site: Site, race: Race) -> None:
-    """No window held more than its amount, and no other span as long more than twice as many."""
-    # Let through somewhere between these two instants.
-    between = sorted((line["asked"], line["at"]) for line in site.ledger("through"))
-    surely = Counter(asked // race.window for asked, at in between if asked // race.window == at // race.window)
-    spans = zip(between, between[2 * race.amount :], strict=False)
+    """Assert that no fixed window exceeded the limit, and no sliding window exceeded twice the limit."""
+    # Each job was admitted at some point between these two timestamps.
+    intervals = sorted((line["asked"], line["at"]) for line in site.ledger("through"))
+    per_window = Counter(asked // race.window for asked, at in intervals if asked // race.window == at // race.window)
+    spans = zip(intervals, intervals[2 * race.amount :], strict=False)
 
-    assert max(surely.values()) <= race.amount
+    assert max(per_window.values()) <= race.amount
     assert all(after[1] - before[0] > race.window - race.slack for before, after in spans)
-    assert sum(surely.values()) > len(between) / 4
+    assert sum(per_window.values()) > len(intervals) / 4
     assert len({line["pid"] for line in site.ledger("asked")}) > race.workers / 4
 
 
 def drain_with_a_larger_limit(site: Site, race: Race) -> None:
-    """Run what is left, whose turns have all come and gone, in this process."""
+    """Raise the limit, skip past all delays, and run the remaining jobs in this process."""
     site.config["FAULTS_LIMIT"] = (race.jobs * 10, race.window)
     site.connection["clock"] = "local"
-    site.renew()
+    site.reset_app()
     with time_machine.travel(dt.datetime.now(dt.UTC) + dt.timedelta(hours=1), tick=True):
         site.drain()

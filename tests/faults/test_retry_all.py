@@ -1,4 +1,4 @@
-"""Retrying many failed jobs: in portions, with constant memory, each job once, and new failures are left alone."""
+"""Retrying many failed jobs works in chunks and constant memory, retries each once, and skips new failures."""
 
 import sqlite3
 
@@ -26,7 +26,7 @@ def fail_one(driver):
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_each_old_failure_is_queued_once_though_the_command_was_interrupted(tmp_path, driver, amount):
+def test_an_interrupted_retry_of_all_jobs_requeues_each_old_failure_once(tmp_path, driver, amount):
     file = tmp_path / "jobs.db"
     connection = sqlite3.connect(file)
     connection.execute(
@@ -56,7 +56,7 @@ def test_each_old_failure_is_queued_once_though_the_command_was_interrupted(tmp_
     assert rest["megabytes"] < 150
 
 
-def test_what_is_new_is_not_flushed_and_what_is_unknown_not_forgotten(driver):
+def test_flush_spares_recent_failures_and_unknown_ids_are_ignored(driver):
     fail_one(driver)
 
     assert driver.flush(older_than=3_600.0) == 0

@@ -1,4 +1,4 @@
-"""`flask jobs retry`, killed wherever it is: each failed job stays in one place, and is queued again once."""
+"""Killing `flask jobs retry` at any point neither loses nor duplicates a failed job."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .workers import Site
 
 
 def fail(site: Site, amount: int) -> list[str]:
-    """So many failed jobs, each of which would end well if it were run."""
+    """Create `amount` failed jobs that would succeed if retried."""
     ids = site.dispatch(*[Brief("again")] * amount)
     room = Room(limit=1_000, box=1_000.0, means={"faults.brief": 0.0})
     with site.driver() as driver:
@@ -27,8 +27,8 @@ def fail(site: Site, amount: int) -> list[str]:
     return ids
 
 
-def places(site: Site) -> tuple[list[str], list[Any]]:
-    """The ids of the failed jobs, and for each queued one which failed job it comes from."""
+def failed_and_queued(site: Site) -> tuple[list[str], list[Any]]:
+    """Return the ids of the failed jobs, and the `retried_from` of the queued ones."""
     with site.driver() as driver, driver.engine.connect() as connection:
         failed = connection.exec_driver_sql("SELECT id FROM flask_jobs_failed").scalars().all()
         queued = connection.exec_driver_sql("SELECT retried_from FROM flask_jobs").scalars().all()
@@ -37,19 +37,19 @@ def places(site: Site) -> tuple[list[str], list[Any]]:
 
 @pytest.mark.slow
 @pytest.mark.alone
-def test_a_killed_retry_of_all_leaves_each_job_in_one_place_and_is_ended_by_another(site: Site) -> None:
+def test_a_killed_retry_all_loses_no_job_and_can_be_run_again(site: Site) -> None:
     ids = fail(site, 8_000)
     seen = []
     for _ in range(4):
-        left = len(places(site)[0])
-        if left == 0:  # on a busy machine a command may reach its end before it is killed
+        left = len(failed_and_queued(site)[0])
+        if left == 0:  # on a busy machine the command may finish before it is killed
             break
         retry = site.flask("jobs", "retry", "all")
-        wait_until(lambda left=left: len(places(site)[0]) < left)
+        wait_until(lambda left=left: len(failed_and_queued(site)[0]) < left)
         time.sleep(random.random() * 0.02)
         retry.send(signal.SIGKILL)
         retry.ended()
-        failed, queued = places(site)
+        failed, queued = failed_and_queued(site)
         seen.append(sorted(failed + queued) == sorted(ids))
 
     first, second = (site.flask("jobs", "retry", "all") for _ in range(2))
@@ -58,20 +58,20 @@ def test_a_killed_retry_of_all_leaves_each_job_in_one_place_and_is_ended_by_anot
     assert seen
     assert all(seen)
     assert codes == [0, 0]
-    failed, queued = places(site)
+    failed, queued = failed_and_queued(site)
     assert (failed, sorted(queued)) == ([], sorted(ids))
 
 
 @pytest.mark.slow
-def test_a_killed_retry_of_one_job_leaves_it_in_one_place(site: Site) -> None:
+def test_a_killed_retry_of_one_job_neither_loses_nor_duplicates_it(site: Site) -> None:
     (job_id,) = fail(site, 1)
     seen = []
     for _ in range(4):
         retry = site.flask("jobs", "retry", job_id)
-        time.sleep(0.3 + random.random() * 0.5)  # the command takes about so long, from its start to its end
+        time.sleep(0.3 + random.random() * 0.5)  # roughly the command's run time
         retry.send(signal.SIGKILL)
         retry.ended()
-        seen.append(sorted([*places(site)[0], *places(site)[1]]))
+        seen.append(sorted([*failed_and_queued(site)[0], *failed_and_queued(site)[1]]))
 
     assert seen == [[job_id]] * 4
 
@@ -85,10 +85,10 @@ def test_a_job_that_fails_after_every_retry_is_listed_once_and_retried_once(site
         site.drain()
     listed = site.failed()
 
-    said = [site.command("retry", "all") for _ in range(2)]
+    outputs = [site.command("retry", "all") for _ in range(2)]
 
     assert len(listed) == 1
-    assert [text.splitlines()[-1] for text in said] == ["1 retried.", "No failed job matches."]
+    assert [text.splitlines()[-1] for text in outputs] == ["1 retried.", "No failed job matches."]
     site.drain()
     assert len(site.ledger("begin", label="broken")) == 5
     assert len({line["job"] for line in site.ledger("begin")}) == 5

@@ -30,7 +30,7 @@ def letters(size: int) -> str:
 
 
 @pytest.mark.parametrize("size", [60_000, 70_000, 999_000])
-def test_a_payload_below_the_limit_stays_whole(serializer: Serializer, size: int) -> None:
+def test_a_payload_below_the_limit_round_trips(serializer: Serializer, size: int) -> None:
     name, body = serializer.encode(Echo(letters(size)))
 
     job: Any = serializer.decode(Envelope(new_id(), name, "default", body))
@@ -38,6 +38,6 @@ def test_a_payload_below_the_limit_stays_whole(serializer: Serializer, size: int
     assert sha256(job.value.encode()).digest() == sha256(letters(size).encode()).digest()
 
 
-def test_a_payload_above_the_limit_is_refused_with_both_sizes(serializer: Serializer) -> None:
+def test_a_payload_above_the_limit_is_rejected_with_its_size_and_the_limit(serializer: Serializer) -> None:
     with pytest.raises(UnserializableJob, match=r"echo takes 1100\d\d\d bytes, and JOBS_MAX_PAYLOAD allows 1000000 "):
         serializer.encode(Echo(letters(1_100_000)))

@@ -1,4 +1,4 @@
-"""SQLite before 3.32 takes 999 parameters in a statement."""
+"""SQLite before 3.32 allows only 999 parameters per statement."""
 
 import sqlite3
 
@@ -25,12 +25,12 @@ def driver(tmp_path):
     driver.close()
 
 
-def test_a_thousand_jobs_are_cleared_at_once(driver):
+def test_a_thousand_jobs_are_cleared_in_one_call(driver):
     assert driver.clear("default") == 1_000
     assert driver.size("default") == Sizes()
 
 
-def test_a_thousand_deliveries_are_renewed_and_settled_at_once(driver):
+def test_a_thousand_deliveries_are_renewed_and_settled_in_one_call(driver):
     held = driver.pop(["default"], new_id(), ROOM).reservations
 
     lost = driver.renew(held)
@@ -40,7 +40,7 @@ def test_a_thousand_deliveries_are_renewed_and_settled_at_once(driver):
     assert driver.size("default") == Sizes()
 
 
-def test_a_thousand_deliveries_are_put_back_at_once(driver):
+def test_a_thousand_deliveries_are_recovered_in_one_call(driver):
     token = new_id()
     driver.pop(["default"], token, ROOM)
 

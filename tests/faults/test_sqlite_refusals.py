@@ -1,4 +1,4 @@
-"""Errors of a database file are errors of the library that say what to do, and nothing is half-written."""
+"""SQLite errors are raised as library errors with actionable messages, and leave no partial writes."""
 
 import sqlite3
 import threading
@@ -28,15 +28,15 @@ def driver(file):
     driver.close()
 
 
-def told(file, *pragmas):
-    """A driver whose connections are told more than usual."""
+def driver_with_pragmas(file, *pragmas):
+    """Return a driver whose connections run these pragmas."""
     engine = open_engine(f"sqlite:///{file}")
     sa.event.listen(engine, "connect", lambda raw, _: [raw.execute(f"PRAGMA {pragma}") for pragma in pragmas])
     return DatabaseDriver(engine)
 
 
-def test_a_full_disk_is_named_and_nothing_is_written(file, driver):
-    full = told(file, "max_page_count = 30")
+def test_a_full_disk_is_reported_and_nothing_is_written(file, driver):
+    full = driver_with_pragmas(file, "max_page_count = 30")
 
     with pytest.raises(StoreRefused, match=r"No space is left for .*jobs\.db; nothing was written"):
         full.push([job(body="x" * 1_000) for _ in range(500)])
@@ -46,10 +46,10 @@ def test_a_full_disk_is_named_and_nothing_is_written(file, driver):
     full.close()
 
 
-def test_a_full_disk_leaves_a_delivery_unsettled_and_its_job_reserved(file, driver):
+def test_a_reservation_can_still_be_settled_after_a_full_disk_error(file, driver):
     driver.push([job()])
     reservations = driver.pop(["default"], new_id(), Room()).reservations
-    full = told(file, "max_page_count = 1")
+    full = driver_with_pragmas(file, "max_page_count = 1")
     full.size("default")
 
     with pytest.raises(StoreRefused):
@@ -59,7 +59,7 @@ def test_a_full_disk_leaves_a_delivery_unsettled_and_its_job_reserved(file, driv
     full.close()
 
 
-def test_a_read_only_file_is_named_with_what_to_do(file, driver):
+def test_a_read_only_file_is_reported_with_a_fix(file, driver):
     driver.push([job()])
     reader = DatabaseDriver(open_engine(f"sqlite:///file:{file}?mode=ro&uri=true"))
 
@@ -72,41 +72,41 @@ def test_a_read_only_file_is_named_with_what_to_do(file, driver):
     reader.close()
 
 
-def test_a_lock_held_beyond_the_timeout_is_named_and_nothing_is_written(file, driver):
-    impatient = told(file, "busy_timeout = 30")
+def test_a_lock_timeout_is_reported_and_nothing_is_written(file, driver):
+    short_timeout = driver_with_pragmas(file, "busy_timeout = 30")
     holder = sqlite3.connect(file, isolation_level=None)
-    impatient.size("default")
+    short_timeout.size("default")
     holder.execute("BEGIN IMMEDIATE")
 
     with pytest.raises(StoreRefused, match="stayed locked by another transaction"):
-        impatient.push([job()])
+        short_timeout.push([job()])
 
     holder.close()
-    assert impatient.push([job()])[0].stored
+    assert short_timeout.push([job()])[0].stored
     assert driver.size("default") == Sizes(ready=1)
-    impatient.close()
+    short_timeout.close()
 
 
-def test_a_missing_directory_is_named(tmp_path):
+def test_a_missing_directory_is_reported(tmp_path):
     driver = DatabaseDriver(open_engine(f"sqlite:///{tmp_path / 'nowhere' / 'jobs.db'}"))
 
     with pytest.raises(ConfigurationError, match=r"there is no directory .*nowhere\. Create it"):
         driver.push([job()])
 
 
-def test_another_server_is_refused_with_a_way_out_even_if_its_client_is_missing():
+def test_an_unsupported_database_is_rejected_even_if_its_client_is_missing():
     with pytest.raises(ConfigurationError, match=r"cannot keep jobs on 'oracle'.* JOBS_DEFAULT = 'redis'"):
         open_engine("oracle://127.0.0.1/shop")
 
 
-def test_a_directory_in_place_of_the_file_is_named(tmp_path):
+def test_a_directory_in_place_of_the_file_is_reported(tmp_path):
     driver = DatabaseDriver(open_engine(f"sqlite:///{tmp_path}"))
 
     with pytest.raises(StoreRefused, match="cannot be opened"):
         driver.push([job()])
 
 
-def test_a_file_that_is_no_database_is_named(file):
+def test_a_file_that_is_not_a_database_is_reported(file):
     file.write_text("Dear diary, " * 100)
     driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))
 
@@ -118,7 +118,7 @@ def test_a_file_that_is_no_database_is_named(file):
 @pytest.mark.parametrize(
     "url", ["sqlite://", "sqlite:///:memory:", "sqlite:///file:x?mode=memory&cache=shared&uri=true"]
 )
-def test_an_in_memory_database_is_refused_at_first_use_with_three_ways_out(url):
+def test_an_in_memory_database_is_rejected_on_first_use_with_three_alternatives(url):
     driver = DatabaseDriver(open_engine(url))
 
     for use in (
@@ -127,12 +127,12 @@ def test_an_in_memory_database_is_refused_at_first_use_with_three_ways_out(url):
         lambda: driver.size("default"),
         driver.prepare,
     ):
-        with pytest.raises(ConfigurationError, match=r"the fake .*'sync'.* a file") as refused:
+        with pytest.raises(ConfigurationError, match=r"the fake .*'sync'.* a file") as raised:
             use()
-        assert "in-memory" in str(refused.value).lower()
+        assert "in-memory" in str(raised.value).lower()
 
 
-def test_an_in_memory_database_of_the_app_is_refused_within_its_transaction_too():
+def test_an_in_memory_database_is_rejected_within_the_apps_transaction():
     app_engine = sa.create_engine("sqlite://")
     driver = DatabaseDriver(engine_beside(app_engine), app_engine=app_engine)
 
@@ -140,7 +140,7 @@ def test_an_in_memory_database_of_the_app_is_refused_within_its_transaction_too(
         driver.push_within(connection, [job()])
 
 
-def test_tables_are_made_on_first_use(file):
+def test_tables_are_created_on_first_use(file):
     driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))
 
     assert driver.size("default") == Sizes()
@@ -148,7 +148,7 @@ def test_tables_are_made_on_first_use(file):
     driver.close()
 
 
-def test_several_processes_may_prepare_a_new_file_at_once(file):
+def test_several_drivers_can_prepare_a_new_file_concurrently(file):
     errors = []
 
     def prepare():
@@ -166,7 +166,7 @@ def test_several_processes_may_prepare_a_new_file_at_once(file):
     assert errors == []
 
 
-def test_tables_that_vanish_are_named_once_and_made_again(driver):
+def test_dropped_tables_are_reported_once_and_recreated(driver):
     driver.push([job()])
     with driver.engine.begin() as connection:
         metadata.drop_all(connection)
@@ -189,7 +189,7 @@ def test_tables_of_a_newer_release_are_left_alone(file, driver):
     other.close()
 
 
-def test_the_printed_statements_make_tables_that_work(file):
+def test_the_generated_ddl_creates_working_tables(file):
     connection = sqlite3.connect(file)
     connection.executescript(create_sql(sa.create_engine("sqlite://").dialect))
     connection.close()
@@ -202,14 +202,14 @@ def test_the_printed_statements_make_tables_that_work(file):
     driver.close()
 
 
-def test_an_unknown_clock_is_refused(file):
+def test_an_unknown_clock_is_rejected(file):
     with pytest.raises(ConfigurationError, match="'store' or 'local'"):
         DatabaseDriver(open_engine(f"sqlite:///{file}"), clock="sundial")
 
 
 @pytest.mark.parametrize("ends", ["commit", "rollback"])
 @pytest.mark.parametrize("reads_first", [False, True])
-def test_tables_made_within_the_apps_transaction_share_its_fate(file, ends, reads_first):
+def test_tables_created_in_the_apps_transaction_commit_or_roll_back_with_it(file, ends, reads_first):
     app_engine = sa.create_engine(f"sqlite:///{file}")
     driver = DatabaseDriver(engine_beside(app_engine), app_engine=app_engine)
     sent = [job(), job()]
@@ -228,7 +228,7 @@ def test_tables_made_within_the_apps_transaction_share_its_fate(file, ends, read
     app_engine.dispose()
 
 
-def test_tables_are_not_believed_in_before_the_commit_that_makes_them(file):
+def test_tables_are_recreated_after_their_creation_was_rolled_back(file):
     app_engine = sa.create_engine(f"sqlite:///{file}")
     driver = DatabaseDriver(engine_beside(app_engine), app_engine=app_engine)
     for _ in range(2):
@@ -244,7 +244,7 @@ def test_tables_are_not_believed_in_before_the_commit_that_makes_them(file):
     app_engine.dispose()
 
 
-def test_closing_lets_go_of_the_file_and_the_next_use_opens_it_again(file, driver):
+def test_a_closed_driver_reopens_the_file_on_next_use(file, driver):
     driver.push([job()])
     driver.wait(["default"], timeout=0.01, stopping=lambda: False)
     driver.close()
@@ -253,7 +253,7 @@ def test_closing_lets_go_of_the_file_and_the_next_use_opens_it_again(file, drive
     assert len(driver.pop(["default"], new_id(), Room()).reservations) == 1
 
 
-def test_an_engine_that_is_not_its_own_stays_open(file):
+def test_close_does_not_dispose_an_engine_the_driver_does_not_own(file):
     engine = open_engine(f"sqlite:///{file}")
     with engine.connect() as connection:
         driver = DatabaseDriver(engine, owns_engine=False)
@@ -266,8 +266,8 @@ def test_an_engine_that_is_not_its_own_stays_open(file):
     engine.dispose()
 
 
-def replaced(file):
-    """Another database takes the file's place, as after a restore."""
+def replace_database(file):
+    """Replace the file with another database, as a restore does."""
     for suffix in ("-wal", "-shm"):
         file.with_name(f"{file.name}{suffix}").unlink(missing_ok=True)
     other = file.with_name("other.db")
@@ -275,9 +275,9 @@ def replaced(file):
     other.replace(file)
 
 
-def test_what_is_pushed_after_the_file_was_replaced_is_in_the_new_file(file, driver):
+def test_pushes_go_to_the_new_file_after_it_is_replaced(file, driver):
     driver.push([job()])
-    replaced(file)
+    replace_database(file)
 
     driver.push([job()])
 
@@ -287,9 +287,9 @@ def test_what_is_pushed_after_the_file_was_replaced_is_in_the_new_file(file, dri
     raw.close()
 
 
-def test_a_worker_that_waits_hears_of_what_is_pushed_to_the_file_that_replaced_its_own(file, driver):
+def test_a_waiting_worker_is_woken_by_pushes_after_the_file_is_replaced(file, driver):
     driver.wait(["default"], timeout=0.01, stopping=lambda: False)
-    replaced(file)
+    replace_database(file)
     other = open_driver(file)
     began = clock.monotonic()
     pushing = threading.Timer(0.2, lambda: other.push([job()]))
@@ -303,7 +303,7 @@ def test_a_worker_that_waits_hears_of_what_is_pushed_to_the_file_that_replaced_i
     other.close()
 
 
-def test_a_deleted_file_is_reported_once_and_then_made_again(file, driver):
+def test_a_deleted_file_is_reported_once_and_recreated(file, driver):
     driver.push([job()])
     for path in file.parent.glob("jobs.db*"):
         path.unlink()

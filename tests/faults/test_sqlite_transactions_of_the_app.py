@@ -1,4 +1,4 @@
-"""The app's engine may have SQLite begin its transactions in another way than the library does."""
+"""The app's engine may use a different sqlite3 `autocommit` mode than the library."""
 
 import sys
 import threading
@@ -50,7 +50,7 @@ def test_jobs_are_stored_popped_and_settled(driver, app_engine, autocommit):
         assert connection.exec_driver_sql("PRAGMA journal_mode").scalar() == "wal"
 
 
-def test_what_fails_leaves_nothing_behind(driver):
+def test_a_failed_transaction_is_rolled_back(driver):
     driver.prepare()
 
     with pytest.raises(ZeroDivisionError):
@@ -65,13 +65,13 @@ def pause_and_fail(driver):
         raise ZeroDivisionError
 
 
-def test_a_worker_that_waits_hears_of_what_others_push(driver, tmp_path):
+def test_a_waiting_worker_is_woken_by_another_drivers_push(driver, tmp_path):
     other = open_driver(tmp_path / "shop.db")
-    turns, waits = [], threading.Event()
+    polls, waits = [], threading.Event()
 
     def stopping():
-        turns.append(None)
-        if len(turns) > 2:
+        polls.append(None)
+        if len(polls) > 2:
             waits.set()
         return False
 

@@ -1,4 +1,4 @@
-"""A worker that is told to stop lets its job end; told twice, it puts the job back as if it had not begun."""
+"""A stop signal lets the running job finish. A second one releases it without using up an attempt."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ import pytest
 from flask_jobs.driver.stored import State
 from tests.support.processes import wait_until
 
-from .app import Brief, Gated, Shelling
+from .app import Brief, Gated, RunsSubprocess
 from .workers import Site
 
 
 def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> None:
     busy = site.work()
     idle = site.work("--queue", "idle", "--sleep", "600").started()
-    site.dispatch(Shelling(seconds=600))
+    site.dispatch(RunsSubprocess(seconds=600))
     wait_until(lambda: any(child.name() == "sleep" for child in psutil.Process(busy.pid).children(recursive=True)))
     site.dispatch(Brief("next"))
 
@@ -33,7 +33,7 @@ def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> Non
     assert "Traceback" not in busy.log + idle.log
 
 
-def test_a_second_ctrl_c_puts_the_job_back_at_once_and_uncharged(site: Site) -> None:
+def test_a_second_ctrl_c_releases_the_job_without_using_an_attempt(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     worker = site.work()
     wait_until(lambda: site.ledger("begin"))
@@ -41,12 +41,12 @@ def test_a_second_ctrl_c_puts_the_job_back_at_once_and_uncharged(site: Site) -> 
     worker.send(signal.SIGINT)
     wait_until(lambda: "Stopping: waiting for 1 running job; a second signal interrupts it.\n" in worker.log)
     time.sleep(1)
-    still_there = worker.is_alive
+    was_alive = worker.is_alive
     worker.send(signal.SIGINT)
     code = worker.ended()
 
     stored = site.stored(job_id)
-    assert still_there
+    assert was_alive
     assert code == 1
     assert stored is not None
     assert (stored.state, stored.counters.attempts, stored.counters.interruptions) == (State.READY, 0, 1)
@@ -55,11 +55,11 @@ def test_a_second_ctrl_c_puts_the_job_back_at_once_and_uncharged(site: Site) -> 
 
 
 @pytest.mark.slow
-def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None:
+def test_interruptions_do_not_count_as_attempts(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):
         worker = site.work("--tries", "2")
-        wait_until(lambda wanted=round_: len(site.ledger("begin")) == wanted)
+        wait_until(lambda expected=round_: len(site.ledger("begin")) == expected)
         worker.send(signal.SIGTERM)
         worker.send(signal.SIGQUIT)
         assert worker.ended() == 1
@@ -78,18 +78,18 @@ def test_five_interruptions_cost_a_job_none_of_its_two_tries(site: Site) -> None
 
 
 @pytest.mark.alone  # measures the time to exit
-def test_an_idle_worker_leaves_within_a_second(site: Site) -> None:
+def test_an_idle_worker_exits_within_a_second(site: Site) -> None:
     worker = site.work("--sleep", "60").started()
-    told = time.monotonic()
+    signalled_at = time.monotonic()
 
     worker.send(signal.SIGTERM)
 
     assert worker.ended() == 0
-    assert time.monotonic() - told < 1
+    assert time.monotonic() - signalled_at < 1
     assert "Stopping" not in worker.log
 
 
-def test_each_job_in_the_threads_of_a_worker_is_waited_for(site: Site) -> None:
+def test_a_stopping_worker_waits_for_the_jobs_in_all_threads(site: Site) -> None:
     site.dispatch(Gated("one"), Gated("two"))
     worker = site.work("--threads", "3")
     wait_until(lambda: len(site.ledger("begin")) == 2)

@@ -1,4 +1,4 @@
-"""One scenario on every connection. What is not the same is written down here, and is documented."""
+"""Run one scenario on every connection and compare the results. The differences listed here are documented."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SIGNALS = (job_discarded, job_dispatched, job_failed, job_processed, job_process
 
 
 class Write(Job):
-    """Writes a row, and fails after it in its first attempts."""
+    """Writes a row, then raises in its first `failures` attempts."""
 
     backoff = 0
 
@@ -52,8 +52,8 @@ class Write(Job):
         note(f"{self.state} failed with {type(error).__name__}")
 
 
-class Again(Job):
-    """Puts itself back once."""
+class ReleasesOnce(Job):
+    """Releases itself once."""
 
     def handle(self) -> None:
         note(f"again {current_job.attempt}")
@@ -61,8 +61,8 @@ class Again(Job):
             current_job.release()
 
 
-class Alone(Job):
-    """One at a time for each word."""
+class UniqueWord(Job):
+    """Is unique by `word`."""
 
     unique = True
 
@@ -97,20 +97,20 @@ class Send:
 
 
 @dataclass(frozen=True)
-class Account:
-    """What one step has left behind."""
+class Outcome:
+    """The observable effects of one step."""
 
     ledger: tuple[str, ...]
     signals: tuple[tuple[str, str, int], ...]
     rows: tuple[str, ...]
     error: str | None
 
-    def but_for_the_error(self) -> tuple[object, ...]:
+    def without_error(self) -> tuple[object, ...]:
         return self.ledger, self.signals, self.rows
 
 
 def detached(cls: type[Any]) -> Any:
-    """A row that is gone, as a session once loaded it that does not know."""
+    """Return a detached instance whose row does not exist."""
     row = cls(id=4_711)
     make_transient_to_detached(row)
     return row
@@ -163,7 +163,7 @@ def exhausted(shop: InProcessShop, send: Send) -> None:
 
 
 def release(shop: InProcessShop, send: Send) -> None:
-    send(Again())
+    send(ReleasesOnce())
 
 
 def chain(shop: InProcessShop, send: Send) -> None:
@@ -187,11 +187,11 @@ def batch_with_failures(shop: InProcessShop, send: Send) -> None:
 
 
 def unique(shop: InProcessShop, send: Send) -> None:
-    send(Alone("a"), Alone("a"), Alone("b"))
+    send(UniqueWord("a"), UniqueWord("a"), UniqueWord("b"))
 
 
 def once(job: Write) -> Write:
-    """The same, with a single attempt."""
+    """Limit the job to a single attempt."""
     job.max_attempts = 1
     return job
 
@@ -228,9 +228,9 @@ ERRORS = {
     "batch": "ValueError",
     "batch_with_failures": "ValueError",
 }
-"""Steps whose error reaches the caller of a sync dispatch. Nowhere else does one."""
+"""Steps whose error propagates to the caller of a sync dispatch. No other connection propagates errors."""
 
-NOT_REPEATED = {
+NOT_RETRIED = {
     "retries": (("flaky 1", "flaky failed with ValueError"), ("job-dispatched", "job-processing", "job-failed")),
     "exhausted": (
         ("hopeless 1", "hopeless failed with ValueError"),
@@ -238,23 +238,23 @@ NOT_REPEATED = {
     ),
     "release": (("again 1",), ("job-dispatched", "job-processing", "job-released")),
 }
-"""Steps in which a job would be tried again, and what sync does instead: it runs each job once."""
+"""Steps that would retry a job, and the expected result with sync, which runs each job only once."""
 
 
-def play(shop: InProcessShop, connection: str) -> Mapping[str, Account]:
-    """Each step of the scenario on a connection, and what it left behind."""
-    for name, cls in {"write": Write, "again": Again, "alone": Alone}.items():
+def run_steps(shop: InProcessShop, connection: str) -> Mapping[str, Outcome]:
+    """Run each step of the scenario on a connection, and return the outcomes."""
+    for name, cls in {"write": Write, "again": ReleasesOnce, "alone": UniqueWord}.items():
         shop.jobs.register(name)(cls)
-    return {step.__name__: account(shop, connection, step) for step in SCENARIO}
+    return {step.__name__: run_step(shop, connection, step) for step in SCENARIO}
 
 
-def account(shop: InProcessShop, connection: str, step: Callable[..., None]) -> Account:
-    heard: list[tuple[str, str, int]] = []
+def run_step(shop: InProcessShop, connection: str, step: Callable[..., None]) -> Outcome:
+    received: list[tuple[str, str, int]] = []
     error: str | None = None
     before = len(shop.noted), len(rows(shop))
     with ExitStack() as stack:
         for signal in SIGNALS:
-            stack.enter_context(signal.connected_to(hearing(heard, signal.name), shop.app))
+            stack.enter_context(signal.connected_to(receiver(received, signal.name), shop.app))
         stack.enter_context(shop.context())
         SESSIONS.append(shop.session)
         stack.callback(SESSIONS.pop)
@@ -262,17 +262,17 @@ def account(shop: InProcessShop, connection: str, step: Callable[..., None]) -> 
         target = "database" if connection == "fake" else connection
         try:
             step(shop, Send(shop, target))
-        except Exception as raised:  # it is part of the account
+        except Exception as raised:  # recorded in the outcome
             error = type(raised).__name__
         if queue is not None:
             queue.drain()
         elif connection != "sync":
             shop.work(connection)
-    return Account(tuple(shop.noted[before[0] :]), tuple(heard), tuple(rows(shop)[before[1] :]), error)
+    return Outcome(tuple(shop.noted[before[0] :]), tuple(received), tuple(rows(shop)[before[1] :]), error)
 
 
-def hearing(heard: list[tuple[str, str, int]], name: str) -> Callable[..., None]:
-    return lambda sender, **facts: heard.append((name, facts["job_name"], facts["attempt"]))
+def receiver(received: list[tuple[str, str, int]], name: str) -> Callable[..., None]:
+    return lambda sender, **fields: received.append((name, fields["job_name"], fields["attempt"]))
 
 
 def rows(shop: InProcessShop) -> list[str]:
@@ -281,69 +281,71 @@ def rows(shop: InProcessShop) -> list[str]:
 
 
 @pytest.fixture
-def accounts(
+def run_scenario(
     open_shop: Callable[..., InProcessShop], request: pytest.FixtureRequest
-) -> Iterator[Callable[[str], Mapping[str, Account]]]:
+) -> Iterator[Callable[[str], Mapping[str, Outcome]]]:
     with ExitStack() as stack:
 
-        def of(place: str) -> Mapping[str, Account]:
-            if place in SERVERS:
-                url = request.getfixturevalue("databases").url(SERVERS[place]).render_as_string(False)
+        def run_on(target: str) -> Mapping[str, Outcome]:
+            if target in SERVERS:
+                url = request.getfixturevalue("databases").url(SERVERS[target]).render_as_string(False)
                 shop = open_shop(url=url)
-                return play(shop, "database")
-            if place == "redis":
+                return run_steps(shop, "database")
+            if target == "redis":
                 prefix = stack.enter_context(own_prefix(required_redis()))
-                return play(open_shop(JOBS_CONNECTIONS={"redis": {"url": required_redis(), "prefix": prefix}}), "redis")
-            return play(open_shop(), place)
+                return run_steps(
+                    open_shop(JOBS_CONNECTIONS={"redis": {"url": required_redis(), "prefix": prefix}}), "redis"
+                )
+            return run_steps(open_shop(), target)
 
-        yield of
-
-
-def test_the_database_itself_does_what_it_should(accounts: Callable[[str], Mapping[str, Account]]) -> None:
-    played = accounts("database")
-
-    assert played["commit"].ledger == ("first 1", "second 1")
-    assert played["commit"].rows == ("route", "first 1", "second 1")
-    assert played["rollback"].rows == played["rollback"].ledger == ()
-    assert played["failure"].ledger == ("before 1", "bad 1", "bad failed with ValueError", "behind 1")
-    assert played["failure"].rows == ("before 1", "behind 1")
-    assert played["missing"].signals == (("job-dispatched", "ship", 0), ("job-failed", "ship", 1))
-    assert played["missing_quietly"].signals == (("job-dispatched", "tidy", 0), ("job-processed", "tidy", 1))
-    assert played["model"].ledger == ("ship fresh",)
-    assert played["retries"].ledger == ("flaky 1", "flaky 2", "flaky 3")
-    assert played["exhausted"].ledger[-1] == "hopeless failed with ValueError"
-    assert played["release"].ledger == ("again 1", "again 2")
-    assert played["chain"].ledger == ("1 1", "2 1", "3 1", "3 failed with ValueError", "sorry")
-    assert played["chain"].rows == ("1 1", "2 1")
-    assert played["chain_to_the_end"].ledger == ("1 1", "ship fresh", "3")
-    assert played["batch"].ledger == ("1 1", "2 1", "2 failed with ValueError", "catch", "finally")
-    assert played["batch_with_failures"].rows == ("1 1", "3 1", "5 1")
-    assert played["batch_with_failures"].ledger[-2:] == ("catch", "finally")
-    assert played["unique"].ledger == ("alone a", "alone b")
-    assert {step.error for step in played.values()} == {None}
+        yield run_on
 
 
-@pytest.mark.parametrize("place", ["redis", "postgresql", "mariadb"])
-def test_every_store_does_the_same_in_the_same_order(
-    accounts: Callable[[str], Mapping[str, Account]], place: str
+def test_the_database_gives_the_expected_outcomes(run_scenario: Callable[[str], Mapping[str, Outcome]]) -> None:
+    outcomes = run_scenario("database")
+
+    assert outcomes["commit"].ledger == ("first 1", "second 1")
+    assert outcomes["commit"].rows == ("route", "first 1", "second 1")
+    assert outcomes["rollback"].rows == outcomes["rollback"].ledger == ()
+    assert outcomes["failure"].ledger == ("before 1", "bad 1", "bad failed with ValueError", "behind 1")
+    assert outcomes["failure"].rows == ("before 1", "behind 1")
+    assert outcomes["missing"].signals == (("job-dispatched", "ship", 0), ("job-failed", "ship", 1))
+    assert outcomes["missing_quietly"].signals == (("job-dispatched", "tidy", 0), ("job-processed", "tidy", 1))
+    assert outcomes["model"].ledger == ("ship fresh",)
+    assert outcomes["retries"].ledger == ("flaky 1", "flaky 2", "flaky 3")
+    assert outcomes["exhausted"].ledger[-1] == "hopeless failed with ValueError"
+    assert outcomes["release"].ledger == ("again 1", "again 2")
+    assert outcomes["chain"].ledger == ("1 1", "2 1", "3 1", "3 failed with ValueError", "sorry")
+    assert outcomes["chain"].rows == ("1 1", "2 1")
+    assert outcomes["chain_to_the_end"].ledger == ("1 1", "ship fresh", "3")
+    assert outcomes["batch"].ledger == ("1 1", "2 1", "2 failed with ValueError", "catch", "finally")
+    assert outcomes["batch_with_failures"].rows == ("1 1", "3 1", "5 1")
+    assert outcomes["batch_with_failures"].ledger[-2:] == ("catch", "finally")
+    assert outcomes["unique"].ledger == ("alone a", "alone b")
+    assert {step.error for step in outcomes.values()} == {None}
+
+
+@pytest.mark.parametrize("target", ["redis", "postgresql", "mariadb"])
+def test_every_store_matches_the_database(run_scenario: Callable[[str], Mapping[str, Outcome]], target: str) -> None:
+    actual, expected = run_scenario(target), run_scenario("database")
+
+    for name, step in expected.items():
+        assert actual[name] == step, name
+
+
+def test_the_drained_fake_matches_the_database(run_scenario: Callable[[str], Mapping[str, Outcome]]) -> None:
+    assert run_scenario("fake") == run_scenario("database")
+
+
+def test_sync_matches_the_database_except_for_errors_and_retries(
+    run_scenario: Callable[[str], Mapping[str, Outcome]],
 ) -> None:
-    elsewhere, here = accounts(place), accounts("database")
-
-    for name, step in here.items():
-        assert elsewhere[name] == step, name
-
-
-def test_the_fake_drained_does_the_same(accounts: Callable[[str], Mapping[str, Account]]) -> None:
-    assert accounts("fake") == accounts("database")
-
-
-def test_sync_does_the_same_but_for_errors_and_repeats(accounts: Callable[[str], Mapping[str, Account]]) -> None:
-    sync, database = accounts("sync"), accounts("database")
+    sync, database = run_scenario("sync"), run_scenario("database")
 
     assert {name: step.error for name, step in sync.items() if step.error} == ERRORS
     for name, step in sync.items():
-        if name in NOT_REPEATED:
-            ledger, signals = NOT_REPEATED[name]
+        if name in NOT_RETRIED:
+            ledger, signals = NOT_RETRIED[name]
             assert (step.ledger, tuple(signal for signal, *_ in step.signals)) == (ledger, signals)
         else:
-            assert step.but_for_the_error() == database[name].but_for_the_error(), name
+            assert step.without_error() == database[name].without_error(), name

@@ -1,4 +1,4 @@
-"""A job that reaches its time limit in its last attempt fails at once."""
+"""A job that times out in its last attempt fails immediately."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .workers import Site
 
 
 @pytest.mark.parametrize("tries", [1, 2])
-def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site, tries: int) -> None:
+def test_a_timeout_in_the_last_attempt_is_recorded_immediately(site: Site, tries: int) -> None:
     site.connection["retry_after"] = 60
     site.work().started()
 

@@ -1,4 +1,4 @@
-"""A worker adds its lines to the app's logging and changes nothing of it; arguments of jobs stay out of them."""
+"""A worker logs through the app's logging configuration without changing it, and never logs job arguments."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from .app import Brief, Broken, Nap
 from .workers import Site
 
-# The example of Flask's documentation, which leaves `disable_existing_loggers` as it is: on.
+# The example from Flask's documentation, which leaves `disable_existing_loggers` on.
 DOCUMENTED_BY_FLASK = {
     "version": 1,
     "formatters": {"default": {"format": "[%(asctime)s] %(levelname)s in %(module)s: %(message)s"}},
@@ -30,8 +30,8 @@ DOCUMENTED_BY_FLASK = {
 NAMES = ["", "app.x", "flask_jobs", "flask_jobs.lifecycle", "flask_jobs.worker.worker", "faults", "sqlalchemy", "flask"]
 
 
-class Kept(logging.Handler):
-    """Keeps the records of the app's own handler."""
+class CollectingHandler(logging.Handler):
+    """The app's own handler, which collects its records."""
 
     records: list[logging.LogRecord]
 
@@ -41,19 +41,19 @@ class Kept(logging.Handler):
 
 
 def configuration(level: str) -> dict[str, Any]:
-    """The logging of an app: a handler of its own on the root, a level of its own, a filter."""
+    """Return an app's logging config, with a root handler, a custom level and a filter."""
     return {
         "version": 1,
         "disable_existing_loggers": False,
         "filters": {"named": {"name": ""}},
-        "handlers": {"kept": {"()": Kept, "filters": ["named"]}},
+        "handlers": {"kept": {"()": CollectingHandler, "filters": ["named"]}},
         "loggers": {"app.x": {"level": 7, "filters": ["named"]}, "flask_jobs": {"level": level}},
         "root": {"level": "WARNING", "handlers": ["kept"]},
     }
 
 
-def tree() -> dict[str, Any]:
-    """The very handlers, filters and levels of the loggers; not copies that look like them."""
+def snapshot_loggers() -> dict[str, Any]:
+    """Snapshot the loggers' handlers, filters and levels. Objects are compared by identity, so copies do not match."""
     return {
         name: (
             [(id(handler), handler.level, list(handler.filters)) for handler in logger.handlers],
@@ -66,31 +66,29 @@ def tree() -> dict[str, Any]:
 
 @pytest.fixture
 def configured() -> Iterator[list[logging.LogRecord]]:
-    """The records of an app that has set up its logging; afterwards the logging is as it was."""
+    """Configure logging as an app would, yield the collected records, and restore the previous configuration."""
     loggers = [logging.getLogger(name) for name in NAMES]
     before = [(list(each.handlers), list(each.filters), each.level, each.disabled) for each in loggers]
-    Kept.records = []
+    CollectingHandler.records = []
     logging.config.dictConfig(configuration("DEBUG"))
-    yield Kept.records
+    yield CollectingHandler.records
     for logger, (handlers, filters, level, disabled) in zip(loggers, before, strict=True):
         logger.handlers[:], logger.filters[:] = handlers, filters
         logger.setLevel(level)
         logger.disabled = disabled
 
 
-def test_a_worker_leaves_the_very_handlers_levels_and_filters_in_place(
-    site: Site, configured: list[logging.LogRecord]
-) -> None:
+def test_a_worker_leaves_handlers_levels_and_filters_unchanged(site: Site, configured: list[logging.LogRecord]) -> None:
     site.dispatch(Brief(), Broken(), Nap(9, tries=1, limit=0.1))
-    before = tree()
+    before = snapshot_loggers()
 
     site.drain("-v")
 
-    assert tree() == before
+    assert snapshot_loggers() == before
     assert len([record for record in configured if record.name == "flask_jobs.lifecycle"]) >= 6
 
 
-def test_each_record_of_a_job_tells_which_and_none_tells_what_it_was_given(
+def test_job_log_records_identify_the_job_and_omit_its_arguments(
     site: Site, configured: list[logging.LogRecord], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ids = site.dispatch(Brief("swordfish"), Broken("swordfish", hook="raises"), Nap(9, tries=2, limit=0.1))
@@ -98,19 +96,19 @@ def test_each_record_of_a_job_tells_which_and_none_tells_what_it_was_given(
 
     site.drain()
 
-    of_jobs = [record for record in configured if "worker st" not in record.msg]
-    facts = {(record.job_id, record.job_name, record.queue, record.attempt) for record in of_jobs}  # type: ignore[attr-defined]
+    job_records = [record for record in configured if "worker st" not in record.msg]
+    fields = {(record.job_id, record.job_name, record.queue, record.attempt) for record in job_records}  # type: ignore[attr-defined]
     names = ["faults.brief", "faults.broken", "faults.nap"]
     ran = {(*pair, "default", attempt) for pair in zip(ids, names, strict=True) for attempt in (0, 1)}
-    assert facts == ran | {(ids[2], "faults.nap", "default", 2)}  # 0: as it was dispatched
-    assert {record.levelname for record in of_jobs} == {"DEBUG", "INFO", "WARNING", "ERROR"}
+    assert fields == ran | {(ids[2], "faults.nap", "default", 2)}  # attempt 0 is the dispatch
+    assert {record.levelname for record in job_records} == {"DEBUG", "INFO", "WARNING", "ERROR"}
     assert {"failed() of job %s (%s) raised.", "A teardown function after a job raised ([job:%s])."} <= {
-        record.msg for record in of_jobs
+        record.msg for record in job_records
     }
     assert all("swordfish" not in f"{vars(record)}" for record in configured)
 
 
-def test_a_real_worker_is_heard_with_the_logging_that_flask_documents(site: Site) -> None:
+def test_a_worker_process_logs_with_the_config_from_the_flask_docs(site: Site) -> None:
     site.environment["FAULTS_LOGGING"] = json.dumps(DOCUMENTED_BY_FLASK)
     site.dispatch(Brief(), Broken())
 
@@ -122,7 +120,7 @@ def test_a_real_worker_is_heard_with_the_logging_that_flask_documents(site: Site
     assert "faults.broken (queue default, attempt 1) failed: ValueError" in worker.log
 
 
-def test_a_failed_job_is_heard_of_after_logging_was_set_up_while_its_worker_ran(
+def test_a_failure_is_logged_even_if_existing_loggers_were_disabled(
     site: Site, configured: list[logging.LogRecord]
 ) -> None:
     site.dispatch(Broken())

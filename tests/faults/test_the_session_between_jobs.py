@@ -15,7 +15,7 @@ from .workers import Site
 
 
 @pytest.fixture
-def before(site: Site) -> Site:
+def seeded_site(site: Site) -> Site:
     with site.app.app_context():
         db.session.add(Row(id=1, text="first", number=1))
         db.session.commit()
@@ -23,14 +23,14 @@ def before(site: Site) -> Site:
     return site
 
 
-def found(site: Site) -> list[dict[str, Any]]:
-    """What the readers found, in their order."""
+def session_states(site: Site) -> list[dict[str, Any]]:
+    """Return the session state that each `read_and_write` job saw, in order."""
     keys = ("known", "in_transaction", "level", "number", "texts")
     return [{key: line[key] for key in keys} for line in site.ledger("end") if "texts" in line]
 
 
 @pytest.mark.parametrize(
-    ("spoiler", "fails"),
+    ("bad_job", "fails"),
     [
         (Violate(swallow=False), 1),
         (Violate(swallow=True), 0),
@@ -39,37 +39,35 @@ def found(site: Site) -> list[dict[str, Any]]:
     ],
     ids=["raises in a flush", "swallows the error of a flush", "forgets to commit", "leaves its transaction open"],
 )
-def test_the_followers_of_a_job_that_spoils_its_session_see_nothing_of_it(
-    before: Site, spoiler: Job, fails: int
-) -> None:
-    before.dispatch(read_and_write("a"), spoiler, read_and_write("b"), spoiler, read_and_write("c"))
+def test_a_dirty_session_does_not_leak_into_the_next_job(seeded_site: Site, bad_job: Job, fails: int) -> None:
+    seeded_site.dispatch(read_and_write("a"), bad_job, read_and_write("b"), bad_job, read_and_write("c"))
 
-    worker = before.work("--stop-when-empty")
+    worker = seeded_site.work("--stop-when-empty")
 
     assert worker.ended() == 0
     clean = {"known": 0, "in_transaction": False, "level": "SERIALIZABLE", "number": 1}
-    assert found(before) == [
+    assert session_states(seeded_site) == [
         {**clean, "texts": ["first"]},
         {**clean, "texts": ["a", "first"]},
         {**clean, "texts": ["a", "b", "first"]},
     ]
-    assert before.sizes() == (0, 0, 0, 2 * fails)
-    assert len(before.ledger("violated")) == (2 if isinstance(spoiler, Violate) else 0)
-    assert {line["level"] for line in before.ledger("isolation")} <= {"READ UNCOMMITTED"}
+    assert seeded_site.sizes() == (0, 0, 0, 2 * fails)
+    assert len(seeded_site.ledger("violated")) == (2 if isinstance(bad_job, Violate) else 0)
+    assert {line["level"] for line in seeded_site.ledger("isolation")} <= {"READ UNCOMMITTED"}
     assert len([line for line in worker.lines("ERROR") if "failed:" in line]) == 2 * fails
     assert worker.log.count("RuntimeError: broken off") == 5
 
 
-def test_a_change_from_outside_is_seen_by_the_next_job(before: Site) -> None:
-    before.dispatch(read_and_write("a"), Gated("pause"), read_and_write("b"))
-    worker = before.work("--stop-when-empty")
-    wait_until(lambda: before.ledger("begin", label="pause"))
+def test_the_next_job_sees_changes_made_by_another_connection(seeded_site: Site) -> None:
+    seeded_site.dispatch(read_and_write("a"), Gated("pause"), read_and_write("b"))
+    worker = seeded_site.work("--stop-when-empty")
+    wait_until(lambda: seeded_site.ledger("begin", label="pause"))
 
-    connection = sqlite3.connect(before.folder / "app.sqlite", timeout=5)
+    connection = sqlite3.connect(seeded_site.folder / "app.sqlite", timeout=5)
     connection.execute("UPDATE row SET number = 7 WHERE id = 1")
     connection.commit()
     connection.close()
-    before.open_gate("pause", 1)
+    seeded_site.open_gate("pause", 1)
 
     assert worker.ended() == 0
-    assert [(line["number"], line["known"]) for line in found(before)] == [(1, 0), (7, 0)]
+    assert [(line["number"], line["known"]) for line in session_states(seeded_site)] == [(1, 0), (7, 0)]

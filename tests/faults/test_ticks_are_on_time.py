@@ -1,4 +1,4 @@
-"""Busy workers and several hosts delay no tick."""
+"""Ticks fire on time, even with busy workers and several hosts."""
 
 from __future__ import annotations
 
@@ -32,5 +32,5 @@ def test_ticks_are_fired_within_a_second_while_all_workers_are_busy(site: Site, 
 
 
 def tick_of(job_id: str) -> float:
-    """The instant of the tick, which the job's id begins with."""
+    """Return the tick's timestamp, which is the prefix of the job id."""
     return (UUID(job_id).int >> 80) / 1_000

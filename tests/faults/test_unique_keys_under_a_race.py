@@ -1,4 +1,4 @@
-"""Many push the same unique jobs at the same instant: one of them stores it, all others are told which job that is."""
+"""When a unique job is pushed concurrently, one push stores it and the others return it as the holder."""
 
 import threading
 
@@ -25,47 +25,47 @@ def drivers(request, tmp_path, databases):
         driver.close()
 
 
-def at_once(drivers, step):
-    """What the step gives for each driver, all taken at the same time from a thread of their own."""
-    barrier, answers = threading.Barrier(len(drivers)), {}
+def run_concurrently(drivers, step):
+    """Run `step` concurrently for all drivers, one thread each, and return the results."""
+    barrier, results = threading.Barrier(len(drivers)), {}
 
-    def take(number, driver):
+    def run(number, driver):
         barrier.wait(timeout=30)
         try:
-            answers[number] = step(number, driver)
-        except Exception as error:  # no error may happen here, of any kind
-            answers[number] = error
+            results[number] = step(number, driver)
+        except Exception as error:  # any error fails the test
+            results[number] = error
 
-    threads = [threading.Thread(target=take, args=one) for one in enumerate(drivers)]
+    threads = [threading.Thread(target=run, args=one) for one in enumerate(drivers)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    errors = [answer for answer in answers.values() if isinstance(answer, Exception)]
+    errors = [result for result in results.values() if isinstance(result, Exception)]
     assert errors == []
-    return [answers[number] for number in range(len(drivers))]
+    return [results[number] for number in range(len(drivers))]
 
 
 @pytest.mark.parametrize("amount", [1, 4])
-def test_of_many_pushes_at_once_one_stores_the_job_and_the_others_name_it(drivers, amount):
+def test_one_concurrent_push_stores_the_job_and_the_others_return_its_id(drivers, amount):
     for round_ in range(ROUNDS):
         texts = [f"invoice:{round_}:{number}" for number in range(amount)]
 
         def push(number, driver, texts=texts):
-            # Every other one wants the keys in the opposite order.
+            # Every other thread takes the keys in reverse order.
             order = texts if number % 2 else texts[::-1]
             return driver.push([*map(keyed, order), Push(envelope())])
 
-        answers = [answer for found in at_once(drivers, push) for answer in found]
+        results = [result for found in run_concurrently(drivers, push) for result in found]
 
         plain = THREADS
-        stored = {answer.id for answer in answers if answer.stored}
+        stored = {result.id for result in results if result.stored}
         assert len(stored) == amount + plain
-        assert {answer.holder for answer in answers if not answer.stored} <= stored
+        assert {result.holder for result in results if not result.stored} <= stored
         assert {drivers[0].holder(digest(keyed(text))) for text in texts} <= stored
 
 
-def test_pushes_that_race_with_the_end_of_the_holder_store_one_job_or_name_it(drivers):
+def test_pushes_racing_with_the_holders_ack_store_at_most_one_job(drivers):
     for _ in range(ROUNDS):
         drivers[0].push([keyed()])
         (holder,) = drivers[0].pop(["default"], new_id(), Room()).reservations
@@ -73,11 +73,11 @@ def test_pushes_that_race_with_the_end_of_the_holder_store_one_job_or_name_it(dr
         def step(number, driver, holder=holder):
             return driver.settle([Ack(holder)]) if number == 0 else driver.push([keyed()])[0]
 
-        settled, *answers = at_once(drivers, step)
+        settled, *results = run_concurrently(drivers, step)
 
         assert settled.stale == ()
-        stored = [answer.id for answer in answers if answer.stored]
+        stored = [result.id for result in results if result.stored]
         assert len(stored) <= 1
-        assert {answer.holder for answer in answers if not answer.stored} <= {holder.envelope.id, *stored}
+        assert {result.holder for result in results if not result.stored} <= {holder.envelope.id, *stored}
         assert drivers[0].holder(digest(keyed())) == (stored[0] if stored else None)
         drivers[0].clear("default")

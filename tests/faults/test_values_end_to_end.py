@@ -9,12 +9,12 @@ from flask_jobs import Job, UnserializableJob
 from tests.support.apps import InProcessShop, Order, note
 from tests.support.values import REFUSED, VALUES, Echo, same
 
-MAKE = dict(VALUES)
+FACTORIES = dict(VALUES)
 CONNECTIONS = ("database", "sync", "fake")
 
 
 class Compare(Echo):
-    """Notes whether what came is what the label makes."""
+    """Records whether the value it received equals the original."""
 
     max_attempts = 1
 
@@ -23,11 +23,11 @@ class Compare(Echo):
         self.label = label
 
     def handle(self) -> None:
-        note(f"{'same' if same(self.value, MAKE[self.label]()) else 'other'} {self.label}")
+        note(f"{'same' if same(self.value, FACTORIES[self.label]()) else 'other'} {self.label}")
 
 
 class Parcel(Job):
-    """Holds rows among other things."""
+    """Has a list argument that mixes model instances with other values."""
 
     def __init__(self, contents: list[object]) -> None:
         self.contents = contents
@@ -57,7 +57,7 @@ def run(shop: InProcessShop, connection: str, *jobs: Job) -> None:
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
 def test_every_value_arrives_equal_in_value_and_type(shop: InProcessShop, connection: str) -> None:
-    # Hints are found where a constructor is written, so those of the parent are said again.
+    # Type hints are read from the class that defines the constructor, so copy the parent's.
     Compare.__init__.__annotations__["value"] = Echo.__init__.__annotations__["value"]
 
     run(shop, connection, *(Compare(label, make()) for label, make in VALUES))
@@ -66,7 +66,7 @@ def test_every_value_arrives_equal_in_value_and_type(shop: InProcessShop, connec
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_rows_in_a_list_arrive_loaded_and_one_row_is_one_object(shop: InProcessShop, connection: str) -> None:
+def test_models_in_a_list_are_loaded_and_keep_their_identity(shop: InProcessShop, connection: str) -> None:
     order = shop.add_order("paid")
 
     run(shop, connection, Parcel([order, order, {"of": 2}]))
@@ -75,7 +75,7 @@ def test_rows_in_a_list_arrive_loaded_and_one_row_is_one_object(shop: InProcessS
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_anything_else_raises_at_the_dispatch_naming_the_argument(shop: InProcessShop, connection: str) -> None:
+def test_an_unsupported_value_raises_at_dispatch_naming_the_argument(shop: InProcessShop, connection: str) -> None:
     for _, make in REFUSED:
         with pytest.raises(UnserializableJob, match=r"^echo cannot be stored: value"):
             run(shop, connection, Echo(make()))
@@ -84,7 +84,7 @@ def test_anything_else_raises_at_the_dispatch_naming_the_argument(shop: InProces
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_what_is_changed_after_the_dispatch_does_not_travel(
+def test_changes_to_arguments_after_dispatch_do_not_reach_the_job(
     open_shop: Callable[..., InProcessShop], connection: str
 ) -> None:
     shop = open_shop()

@@ -23,7 +23,7 @@ def serializer() -> Serializer:
 
 
 @pytest.mark.parametrize(("label", "make"), VALUES, ids=[label for label, _ in VALUES])
-def test_an_argument_comes_back_equal_in_value_and_type(
+def test_an_argument_round_trips_with_its_value_and_type(
     serializer: Serializer, label: str, make: Callable[[], object]
 ) -> None:
     name, body = serializer.encode(Echo(make()))
@@ -35,7 +35,7 @@ def test_an_argument_comes_back_equal_in_value_and_type(
 
 
 @pytest.mark.parametrize(("label", "make"), REFUSED, ids=[label for label, _ in REFUSED])
-def test_anything_else_raises_at_dispatch_naming_the_argument(
+def test_an_unsupported_value_raises_naming_the_argument(
     serializer: Serializer, label: str, make: Callable[[], object]
 ) -> None:
     with pytest.raises(UnserializableJob, match=r"^echo cannot be stored: value"):

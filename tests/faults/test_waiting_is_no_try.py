@@ -1,4 +1,4 @@
-"""A job that is put back spends no attempt, and its other limits still apply."""
+"""Releasing a job does not use up an attempt, and its other limits still apply."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .workers import Site
 pytestmark = pytest.mark.slow
 
 
-def test_a_job_with_one_try_that_is_told_to_wait_runs_in_the_end(site_on_each_store: Site) -> None:
+def test_a_rate_limited_job_with_one_attempt_eventually_runs(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["FAULTS_LIMIT"] = (1, 0.5)
     ids = site.dispatch(*[Limited() for _ in range(10)])
@@ -31,7 +31,7 @@ def test_a_job_with_one_try_that_is_told_to_wait_runs_in_the_end(site_on_each_st
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
-def test_a_job_that_raises_once_runs_twice_however_often_it_waited(site_on_each_store: Site) -> None:
+def test_a_job_that_raises_once_runs_twice_however_often_it_is_released(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["FAULTS_LIMIT"] = (2, 0.5)
     ids = site.dispatch(*[Limited(raises=1, tries=2) for _ in range(6)])
@@ -47,7 +47,7 @@ def test_a_job_that_raises_once_runs_twice_however_often_it_waited(site_on_each_
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
-def test_releases_can_be_read_and_their_number_bounds_nothing_but_itself(site_on_each_store: Site) -> None:
+def test_a_large_release_count_is_stored_and_does_not_affect_attempts(site_on_each_store: Site) -> None:
     site = site_on_each_store
     (job_id,) = site.dispatch(Brief())
     with site.driver() as driver:
@@ -64,7 +64,7 @@ def test_releases_can_be_read_and_their_number_bounds_nothing_but_itself(site_on
     assert found.counters == Counters(releases=40_001)
 
 
-def test_a_bound_for_releases_ends_the_waiting(site: Site) -> None:
+def test_a_job_fails_when_it_exceeds_max_releases(site: Site) -> None:
     site.config["FAULTS_LIMIT"] = (1, 1_000_000)
     with site.app.app_context():
         bounded = Limited()
@@ -81,7 +81,7 @@ def test_a_bound_for_releases_ends_the_waiting(site: Site) -> None:
     assert not current_job
 
 
-def test_attempts_and_a_deadline_and_a_backoff_and_a_circuit_breaker_hold_together(
+def test_max_attempts_deadline_backoff_and_circuit_breaker_work_together(
     site_on_each_store: Site,
 ) -> None:
     site = site_on_each_store

@@ -1,4 +1,4 @@
-"""An idle worker hears of a job from another process at once, and costs next to nothing. The bounds are generous."""
+"""An idle worker wakes up promptly for a new job and uses almost no CPU. The bounds are generous."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def cpu_of(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def test_an_idle_worker_picks_up_a_job_of_another_process_without_waiting_for_its_sleep(site: Site) -> None:
+def test_an_idle_worker_is_woken_by_a_dispatch_from_another_process(site: Site) -> None:
     site.work("--sleep", "600").started()
 
     for number in range(15):
@@ -29,7 +29,7 @@ def test_an_idle_worker_picks_up_a_job_of_another_process_without_waiting_for_it
 
 
 @pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="the CPU time of another process is read from /proc")
-def test_an_idle_worker_uses_next_to_no_cpu(site: Site) -> None:
+def test_an_idle_worker_uses_almost_no_cpu(site: Site) -> None:
     worker = site.work("--sleep", "1").started()
     site.dispatch(Brief())  # once a job has run, startup no longer adds to the CPU time
     wait_until(lambda: site.ledger("end") and site.sizes() == (0, 0, 0, 0))

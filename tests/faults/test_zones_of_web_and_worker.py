@@ -1,4 +1,4 @@
-"""A job starts when it was meant to, also if the web server and its workers have different time zones."""
+"""A job starts on time even if the web server and the workers are in different time zones."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from .app import Brief
 from .workers import Site
 
 
-def test_delays_dispatched_in_phoenix_are_kept_in_kolkata(site: Site) -> None:
+def test_delays_are_correct_when_web_and_worker_time_zones_differ(site: Site) -> None:
     site.work(TZ="Asia/Kolkata").started()
 
     web = site.flask("dispatch-for-later", TZ="America/Phoenix")
     assert web.ended() == 0, web.log
-    meant = json.loads(web.output)
-    wait_until(lambda: len(site.ledger("end")) == len(meant))
+    expected = json.loads(web.output)
+    wait_until(lambda: len(site.ledger("end")) == len(expected))
 
     began = {line["label"]: line["at"] for line in site.ledger("begin")}
-    late = {label: began[label] - instant for label, instant in meant.items()}
+    late = {label: began[label] - due for label, due in expected.items()}
     assert set(late) == {"seconds", "duration", "in Berlin", "in Lord Howe"}
     assert min(late.values()) > -0.01, late
     assert max(late.values()) < 60, late  # a wrong time zone is off by 30 minutes or more
 
 
-def test_a_naive_instant_is_refused_and_nothing_is_stored(site: Site) -> None:
+def test_a_naive_datetime_is_rejected_and_nothing_is_stored(site: Site) -> None:
     with pytest.raises(InvalidArgument, match="without a time zone"):
         site.dispatch(Brief(), delay=datetime(2031, 1, 1))
 

@@ -1,4 +1,4 @@
-"""Real workers for the app of `app.py`, and waiting for what they do."""
+"""Run real worker processes for the app in `app.py`, and observe them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ APP = Path(__file__).parent / "app.py"
 
 
 class Worker:
-    """`flask jobs ...` as a process that leads a group of its own, and the log that it writes on stderr."""
+    """A `flask jobs ...` process in its own process group, with its stderr captured as the log."""
 
     def __init__(self, command: list[str], *, environment: dict[str, str], folder: Path, log: Path) -> None:
         self._log = log
@@ -61,45 +61,45 @@ class Worker:
         return self.process.poll() is None
 
     def lines(self, level: str) -> list[str]:
-        """What the worker has logged at this level."""
+        """Return the log lines at this level."""
         return [line for line in self.log.splitlines() if re.match(rf"\S+Z {level} ", line)]
 
     def started(self) -> Worker:
-        """The worker, once it looks for jobs."""
+        """Wait until the worker has started, and return it."""
         wait_until(lambda: "worker started" in self.log or not self.is_alive)
         assert self.is_alive, self.log
         return self
 
     def send(self, number: signal.Signals) -> None:
-        """Signal the worker and all that it has started, as a terminal does."""
+        """Signal the worker's process group, as a terminal does."""
         os.killpg(self.pid, number)
 
     def ended(self, limit: float = 60) -> int:
-        """The exit code, once the worker has left."""
+        """Wait for the process to exit, and return its exit code."""
         return self.process.wait(limit)
 
     @property
     def children(self) -> list[int]:
-        """The processes that it has started and that live."""
+        """The pids of its live child processes."""
         if not self.is_alive:
             return []
-        return [child.pid for child in psutil.Process(self.pid).children() if _lives(child)]
+        return [child.pid for child in psutil.Process(self.pid).children() if _is_alive(child)]
 
     def send_all(self, number: signal.Signals) -> None:
-        """Signal the worker and all its children with their groups, as nothing but the end of a host does."""
+        """Signal the process groups of the worker and all its children, to simulate a host failure."""
         for pid in [self.pid, *self.children]:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(pid, number)
 
     def end(self) -> None:
-        """Kill what is left of it."""
+        """Kill the process and its children if it is still running."""
         if self.is_alive:
             self.send_all(signal.SIGKILL)
-            self.process.wait(60)  # the kernel takes its time on a busy machine
+            self.process.wait(60)  # can be slow on a busy machine
 
 
 class Site:
-    """One app in a folder of its own: in this process, and behind workers in others."""
+    """An app in its own folder, used both by the test process and by worker processes."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -127,30 +127,30 @@ class Site:
             yield driver
 
     def dispatch(self, *dispatched: Job, **options: Any) -> list[str]:
-        """Dispatch jobs together, and give their ids."""
+        """Dispatch the jobs in one call, and return their ids."""
         with self.app.app_context():
             return [one.id for one in jobs.dispatch_many(dispatched, **options)]
 
     def work(self, *arguments: str, **environment: str) -> Worker:
-        """A worker without a supervisor, which is killed at the end of the test if it is still there.
+        """Start a worker without a supervisor. It is killed at the end of the test.
 
-        When it dies, no supervisor is left to settle its jobs, as when a whole host dies.
+        If it dies, no supervisor settles its jobs, as when a whole host fails.
         """
         return self.flask("jobs", "work", "--in-process", "--sleep", "1", *arguments, **environment)
 
     def supervise(self, *arguments: str, **environment: str) -> Worker:
-        """A supervisor with its workers, as in production; all are killed at the end of the test."""
+        """Start a supervisor with its workers, as in production. All are killed at the end of the test."""
         return self.flask("jobs", "work", "--sleep", "1", *arguments, **environment)
 
     def flask(self, *arguments: str, **environment: str) -> Worker:
-        """`flask ...` as a process."""
-        _ = self.app  # so that its tables are there
+        """Start `flask ...` as a subprocess."""
+        _ = self.app  # creates the tables
         command = [sys.executable, "-m", "flask", "--app", f"{APP}:create_app", *arguments]
-        kept = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
         ours = {"FAULTS_FOLDER": str(self.folder), "FAULTS_CONFIG": json.dumps(self._config)}
         worker = Worker(
             command,
-            environment={**kept, **ours, **self.environment, **environment},
+            environment={**inherited, **ours, **self.environment, **environment},
             folder=self.folder,
             log=self.folder / f"log-{len(self.workers)}",
         )
@@ -158,36 +158,35 @@ class Site:
         return worker
 
     def command(self, *arguments: str) -> str:
-        """What `flask jobs ...` prints, run to its good end in this process."""
+        """Run `flask jobs ...` in this process, assert that it succeeds, and return its output."""
         result = self.app.test_cli_runner().invoke(jobs_cli, arguments)
         assert result.exit_code == 0, result.output
         return result.stdout
 
     def drain(self, *arguments: str) -> None:
-        """Run in this process what is due."""
+        """Run all due jobs in this process."""
         self.command("work", "--stop-when-empty", *arguments)
 
     def open_gate(self, label: str, attempt: int) -> None:
-        """Let that attempt of a gated job end."""
+        """Let this attempt of a gated job finish."""
         (self.folder / f"{label}-{attempt}").touch()
 
-    def ledger(self, event: str | None = None, **facts: Any) -> list[dict[str, Any]]:
-        """What the jobs have written, so far as it has these facts."""
+    def ledger(self, event: str | None = None, **fields: Any) -> list[dict[str, Any]]:
+        """Return the ledger entries that match `event` and `fields`."""
         path = self.folder / "ledger"
-        # Reading may meet a line that is being written.
+        # The last line may be only partly written.
         lines = path.read_text().splitlines(keepends=True) if path.exists() else []
         entries = [json.loads(line) for line in lines if line.endswith("\n")]
-        wanted = facts if event is None else {"event": event, **facts}
-        return [entry for entry in entries if wanted.items() <= entry.items()]
+        criteria = fields if event is None else {"event": event, **fields}
+        return [entry for entry in entries if criteria.items() <= entry.items()]
 
     def stored(self, job_id: str) -> StoredJob | None:
-        """The job as it is stored, if it is."""
+        """Return the stored job, or None."""
         with self.driver() as driver:
             found: StoredJob | None = driver.find(job_id)
             return found
 
     def failed(self) -> list[FailedJob]:
-        """The failed jobs."""
         with self.driver() as driver:
             return list(driver.failed(limit=1_000))
 
@@ -198,14 +197,14 @@ class Site:
             return size.ready, size.delayed, size.reserved, driver.count_failed()
 
     def close(self) -> None:
-        """End all workers and let go of the files."""
-        with contextlib.ExitStack() as stack:  # one that cannot be ended leaves no other behind
-            stack.callback(self.renew)
+        """Kill all workers and close the connections."""
+        with contextlib.ExitStack() as stack:  # kill the others even if one cannot be killed
+            stack.callback(self.reset_app)
             for worker in self.workers:
                 stack.callback(worker.end)
 
-    def renew(self) -> None:
-        """Let go of the app in this process; the next use makes one by the settings as they are then."""
+    def reset_app(self) -> None:
+        """Close the app in this process. The next use creates a new one with the current settings."""
         if self._app is not None:
             with self._app.app_context():
                 self._app.extensions["flask_jobs"].connections.close()
@@ -218,8 +217,8 @@ class Site:
         return {"JOBS_DEFAULT": self.name, "JOBS_CONNECTIONS": {self.name: self.connection}, **self.config}
 
 
-def _lives(process: psutil.Process) -> bool:
+def _is_alive(process: psutil.Process) -> bool:
     try:
         return bool(process.status() != psutil.STATUS_ZOMBIE)
-    except psutil.NoSuchProcess:  # it has ended since it was listed
+    except psutil.NoSuchProcess:  # it has exited since it was listed
         return False

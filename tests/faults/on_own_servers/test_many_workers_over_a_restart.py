@@ -1,7 +1,7 @@
-"""The server is restarted, or dies, amid the work of many; no job is lost, and none runs twice for it.
+"""No job is lost or duplicated when the server restarts or crashes under load.
 
-Where a server dies, a job may run again because its lease ran out, which is told; and on PostgreSQL, because nothing is
-left of its whole first run in the last moment before.
+After a crash, a job may run again because its lease expired, which is logged. On PostgreSQL it may also run again
+because its whole first run fell just before the crash and was never flushed.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from collections import Counter
 
 import pytest
 
-from tests.faults.many import FEW, Amount, Traffic, assert_each_ended_once
+from tests.faults.many import FEW, Traffic, Workload, assert_each_finished_once
 from tests.faults.stores import Store
 from tests.faults.workers import Site
 
-# What PostgreSQL need not flush at once it flushes after three times 0.2 s at the latest; and the machine is busy.
-LAST_MOMENT = 2.0
+# PostgreSQL flushes asynchronous commits within 3 x 0.2 s. The rest allows for a busy machine.
+FLUSH_WINDOW = 2.0
 
 AMOUNTS = [
     pytest.param(FEW, id="few", marks=pytest.mark.slow),
-    pytest.param(Amount(20_000, 8, 600), id="full", marks=pytest.mark.volume),
+    pytest.param(Workload(20_000, 8, 600), id="full", marks=pytest.mark.volume),
 ]
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_a_restart_amid_the_work_of_many_changes_nothing(site: Site, store: Store, amount: Amount) -> None:
+def test_a_restart_under_load_loses_and_duplicates_no_job(site: Site, store: Store, amount: Workload) -> None:
     traffic = Traffic(site, amount, retry_after=120)
 
     for worker in traffic.workers:
@@ -35,20 +35,18 @@ def test_a_restart_amid_the_work_of_many_changes_nothing(site: Site, store: Stor
     traffic.until(0.3)
     store.server.stop()
     store.server.start()
-    traffic.until_all_is_done()
+    traffic.wait_until_done()
     for worker in traffic.workers:
         worker.send(signal.SIGTERM)
 
     assert [worker.ended() for worker in traffic.workers] == [0] * amount.workers
-    assert_each_ended_once(site, amount)
+    assert_each_finished_once(site, amount)
     assert site.sizes() == (0, 0, 0, 0)
     assert store.left_behind() == set()
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_a_server_that_dies_amid_the_work_of_many_loses_no_job(
-    site: Site, store: Store, kind: str, amount: Amount
-) -> None:
+def test_a_server_crash_under_load_loses_no_job(site: Site, store: Store, kind: str, amount: Workload) -> None:
     traffic = Traffic(site, amount, retry_after=5)
 
     for worker in traffic.workers:
@@ -57,25 +55,25 @@ def test_a_server_that_dies_amid_the_work_of_many_loses_no_job(
     died = time.time()
     store.server.kill()
     store.server.start()
-    traffic.until_all_is_done()
+    traffic.wait_until_done()
     for worker in traffic.workers:
         worker.send(signal.SIGTERM)
 
     assert [worker.ended() for worker in traffic.workers] == [0] * amount.workers
     ends = Counter(line["job"] for line in site.ledger("end"))
     assert ends.keys() == {line["job"] for line in site.ledger("made")}
-    explained = reclaimed(traffic) | (forgotten(site, died) if kind == "postgresql" else set())
+    explained = reclaimed(traffic) | (maybe_unflushed(site, died) if kind == "postgresql" else set())
     assert {job for job, times in ends.items() if times > 1} <= explained
     assert site.sizes() == (0, 0, 0, 0)
     assert store.left_behind() == set()
 
 
 def reclaimed(traffic: Traffic) -> set[str]:
-    """The jobs whose lease ran out, as the workers that took them in have told."""
-    told = [line for line in traffic.said("WARNING") if "reclaimed: its lease expired" in line]
-    return {re.search(r"\[job:(.+?)\]", line)[1] for line in told}
+    """Return the jobs that workers logged as reclaimed after their lease expired."""
+    lines = [line for line in traffic.log_lines("WARNING") if "reclaimed: its lease expired" in line]
+    return {re.search(r"\[job:(.+?)\]", line)[1] for line in lines}
 
 
-def forgotten(site: Site, died: float) -> set[str]:
-    """The jobs that had just ended when the server died, so that it may not have written down that they ever began."""
-    return {line["job"] for line in site.ledger("end") if died - LAST_MOMENT <= line["at"] <= died + LAST_MOMENT}
+def maybe_unflushed(site: Site, died: float) -> set[str]:
+    """Return the jobs that finished around the crash, whose reservation may never have been flushed."""
+    return {line["job"] for line in site.ledger("end") if died - FLUSH_WINDOW <= line["at"] <= died + FLUSH_WINDOW}

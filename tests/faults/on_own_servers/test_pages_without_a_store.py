@@ -1,4 +1,4 @@
-"""A page of the dashboard does not wait for a store that is away or busy: it says so, and what it knew last."""
+"""If the store is unavailable or busy, the dashboard times out quickly and shows the last known state."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from tests.support.databases import make_database
 from tests.support.processes import ServerProcess, wait_until
 from tests.support.proxy import Proxy, proxy_to
 
-# A page allows the store two seconds, other callers ten.
-SOON = 9.0
+# The store timeout is two seconds for the dashboard, and ten for other callers.
+MAX_RESPONSE_TIME = 9.0
 
 
 @dataclass
 class ProxiedDashboard:
-    """An app with a dashboard, behind a proxy, and the address of its store without the proxy."""
+    """An app with a dashboard that reaches its store through a proxy. `url` bypasses the proxy."""
 
     app: Flask
     proxy: Proxy
@@ -33,7 +33,7 @@ class ProxiedDashboard:
     def open(self, address: str = "queues") -> TestResponse:
         return self.app.test_client().get(f"/ops/{address}")
 
-    def answers_again(self) -> bool:
+    def is_available(self) -> bool:
         return self.open().status_code == 200
 
 
@@ -68,35 +68,35 @@ def within(seconds: float) -> Iterator[None]:
     assert time.monotonic() - began < seconds
 
 
-def test_a_page_tells_what_it_knew_of_a_store_that_is_away(
+def test_the_dashboard_shows_cached_queues_while_the_store_is_unavailable(
     shop: ProxiedDashboard, server_of_kind: ServerProcess
 ) -> None:
     assert "letters" in shop.open("").text
 
     shop.proxy.freeze()
-    with within(SOON):
+    with within(MAX_RESPONSE_TIME):
         silent = shop.open("")
-    with within(2.0):  # other requests of the app need the process
-        spared = shop.open("jobs?json")
+    with within(2.0):  # must not tie up the process, which serves other requests too
+        fast_failure = shop.open("jobs?json")
     shop.proxy.thaw()
-    wait_until(shop.answers_again, what="the page")
+    wait_until(shop.is_available, what="the page")
     server_of_kind.stop()
-    with within(SOON):
+    with within(MAX_RESPONSE_TIME):
         gone = shop.open()
     server_of_kind.start()
-    wait_until(shop.answers_again, what="the page")
+    wait_until(shop.is_available, what="the page")
 
-    for answer in (silent, gone):
-        assert answer.status_code == 503
-        assert answer.headers["Retry-After"] == "5"
-        assert "Store unavailable" in answer.text
-        assert "Queues as of" in answer.text
-        assert "letters" in answer.text
-    assert spared.status_code == 503
-    assert [queue["queue"] for queue in spared.json["queues"]] == ["default", "letters"]
+    for response in (silent, gone):
+        assert response.status_code == 503
+        assert response.headers["Retry-After"] == "5"
+        assert "Store unavailable" in response.text
+        assert "Queues as of" in response.text
+        assert "letters" in response.text
+    assert fast_failure.status_code == 503
+    assert [queue["queue"] for queue in fast_failure.json["queues"]] == ["default", "letters"]
 
 
-# How to lock the jobs, and which statements wait for that.
+# Statements that lock the jobs table, and that list the queries waiting for the lock.
 LOCK = {"postgresql": "LOCK TABLE flask_jobs", "mariadb": "LOCK TABLES flask_jobs WRITE"}
 WAITING = {
     "postgresql": "SELECT query FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
@@ -105,18 +105,18 @@ WAITING = {
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"], indirect=True)
-def test_the_server_itself_ends_what_takes_a_page_too_long(kind: str, shop: ProxiedDashboard) -> None:
-    assert shop.answers_again()
+def test_slow_dashboard_queries_are_cancelled_by_the_server(kind: str, shop: ProxiedDashboard) -> None:
+    assert shop.is_available()
     engine = open_engine(shop.url)
 
     with engine.connect().execution_options(isolation_level="READ COMMITTED") as connection, connection.begin():
         connection.exec_driver_sql(LOCK[kind])
-        with within(SOON):
-            answer = shop.open()
+        with within(MAX_RESPONSE_TIME):
+            response = shop.open()
         still_waiting = connection.exec_driver_sql(WAITING[kind].replace("%", "%%")).all()
     engine.dispose()
 
-    assert answer.status_code == 503
-    assert "timed out" in answer.text
+    assert response.status_code == 503
+    assert "timed out" in response.text
     assert still_waiting == []
-    assert shop.answers_again()
+    assert shop.is_available()

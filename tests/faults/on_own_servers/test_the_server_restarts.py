@@ -1,4 +1,4 @@
-"""The server ends all sessions, is away, and comes back: the worker waits, says little, and loses nothing."""
+"""During a server restart the worker waits, logs only a few lines, and loses no job."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from tests.faults.stores import Store, own_server, store_on
 from tests.faults.workers import Site, Worker
 from tests.support.processes import wait_until
 
-# An outage is one line at its begin, one at its end, and one for a lease that could not be renewed.
-HANDFUL = 5
+# An outage logs one line when it starts, one when it ends, and one for a lease that could not be renewed.
+MAX_LOG_LINES = 5
 
 
-def troubles(worker: Worker) -> list[str]:
+def warnings_and_errors(worker: Worker) -> list[str]:
     return worker.lines("WARNING") + worker.lines("ERROR")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("running", "away"),
+    ("running", "downtime"),
     [pytest.param(2.0, 1.0, id="short"), pytest.param(15.0, 10.0, id="full", marks=pytest.mark.volume)],
 )
-def test_a_running_job_and_20_queued_ones_outlive_ended_sessions_and_a_restart(
-    site: Site, store: Store, running: float, away: float
+def test_running_and_queued_jobs_survive_killed_sessions_and_a_restart(
+    site: Site, store: Store, running: float, downtime: float
 ) -> None:
     ids = site.dispatch(Brief("long", running), *[Brief("queued")] * 20)
     worker = site.work()
@@ -34,7 +34,7 @@ def test_a_running_job_and_20_queued_ones_outlive_ended_sessions_and_a_restart(
 
     store.end_sessions()
     store.server.stop()
-    time.sleep(away)
+    time.sleep(downtime)
     store.server.start()
     wait_until(lambda: len(site.ledger("end")) == 21 and site.sizes() == (0, 0, 0, 0))
     worker.send(signal.SIGTERM)
@@ -42,12 +42,12 @@ def test_a_running_job_and_20_queued_ones_outlive_ended_sessions_and_a_restart(
     assert worker.ended() == 0, worker.log
     assert sorted(line["job"] for line in site.ledger("begin")) == sorted(ids)
     assert {line["attempt"] for line in site.ledger("begin")} == {1}
-    assert len(troubles(worker)) <= 2 * HANDFUL, worker.log
+    assert len(warnings_and_errors(worker)) <= 2 * MAX_LOG_LINES, worker.log
     assert store.left_behind() == set()
 
 
 @pytest.mark.slow
-def test_a_job_that_ends_while_the_server_is_away_is_settled_when_it_is_back(site: Site, store: Store) -> None:
+def test_a_job_that_finishes_during_an_outage_is_settled_afterwards(site: Site, store: Store) -> None:
     (job_id, next_id) = site.dispatch(Gated("long"), Brief("next"))
     worker = site.work("--stop-when-empty")
     wait_until(lambda: site.ledger("begin"))
@@ -59,30 +59,30 @@ def test_a_job_that_ends_while_the_server_is_away_is_settled_when_it_is_back(sit
 
     assert worker.ended() == 0, worker.log
     assert [line["job"] for line in site.ledger("begin")] == [job_id, next_id]
-    assert len(troubles(worker)) <= HANDFUL, worker.log
+    assert len(warnings_and_errors(worker)) <= MAX_LOG_LINES, worker.log
     assert store.left_behind() == set()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("away", [3.0, pytest.param(10.0, marks=pytest.mark.volume)])
-def test_an_outage_is_a_handful_of_lines_however_often_the_worker_tries(site: Site, store: Store, away: float) -> None:
+@pytest.mark.parametrize("downtime", [3.0, pytest.param(10.0, marks=pytest.mark.volume)])
+def test_an_outage_logs_only_a_few_lines(site: Site, store: Store, downtime: float) -> None:
     worker = site.work().started()
     before = len(worker.log.splitlines())
 
     store.server.stop()
-    time.sleep(away)
-    said = worker.log.splitlines()[before:]
+    time.sleep(downtime)
+    logged = worker.log.splitlines()[before:]
     store.server.start()
     wait_until(lambda: "The store is available again" in worker.log)
     worker.send(signal.SIGTERM)
 
-    assert len(said) == 1
+    assert len(logged) == 1
     assert worker.ended() == 0
-    assert len(worker.log.splitlines()) - before <= HANDFUL
+    assert len(worker.log.splitlines()) - before <= MAX_LOG_LINES
 
 
 @pytest.mark.slow
-def test_a_server_that_stays_away_ends_the_worker_with_a_code_of_its_own(site: Site, store: Store) -> None:
+def test_the_worker_exits_with_code_3_after_give_up_after(site: Site, store: Store) -> None:
     worker = site.work("--give-up-after", "1").started()
     stopped = time.monotonic()
 
@@ -96,7 +96,7 @@ def test_a_server_that_stays_away_ends_the_worker_with_a_code_of_its_own(site: S
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["--in-process", "--processes=1"])
-def test_a_worker_that_is_started_while_the_server_is_away_waits_for_it(site: Site, store: Store, mode: str) -> None:
+def test_a_worker_started_during_an_outage_waits_for_the_server(site: Site, store: Store, mode: str) -> None:
     ids = site.dispatch(Brief("queued"))
     store.server.stop()
 
@@ -107,14 +107,12 @@ def test_a_worker_that_is_started_while_the_server_is_away_waits_for_it(site: Si
     assert worker.ended() == 0, worker.log
     assert "The store is available again" in worker.log
     assert [line["job"] for line in site.ledger("begin")] == ids
-    assert len(troubles(worker)) == 2, worker.log
+    assert len(warnings_and_errors(worker)) == 2, worker.log
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["--in-process", "--processes=1"])
-def test_a_worker_that_is_started_while_the_server_is_away_gives_up_as_any_other(
-    site: Site, store: Store, mode: str
-) -> None:
+def test_a_worker_started_during_an_outage_honours_give_up_after(site: Site, store: Store, mode: str) -> None:
     _ = site.app
     store.server.stop()
 
@@ -132,14 +130,14 @@ IDLE_LIMITS = {
 
 
 @pytest.mark.slow
-def test_connections_that_the_server_cuts_when_they_are_idle_are_replaced_unnoticed(site: Site, kind: str) -> None:
+def test_connections_closed_by_an_idle_timeout_are_replaced_silently(site: Site, kind: str) -> None:
     with own_server(kind, *IDLE_LIMITS[kind]) as server:
         store_on(server).serve(site)
         worker = site.work("--sleep", "30").started()
         ids = site.dispatch(Gated("long"))
         wait_until(lambda: site.ledger("begin"))
 
-        time.sleep(1.8)  # both sides have not been heard of for longer than the limit
+        time.sleep(1.8)  # both the app and the worker exceed the idle timeout
         ids += site.dispatch(*[Brief("queued")] * 5)
         site.open_gate("long", 1)
         wait_until(lambda: len(site.ledger("end")) == 6 and site.sizes() == (0, 0, 0, 0))
@@ -150,5 +148,5 @@ def test_connections_that_the_server_cuts_when_they_are_idle_are_replaced_unnoti
 
         assert worker.ended() == 0, worker.log
         assert sorted(line["job"] for line in site.ledger("begin")) == sorted(ids)
-        assert troubles(worker) == []
+        assert warnings_and_errors(worker) == []
         site.close()

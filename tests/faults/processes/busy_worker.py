@@ -1,4 +1,4 @@
-"""Work through the queue: renew each lease often, and write a row of the app's own for each job."""
+"""Drain the queue, renewing leases frequently and inserting an app row for each job."""
 
 import json
 import sqlite3
@@ -25,8 +25,8 @@ def keep_alive():
             errors.append(repr(error))
 
 
-heart = threading.Thread(target=keep_alive)
-heart.start()
+renewer = threading.Thread(target=keep_alive)
+renewer.start()
 try:
     while True:
         exchange = driver.exchange(settled, ["default"], new_id(), Room(limit=1))
@@ -42,5 +42,5 @@ try:
         app.commit()
 finally:
     stopped.set()
-    heart.join()
+    renewer.join()
 print(json.dumps({"errors": errors, "done": done}))

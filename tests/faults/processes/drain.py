@@ -1,4 +1,4 @@
-"""Pop and ack until the queue is empty; print each start: id, attempt, instant, reclaims seen, errors."""
+"""Pop and ack until the queue is empty. Print each start (id, attempt, timestamp) and the number of reclaims."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""Push jobs with every kind of due time, or print the instants that are stored, in this process's time zone."""
+"""Push jobs with every form of due time, or print the stored timestamps, in this process's time zone."""
 
 import datetime as dt
 import json
@@ -14,14 +14,14 @@ from flask_jobs.drivers.database import DatabaseDriver, open_engine
 
 file, clock, action = sys.argv[1:4]
 driver = DatabaseDriver(open_engine(f"sqlite:///{file}"), clock=clock)
-third = zoneinfo.ZoneInfo("Europe/Berlin")
+third_zone = zoneinfo.ZoneInfo("Europe/Berlin")
 dues = {
     "seconds": 5,
     "timedelta": dt.timedelta(seconds=5),
-    "aware": dt.datetime.fromtimestamp(time.time() + 5, tz=third),
-    "summer": dt.datetime(2031, 3, 30, 3, 30, tzinfo=third),
-    "autumn-first": dt.datetime(2031, 10, 26, 2, 30, tzinfo=third, fold=0),
-    "autumn-second": dt.datetime(2031, 10, 26, 2, 30, tzinfo=third, fold=1),
+    "aware": dt.datetime.fromtimestamp(time.time() + 5, tz=third_zone),
+    "summer": dt.datetime(2031, 3, 30, 3, 30, tzinfo=third_zone),
+    "autumn-first": dt.datetime(2031, 10, 26, 2, 30, tzinfo=third_zone, fold=0),
+    "autumn-second": dt.datetime(2031, 10, 26, 2, 30, tzinfo=third_zone, fold=1),
 }
 if action == "push":
     for name, value in dues.items():

@@ -1,4 +1,4 @@
-"""Move one job round and round in a child, kill the child at random instants, and say where the job was each time."""
+"""Release or retry one job in a loop in a child process, kill it at random times, and print where the job was."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from flask_jobs.driver.envelope import After, Entry, Envelope, ErrorRecord, Even
 from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 
-file, way, kills = sys.argv[1], sys.argv[2], int(sys.argv[3])
+file, transition, kills = sys.argv[1], sys.argv[2], int(sys.argv[3])
 
 
 def open_driver():
@@ -34,14 +34,14 @@ def retry(driver):
         driver.retry(failed.envelope.id, new_id())
 
 
-def go_round():
+def move_forever():
     driver = open_driver()
     while True:
-        {"release": release, "retry": retry}[way](driver)
+        {"release": release, "retry": retry}[transition](driver)
 
 
-def places(engine):
-    """How many rows the job has among the stored and among the failed."""
+def row_counts(engine):
+    """Return the row counts of the jobs table and the failed jobs table."""
     with engine.connect() as connection:
         return [
             connection.execute(sa.text(f"SELECT count(*) FROM {table}")).scalar()
@@ -57,11 +57,11 @@ seen = []
 for _ in range(kills):
     child = os.fork()
     if not child:
-        go_round()
+        move_forever()
     time.sleep(0.05 + random.random() * 0.05)
     os.kill(child, signal.SIGKILL)
     os.waitpid(child, 0)
     engine = open_engine(f"sqlite:///{file}")
-    seen.append(places(engine))
+    seen.append(row_counts(engine))
     engine.dispose()
 print(json.dumps(seen))

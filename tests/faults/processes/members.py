@@ -1,6 +1,6 @@
-"""Works off members and callbacks with several threads until it is told to stop, and prints what followed from them.
+"""Process batch members and callbacks in several threads until stdin closes, then print the jobs they triggered.
 
-Arguments: url, prefix (of keys on Redis), threads. A job whose body is "fail" fails.
+Arguments: url, prefix (of Redis keys), threads. A job whose body is "fail" fails.
 """
 
 import json
@@ -15,7 +15,7 @@ from flask_jobs.drivers.redis.driver import RedisDriver
 url, prefix, threads = sys.argv[1], sys.argv[2], int(sys.argv[3])
 engine = None if url.startswith("redis:") else open_engine(url)
 followed, errors, stale = [], [], []
-is_over = threading.Event()
+stop_requested = threading.Event()
 
 
 def open_driver():
@@ -28,21 +28,21 @@ def work(limit):
     driver = open_driver()
     room = Room(limit, 1.0, {"shop.send-invoice": 0.001})
     settlements = []
-    while settlements or not is_over.is_set():
+    while settlements or not stop_requested.is_set():
         try:
-            answer = driver.exchange(settlements, ["default", "callbacks"], new_id(), room)
-        except Exception as error:  # no error may happen here, of any kind
+            result = driver.exchange(settlements, ["default", "callbacks"], new_id(), room)
+        except Exception as error:  # any error fails the test
             errors.append(repr(error))
             return
-        stale.extend(one.reservation.envelope.id for one in answer.stale)
-        followed.extend((one.envelope.ties.batch, one.envelope.name) for one in answer.settled.followed)
-        settlements = [ended(reservation) for reservation in answer.popped.reservations]
+        stale.extend(one.reservation.envelope.id for one in result.stale)
+        followed.extend((one.envelope.ties.batch, one.envelope.name) for one in result.settled.followed)
+        settlements = [settlement_for(reservation) for reservation in result.popped.reservations]
         if not settlements:
-            driver.wait(["default", "callbacks"], timeout=0.05, stopping=is_over.is_set)
+            driver.wait(["default", "callbacks"], timeout=0.05, stopping=stop_requested.is_set)
     driver.close()
 
 
-def ended(reservation):
+def settlement_for(reservation):
     if reservation.envelope.body == "fail":
         return Fail(reservation, ErrorRecord("ValueError", "no"), reservation.counters)
     return Ack(reservation)
@@ -52,7 +52,7 @@ workers = [threading.Thread(target=work, args=(1 + number % 3,)) for number in r
 for worker in workers:
     worker.start()
 sys.stdin.read()
-is_over.set()
+stop_requested.set()
 for worker in workers:
     worker.join()
 if engine is not None:

@@ -1,4 +1,4 @@
-"""Retry all that had failed when it began, or so many portions of it; print how much, and the memory it took."""
+"""Retry the failed jobs up to a cursor, optionally only some chunks. Print their number and the peak memory."""
 
 import json
 import sys
@@ -7,10 +7,10 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from tests.support.memory import peak_of
 
-file, upto, portions = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+file, upto, chunks = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))
 retried = 0
-while portions and (portion := driver.retry_many(new_id, upto=upto)):
-    retried += len(portion)
-    portions -= 1
+while chunks and (chunk := driver.retry_many(new_id, upto=upto)):
+    retried += len(chunk)
+    chunks -= 1
 print(json.dumps({"retried": retried, "megabytes": peak_of()}))

@@ -1,6 +1,6 @@
-"""Works off a database with several threads until it is empty, and prints what was done and what went wrong.
+"""Drain a database queue with several threads, and print the finished jobs and the errors.
 
-Arguments: url, threads, "own" for an engine of the driver's or "app" for one as an app makes it.
+Arguments: url, threads, and "own" for the driver's engine or "app" for a plain SQLAlchemy engine.
 """
 
 import json
@@ -14,8 +14,8 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Counters, Entry, Event, Release, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 
-url, threads, whose = sys.argv[1], int(sys.argv[2]), sys.argv[3]
-engine = open_engine(url) if whose == "own" else sa.create_engine(url, pool_size=threads)
+url, threads, engine_kind = sys.argv[1], int(sys.argv[2]), sys.argv[3]
+engine = open_engine(url) if engine_kind == "own" else sa.create_engine(url, pool_size=threads)
 done, errors, stale = [], [], []
 is_all_pushed = threading.Event()
 room = Room(10, 1.0, {"shop.send-invoice": 0.001})
@@ -26,18 +26,18 @@ def work():
     settlements = []
     while True:
         try:
-            answer = driver.exchange(settlements, ["default"], new_id(), room)
-        except Exception as error:  # no error may happen here, of any kind
+            result = driver.exchange(settlements, ["default"], new_id(), room)
+        except Exception as error:  # any error fails the test
             errors.append(repr(error))
             return
-        stale.extend(settlement.reservation.envelope.id for settlement in answer.stale)
-        settlements = [ended(reservation) for reservation in answer.popped.reservations]
+        stale.extend(settlement.reservation.envelope.id for settlement in result.stale)
+        settlements = [run_job(reservation) for reservation in result.popped.reservations]
         sizes = driver.size("default")
         if not settlements and is_all_pushed.is_set() and sizes.ready == sizes.delayed == 0:
             return
 
 
-def ended(reservation):
+def run_job(reservation):
     time.sleep(0.001)
     if reservation.envelope.body == "fail once" and reservation.attempt == 1:
         entry = Entry(Event.ERROR, reservation.now, 1, "once")

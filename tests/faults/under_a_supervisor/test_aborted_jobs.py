@@ -28,7 +28,7 @@ ACTIVE = {
 
 @pytest.fixture(params=["postgresql+psycopg", "postgresql+psycopg2", "mariadb+pymysql"])
 def slow_statement(request, site):
-    """A job with a slow statement in the app's database, and a function that says whether the server runs it."""
+    """A job that runs a slow statement in the app's database, and a function that checks whether it is running."""
     kind, name = request.param.partition("+")[0], f"flask_jobs_test_{secrets.token_hex(4)}"
     statement = f"{STATEMENTS[kind]} AS {name}"
 

@@ -1,4 +1,4 @@
-"""Jobs, apps and systems that harm a supervisor and its workers in unexpected ways."""
+"""Jobs and apps that interfere with the supervisor or its workers in unexpected ways."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from pathlib import Path
 
 from tests.support.processes import wait_until
 
-from ..app import Brief, Deaf, Elsewhere
+from ..app import Brief, ChangesProcessGroup, IgnoresSignals
 from ..workers import Site
 
 
-def test_a_worker_whose_job_has_dropped_the_signal_leaves_all_the_same(site: Site) -> None:
+def test_a_worker_exits_on_restart_even_if_its_job_ignores_signals(site: Site) -> None:
     supervisor = site.supervise().started()
-    site.dispatch(Deaf(3), Deaf(3))
+    site.dispatch(IgnoresSignals(3), IgnoresSignals(3))
     wait_until(lambda: site.ledger("begin"))
 
     site.command("restart")
@@ -24,7 +24,7 @@ def test_a_worker_whose_job_has_dropped_the_signal_leaves_all_the_same(site: Sit
     assert len(site.ledger("end")) == 1
 
 
-def test_idle_threads_wait_for_work_side_by_side(site: Site) -> None:
+def test_several_idle_threads_wait_for_jobs_without_errors(site: Site) -> None:
     supervisor = site.supervise("--threads", "3").started()
     for number in range(5):
         site.dispatch(Brief(str(number), 0.1))
@@ -59,7 +59,7 @@ def create_app(name):
 """
 
 
-def test_an_app_may_change_the_folder_it_works_in(tmp_path: Path) -> None:
+def test_an_app_may_change_its_working_directory(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(f"HERE = {str(tmp_path)!r}\n{APP}")
     flask = [sys.executable, "-m", "flask", "--app", "shop:create_app('shop')"]
 
@@ -74,9 +74,9 @@ def test_an_app_may_change_the_folder_it_works_in(tmp_path: Path) -> None:
     assert (tmp_path / "elsewhere" / "ran").read_text() == str(tmp_path / "elsewhere")
 
 
-def test_a_job_that_moves_to_another_process_group_is_ended_all_the_same(site: Site) -> None:
+def test_a_job_that_changes_its_process_group_still_times_out(site: Site) -> None:
     supervisor = site.supervise("--tries", "1").started()
-    site.dispatch(Elsewhere())
+    site.dispatch(ChangesProcessGroup())
 
     wait_until(site.failed)
 

@@ -1,4 +1,4 @@
-"""Workers share no connection with each other or with the supervisor, also if the app's factory has opened some."""
+"""Workers share no connections with each other or the supervisor, even if the app factory opens some."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.servers import own_prefix, required_redis
 
 
 @pytest.mark.slow
-def test_each_child_has_connections_of_its_own(site: Site, tmp_path: Path) -> None:
+def test_each_worker_process_has_its_own_connections(site: Site, tmp_path: Path) -> None:
     name = f"flask_jobs_test_{tmp_path.parent.name.replace('-', '_')}_children"
     redis = required_redis()
     with own_database(required_server(POSTGRESQL), name) as url, own_prefix(redis) as prefix:

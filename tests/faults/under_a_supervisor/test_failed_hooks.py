@@ -1,4 +1,4 @@
-"""The `failed()` of a job whose worker is dead is called in another one: soon, and without a storm of starts."""
+"""If a job's worker dies, another worker calls its `failed()` hook promptly, and without a restart storm."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ import pytest
 
 from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated
-from tests.faults.hard_jobs import DiesAgain, Hard, SlowHook
+from tests.faults.hard_jobs import DiesInHook, Misbehaving, SlowHook
 from tests.faults.workers import Site
 from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
 
-def test_a_hook_is_called_between_two_jobs_if_no_worker_is_ever_free(site: Site) -> None:
+def test_a_hook_is_called_between_two_jobs_if_no_worker_is_idle(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"
         site.connection.update(driver="redis", url=proxy.url, prefix=prefix, retry_after=600)
-        site.dispatch(Gated("hours"))  # with the first worker
+        site.dispatch(Gated("hours"))  # occupies the first worker
         worker = site.supervise("--processes", "2")
         wait_until(lambda: site.ledger("begin", label="hours") and worker.log.count("worker started") == 2)
-        (job_id,) = site.dispatch(Hard("die", tries=1))
+        (job_id,) = site.dispatch(Misbehaving("die", tries=1))
         proxy.hold_back(0, matching=job_id.encode())
         site.dispatch(Brief("long", 3), Gated("next"))
         assert proxy.halted.wait(30)
@@ -38,7 +38,7 @@ def test_a_hook_is_called_between_two_jobs_if_no_worker_is_ever_free(site: Site)
         site.close()
 
 
-def test_a_hook_in_another_worker_has_the_time_limit_of_its_job(site: Site) -> None:
+def test_a_hook_called_in_another_worker_uses_its_jobs_timeout(site: Site) -> None:
     site.supervise("--timeout", "2").started()
     site.dispatch(SlowHook(30, limit=0.5), SlowHook(3, limit=30))
     wait_until(lambda: len(site.ledger("hook")) == 2)
@@ -48,9 +48,9 @@ def test_a_hook_in_another_worker_has_the_time_limit_of_its_job(site: Site) -> N
 
 
 @pytest.mark.slow
-def test_hooks_that_end_their_workers_are_called_once_each_and_after_growing_pauses(site: Site) -> None:
+def test_hooks_that_kill_their_workers_are_called_once_each_with_backoff(site: Site) -> None:
     site.supervise("--threads", "4").started()
-    site.dispatch(*(DiesAgain(number) for number in range(4)))
+    site.dispatch(*(DiesInHook(number) for number in range(4)))
     wait_until(lambda: len(site.ledger("begin")) == 4)
     (site.folder / "die").touch()
     wait_until(lambda: len(site.ledger("hook")) >= 4)
@@ -58,5 +58,5 @@ def test_hooks_that_end_their_workers_are_called_once_each_and_after_growing_pau
     hooks = site.ledger("hook")
     assert sorted(line["number"] for line in hooks) == [0, 1, 2, 3]
     pauses = [after["at"] - before["at"] for before, after in pairwise(hooks)]
-    assert all(pause >= least for pause, least in zip(pauses, (0.5, 1, 2), strict=True)), pauses
+    assert all(pause >= minimum for pause, minimum in zip(pauses, (0.5, 1, 2), strict=True)), pauses
     assert {failed.hook for failed in site.failed()} == {Hook.RAISED}

@@ -1,4 +1,4 @@
-"""A range of `--processes`: workers start for what waits, and none while nothing does."""
+"""Autoscaling with a `--processes` range: workers start for a backlog, and none while the queue is empty."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.faults.workers import Site
 from tests.support.processes import wait_until
 
 
-def test_workers_start_with_the_backlog_and_run_it_side_by_side(site: Site) -> None:
+def test_workers_scale_up_with_the_backlog_and_run_it_concurrently(site: Site) -> None:
     worker = site.supervise("--processes", "0-3", "--jobs-each", "1", "--preload")
     wait_until(lambda: "0 to 3 processes" in worker.log)
 
@@ -39,7 +39,7 @@ def test_a_pool_grows_for_jobs_that_wait_in_partitions(site: Site) -> None:
     assert len({line["pid"] for line in site.ledger("begin")}) == 3
 
 
-def test_a_pool_ends_when_nothing_is_due_if_it_is_told_to(site: Site) -> None:
+def test_an_autoscaling_pool_exits_with_stop_when_empty(site: Site) -> None:
     site.dispatch(Brief("one"), Brief("two"))
 
     worker = site.supervise("--processes", "0-3", "--stop-when-empty")
@@ -48,7 +48,7 @@ def test_a_pool_ends_when_nothing_is_due_if_it_is_told_to(site: Site) -> None:
     assert len(site.ledger("end")) == 2
 
 
-def test_two_commands_share_the_total(site: Site) -> None:
+def test_two_supervisors_share_the_total_process_limit(site: Site) -> None:
     commands = [site.supervise("--processes", "0-3", "--jobs-each", "1", "--total", "2", "--preload") for _ in range(2)]
     wait_until(lambda: len(json.loads(site.command("workers", "--json"))) == 2)
     site.dispatch(*(Gated(f"job-{number}") for number in range(4)))
@@ -65,13 +65,13 @@ def test_two_commands_share_the_total(site: Site) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql", "mariadb", "redis"])
-def test_a_pool_at_rest_starts_twenty_workers_before_any_job_of_a_burst_ends(
+def test_an_idle_pool_scales_to_twenty_workers_before_any_job_of_a_burst_finishes(
     site: Site, tmp_path: Path, kind: str
 ) -> None:
     with common_store(kind, tmp_path) as store:
         store.serve(site)
         worker = site.supervise("--processes", "1-20", "--preload").started()
-        site.dispatch(Brief("first"))  # the worker has waited since
+        site.dispatch(Brief("first"))  # afterwards the worker is known to be idle
         wait_until(lambda: site.ledger("end"))
 
         site.dispatch(*(Gated("burst") for _ in range(1_000)))

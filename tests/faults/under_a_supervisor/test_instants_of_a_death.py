@@ -1,4 +1,4 @@
-"""What becomes of a job does not depend on luck: each instant in which its worker can die has its answer."""
+"""A job has a well-defined outcome at every point at which its worker can die."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from flask_jobs.driver.envelope import Hook
 from flask_jobs.drivers.redis.scripts import load
 from tests.faults.app import Brief, Broken, Gated
-from tests.faults.hard_jobs import FailsAtAGate, Hard, Risky, Uninterrupted
+from tests.faults.hard_jobs import CrashesBeforeHandle, FailsAtAGate, Misbehaving, Uninterrupted
 from tests.faults.workers import Site
 from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
@@ -19,14 +19,14 @@ from tests.support.servers import own_prefix, required_redis
 
 
 @pytest.mark.slow
-def test_a_job_whose_body_has_not_begun_is_not_charged_for_the_death_of_its_worker(site: Site) -> None:
+def test_a_worker_crash_before_handle_does_not_use_an_attempt(site: Site) -> None:
     site.connection["retry_after"] = 600
     (site.folder / "loading").touch()
     (site.folder / "middleware").touch()
 
     site.supervise().started()
     site.dispatch(Uninterrupted())
-    (job_id,) = site.dispatch(Risky())
+    (job_id,) = site.dispatch(CrashesBeforeHandle())
     wait_until(lambda: len(site.ledger("fused")) == 1)
     wait_until(lambda: (stored := site.stored(job_id)) is not None and stored.counters.interruptions >= 1)
     wait_until(lambda: site.ledger("end", job=job_id))
@@ -38,10 +38,10 @@ def test_a_job_whose_body_has_not_begun_is_not_charged_for_the_death_of_its_work
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reached", [False, True], ids=["unheard", "heard"])
-def test_a_finished_job_is_acknowledged_for_a_worker_that_died_settling_it(site: Site, reached: bool) -> None:
-    """The settlement is held up on its way to Redis, or its answer on the way back, and then the worker dies.
+def test_a_finished_job_is_acked_if_its_worker_dies_while_settling_it(site: Site, reached: bool) -> None:
+    """The proxy holds back the settlement or its reply, and then the worker dies.
 
-    With the answer would have come the next job: it was popped in the same round trip, by a worker who never knew.
+    The reply would have carried the next job, which was popped in the same round trip without the worker knowing.
     """
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
@@ -67,7 +67,7 @@ def test_a_finished_job_is_acknowledged_for_a_worker_that_died_settling_it(site:
         site.close()
 
 
-def test_what_the_pop_of_a_dead_worker_takes_later_than_it_is_looked_for_is_looked_for_again(site: Site) -> None:
+def test_a_dead_workers_pop_that_arrives_after_recovery_is_recovered_too(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"
@@ -91,7 +91,7 @@ def test_what_the_pop_of_a_dead_worker_takes_later_than_it_is_looked_for_is_look
         site.close()
 
 
-def test_jobs_of_a_pop_whose_answer_comes_too_late_return_to_their_queue(site: Site) -> None:
+def test_jobs_reserved_by_a_timed_out_pop_return_to_their_queue(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"
@@ -114,9 +114,9 @@ def test_jobs_of_a_pop_whose_answer_comes_too_late_return_to_their_queue(site: S
 
 
 @pytest.mark.slow
-def test_the_hook_of_a_job_that_failed_with_its_worker_runs_once_in_a_healthy_one(site: Site) -> None:
+def test_the_hook_of_a_job_that_killed_its_worker_runs_once_in_another_worker(site: Site) -> None:
     worker = site.supervise("--stop-when-empty", "--processes", "2")
-    ids = site.dispatch(Hard("die", tries=1), Hard("die", tries=2))
+    ids = site.dispatch(Misbehaving("die", tries=1), Misbehaving("die", tries=2))
     code = worker.ended()
 
     assert code == 0
@@ -134,14 +134,14 @@ def test_the_hook_of_a_job_that_failed_with_its_worker_runs_once_in_a_healthy_on
 
 
 @pytest.mark.slow
-def test_a_hook_that_its_worker_did_not_live_to_call_is_called_in_another(site: Site) -> None:
-    """The worker dies when its job is recorded as failed, before it hears of that."""
+def test_a_hook_runs_in_another_worker_if_its_own_dies_before_calling_it(site: Site) -> None:
+    """The worker dies after the store has recorded the failure, but before the reply arrives."""
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"
         site.connection.update(driver="redis", url=proxy.url, prefix=prefix, retry_after=600)
         site.supervise().started()
-        (first,) = site.dispatch(Broken())  # from now on the server knows all scripts
+        (first,) = site.dispatch(Broken())  # loads all scripts into the server
         wait_until(lambda: site.failed())
         (job_id,) = site.dispatch(FailsAtAGate())
         (begun,) = wait_until(lambda: site.ledger("begin", job=job_id))
@@ -162,7 +162,7 @@ def test_a_hook_that_its_worker_did_not_live_to_call_is_called_in_another(site: 
 
 
 @pytest.mark.slow
-def test_a_hook_that_ends_its_worker_is_not_called_again(site: Site) -> None:
+def test_a_hook_that_kills_its_worker_is_not_called_again(site: Site) -> None:
     site.supervise().started()
     for name in ("gate", "hook"):
         (site.folder / name).touch()
@@ -185,8 +185,8 @@ def test_a_hook_does_not_wait_behind_a_long_job(site: Site) -> None:
         wait_until(lambda: worker.log.count("worker started") == 2)
         site.dispatch(Gated("long"))
         wait_until(lambda: site.ledger("begin"))
-        site.dispatch(Hard("os._exit", tries=1))
-        proxy.delay = 0.3  # so that a fresh process is on its way before the store has recorded the failure
+        site.dispatch(Misbehaving("os._exit", tries=1))
+        proxy.delay = 0.3  # so that a replacement process is starting before the store records the failure
         wait_until(lambda: site.ledger("hook"))
 
         assert site.ledger("end") == []

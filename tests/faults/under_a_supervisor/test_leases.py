@@ -1,4 +1,4 @@
-"""Under a supervisor, jobs of a dead worker run before their leases end, and a lease ends no running job."""
+"""A supervisor requeues a dead worker's jobs without waiting for their leases, and renews those of running jobs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from flask_jobs.driver.stored import State
 from tests.faults.app import Brief, Gated
-from tests.faults.hard_jobs import Hard
+from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site
 from tests.support.processes import wait_until
 
@@ -18,7 +18,7 @@ from tests.support.processes import wait_until
 def test_the_job_of_a_killed_worker_runs_again_without_waiting_for_its_lease(site: Site) -> None:
     site.connection["retry_after"] = 600
     worker = site.supervise("--processes", "2").started()
-    (job_id,) = site.dispatch(Hard("sleep", bad=1))
+    (job_id,) = site.dispatch(Misbehaving("sleep", bad=1))
     (first,) = wait_until(lambda: site.ledger("begin"))
 
     os.kill(first["pid"], signal.SIGKILL)
@@ -34,11 +34,11 @@ def test_the_job_of_a_killed_worker_runs_again_without_waiting_for_its_lease(sit
 
 
 @pytest.mark.slow
-def test_a_job_that_holds_the_interpreter_for_three_leases_keeps_its_lease(site: Site) -> None:
+def test_a_job_that_holds_the_gil_for_three_lease_periods_keeps_its_lease(site: Site) -> None:
     site.connection["retry_after"] = 2
-    (job_id,) = site.dispatch(Hard("hold", seconds=6.5))
+    (job_id,) = site.dispatch(Misbehaving("hold", seconds=6.5))
 
-    worker = site.supervise("--processes", "2")  # the other one would take what looks abandoned
+    worker = site.supervise("--processes", "2")  # the second worker would reclaim the job if its lease expired
     wait_until(lambda: site.ledger("end"), within=60)
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
@@ -49,7 +49,7 @@ def test_a_job_that_holds_the_interpreter_for_three_leases_keeps_its_lease(site:
 
 
 @pytest.mark.slow
-def test_a_worker_that_was_stopped_for_its_lease_is_ended_before_its_successor_begins(site: Site) -> None:
+def test_a_worker_suspended_past_its_lease_is_killed_before_the_job_runs_again(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))
     worker = site.supervise()
@@ -71,7 +71,7 @@ def test_a_worker_that_was_stopped_for_its_lease_is_ended_before_its_successor_b
 
 
 @pytest.mark.slow
-def test_a_whole_tree_that_stood_still_changes_nothing_says_so_once_and_goes_on(site: Site) -> None:
+def test_a_suspended_process_tree_writes_nothing_warns_once_and_continues(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))
     frozen = site.supervise()

@@ -1,4 +1,4 @@
-"""Processes are replaced before they grow too large, between two jobs, and the supervisor does not grow at all."""
+"""Worker processes are recycled between jobs before they grow too large, and the supervisor does not grow."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.processes import wait_until
 @pytest.mark.parametrize(
     ("amount", "every"), [(100, 25), pytest.param(2_000, 10, marks=[pytest.mark.volume, pytest.mark.timeout(900)])]
 )
-def test_replacing_a_process_doubles_no_job_and_the_supervisor_stays_small(site: Site, amount: int, every: int) -> None:
+def test_recycling_duplicates_no_job_and_the_supervisor_stays_small(site: Site, amount: int, every: int) -> None:
     worker = site.supervise("--processes", "2", "--recycle", "20", "--memory", "150").started()
     text = "x" * 200_000
     for begin in range(0, amount, 50):
@@ -40,7 +40,7 @@ def test_replacing_a_process_doubles_no_job_and_the_supervisor_stays_small(site:
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
-def test_a_limit_below_the_size_of_the_app_leaves_each_process_one_job(site: Site, threads: str) -> None:
+def test_a_memory_limit_below_the_apps_size_recycles_after_every_job(site: Site, threads: str) -> None:
     worker = site.supervise("--memory", "1", "--threads", threads).started()
     for number in range(2):
         site.dispatch(Brief(str(number)))

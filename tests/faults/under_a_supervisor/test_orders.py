@@ -1,4 +1,4 @@
-"""What a supervisor is told by signals, by the store and by the app, and what it tells its service manager."""
+"""Controlling a supervisor through signals, the store and the app, and its systemd notifications."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from tests.faults.workers import Site
 from tests.support.processes import wait_until
 
 
-def test_workers_pause_and_go_on_at_a_signal(site: Site) -> None:
+def test_signals_pause_and_resume_workers(site: Site) -> None:
     worker = site.supervise("--processes", "2").started()
     worker.process.send_signal(signal.SIGUSR2)
     wait_until(lambda: "Workers paused until SIGCONT." in worker.log)
-    time.sleep(0.3)  # the order is given in the turn that says so
+    time.sleep(0.3)  # the workers are paused in the same loop iteration that logs this
 
     site.dispatch(Brief("one"))
     time.sleep(1)
@@ -33,19 +33,19 @@ def test_workers_pause_and_go_on_at_a_signal(site: Site) -> None:
     assert len(worker.children) == 2
 
 
-def test_a_restart_ends_the_command_after_the_current_job(site: Site) -> None:
+def test_a_restart_exits_after_the_current_job(site: Site) -> None:
     worker = site.supervise("--grace", "1").started()
     site.dispatch(Gated("one"))
     wait_until(lambda: site.ledger("begin"))
     site.dispatch(Brief("next"))
 
     site.command("restart")
-    time.sleep(3)  # it asks every two seconds, and a restart has no grace
-    still_there = worker.is_alive
+    time.sleep(3)  # the supervisor polls every two seconds, and --grace does not apply to a restart
+    was_alive = worker.is_alive
     site.open_gate("one", 1)
 
     assert worker.ended(20) == 0
-    assert still_there
+    assert was_alive
     assert len(site.ledger("end", label="one")) == 1
     assert site.sizes() == (1, 0, 0, 0)
     assert "Stopping because a restart was requested: waiting for 1 running job.\n" in worker.log
@@ -53,7 +53,7 @@ def test_a_restart_ends_the_command_after_the_current_job(site: Site) -> None:
     assert "stop signal was received" not in worker.log
 
 
-def test_a_signal_amid_a_restart_is_a_stop_with_its_grace(site: Site) -> None:
+def test_a_stop_signal_during_a_restart_starts_the_grace_period(site: Site) -> None:
     worker = site.supervise("--grace", "0.5", "--processes", "2").started()
     site.dispatch(Gated("one"), Gated("two"))
     wait_until(lambda: len(site.ledger("begin")) == 2)
@@ -67,7 +67,7 @@ def test_a_signal_amid_a_restart_is_a_stop_with_its_grace(site: Site) -> None:
     assert site.sizes() == (2, 0, 0, 0)
 
 
-def test_a_worker_that_is_too_large_from_the_start_hears_of_a_restart_while_it_waits_for_its_one_job(
+def test_an_idle_worker_that_starts_over_its_memory_limit_obeys_a_restart(
     site: Site,
 ) -> None:
     worker = site.work("--memory", "1").started()
@@ -78,7 +78,7 @@ def test_a_worker_that_is_too_large_from_the_start_hears_of_a_restart_while_it_w
     assert "a restart was requested" in worker.log
 
 
-def test_an_app_in_maintenance_gives_out_jobs_only_by_force(site: Site) -> None:
+def test_maintenance_mode_holds_jobs_back_unless_forced(site: Site) -> None:
     site.config["JOBS_MAINTENANCE"] = True
     held_back = site.work().started()
     site.dispatch(Brief("one"))
@@ -95,14 +95,14 @@ def test_an_app_in_maintenance_gives_out_jobs_only_by_force(site: Site) -> None:
     assert held_back.ended() == 0
 
 
-def test_a_worker_tells_once_that_maintenance_begins_and_that_it_is_over(site: Site) -> None:
+def test_the_start_and_end_of_maintenance_are_logged_once(site: Site) -> None:
     flag = site.folder / "maintenance"
     flag.touch()
     worker = site.supervise(FAULTS_MAINTENANCE=str(flag)).started()
     begins, ends = "The app is in maintenance mode (JOBS_MAINTENANCE)", "Maintenance has ended"
 
     wait_until(lambda: begins in worker.log)
-    time.sleep(2)  # it asks each second
+    time.sleep(2)  # the worker checks once a second
     flag.unlink()
     wait_until(lambda: ends in worker.log)
     site.dispatch(Brief("one"))
@@ -111,7 +111,7 @@ def test_a_worker_tells_once_that_maintenance_begins_and_that_it_is_over(site: S
     assert (worker.log.count(begins), worker.log.count(ends)) == (1, 1)
 
 
-def test_without_renewal_a_job_that_may_outlast_its_lease_fails_before_it_begins(site: Site) -> None:
+def test_without_renewal_a_job_whose_timeout_exceeds_the_lease_fails_unstarted(site: Site) -> None:
     site.connection.update(retry_after=5, renew=False)
     site.dispatch(Nap(0, limit=10), Nap(0, limit=4))
 
@@ -126,24 +126,24 @@ def test_without_renewal_a_job_that_may_outlast_its_lease_fails_before_it_begins
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])
-def test_a_service_manager_is_told_of_readiness_life_and_stop(site: Site, is_abstract: bool) -> None:
-    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ear:
+def test_systemd_receives_ready_watchdog_and_stopping_notifications(site: Site, is_abstract: bool) -> None:
+    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         path = f"@{secrets.token_hex(8)}" if is_abstract else str(Path(folder) / "notify")
-        ear.bind("\0" + path[1:] if is_abstract else path)
-        ear.settimeout(30)
-        told: list[bytes] = []
+        listener.bind("\0" + path[1:] if is_abstract else path)
+        listener.settimeout(30)
+        messages: list[bytes] = []
 
         worker = site.supervise(NOTIFY_SOCKET=path, WATCHDOG_USEC="400000")
-        while told.count(b"WATCHDOG=1") < 4 or b"READY=1" not in told:
-            told.append(ear.recv(100))
+        while messages.count(b"WATCHDOG=1") < 4 or b"READY=1" not in messages:
+            messages.append(listener.recv(100))
         was_up = "worker started" in worker.log or worker.children
-        beats = [time.monotonic() for _ in range(4) if ear.recv(100) == b"WATCHDOG=1"]
+        beats = [time.monotonic() for _ in range(4) if listener.recv(100) == b"WATCHDOG=1"]
         worker.send(signal.SIGTERM)
-        while b"STOPPING=1" not in told:
-            told.append(ear.recv(100))
+        while b"STOPPING=1" not in messages:
+            messages.append(listener.recv(100))
 
         assert worker.ended() == 0
         assert was_up
-        assert told.count(b"READY=1") == told.count(b"STOPPING=1") == 1
-        assert told.index(b"READY=1") > 0  # the supervisor lives before its first worker is ready
+        assert messages.count(b"READY=1") == messages.count(b"STOPPING=1") == 1
+        assert messages.index(b"READY=1") > 0  # the watchdog is pinged before the first worker is ready
         assert min(later - earlier for earlier, later in pairwise(beats)) < 0.4

@@ -1,4 +1,4 @@
-"""Where something is missing, time limits hold in another way, or the command says what it cannot do."""
+"""If the platform lacks a feature or resource, workers fall back to an alternative or report the problem."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from tests.faults.workers import Site
 from tests.support.processes import wait_until
 
 
-def at_every_start(folder: Path, code: str) -> dict[str, str]:
-    """An environment in which each Python process runs this first."""
+def with_sitecustomize(folder: Path, code: str) -> dict[str, str]:
+    """Return an environment in which every Python process runs `code` at startup."""
     (folder / "first").mkdir()
     (folder / "first" / "sitecustomize.py").write_text(code)
     return {"PYTHONPATH": str(folder / "first")}
 
 
-def test_without_sigalrm_limits_hold(site: Site, tmp_path: Path) -> None:
-    site.environment.update(at_every_start(tmp_path, "import signal\ndel signal.SIGALRM\n"))
+def test_timeouts_work_without_sigalrm(site: Site, tmp_path: Path) -> None:
+    site.environment.update(with_sitecustomize(tmp_path, "import signal\ndel signal.SIGALRM\n"))
     site.dispatch(Brief("good"), Nap(30, tries=1, limit=1))
 
     worker = site.supervise()
@@ -29,12 +29,12 @@ def test_without_sigalrm_limits_hold(site: Site, tmp_path: Path) -> None:
     (begun,) = site.ledger("begin", job=failed.envelope.id)
     assert failed.error.type.endswith("JobTimeout")
     assert failed.failed_at - begun["at"] < 30  # the job would sleep this long
-    assert "is being killed" not in worker.log  # its process saw to it
+    assert "is being killed" not in worker.log  # the worker enforced the timeout itself
     assert len(site.ledger("end", label="good")) == 1
 
 
 def test_workers_run_without_memfd_create(site: Site, tmp_path: Path) -> None:
-    site.environment.update(at_every_start(tmp_path, "import os\nvars(os).pop('memfd_create', None)\n"))
+    site.environment.update(with_sitecustomize(tmp_path, "import os\nvars(os).pop('memfd_create', None)\n"))
     site.dispatch(Brief("one"))
 
     worker = site.supervise("--stop-when-empty")
@@ -57,10 +57,10 @@ mmap.mmap = Failing
 
 
 @pytest.mark.parametrize("error", ["RuntimeError", pytest.param("OSError", marks=pytest.mark.slow)])
-def test_a_supervisor_that_cannot_create_workers_says_why_once_and_exits(
+def test_a_supervisor_that_cannot_create_workers_logs_why_once_and_exits(
     site: Site, tmp_path: Path, error: str
 ) -> None:
-    site.environment.update(at_every_start(tmp_path, FAILING_MMAP.format(switch=str(tmp_path), error=error)))
+    site.environment.update(with_sitecustomize(tmp_path, FAILING_MMAP.format(switch=str(tmp_path), error=error)))
 
     worker = site.supervise("--processes", "3")
 
@@ -74,7 +74,7 @@ def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tm
     switch = tmp_path / "shortage"
     switch.touch()
     code = FAILING_MMAP.format(switch=str(switch), error=f"os.remove({str(switch)!r}) or OSError")
-    site.environment.update(at_every_start(tmp_path, code))
+    site.environment.update(with_sitecustomize(tmp_path, code))
     site.dispatch(Brief("one"))
 
     worker = site.supervise("--stop-when-empty")
@@ -88,7 +88,7 @@ def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tm
 def test_failing_to_spawn_a_successor_does_not_interrupt_a_draining_worker(site: Site, tmp_path: Path) -> None:
     switch = tmp_path / "shortage"
     code = FAILING_MMAP.format(switch=str(switch), error=f"os.remove({str(switch)!r}) or RuntimeError")
-    site.environment.update(at_every_start(tmp_path, code))
+    site.environment.update(with_sitecustomize(tmp_path, code))
     site.dispatch(Gated("long"))
     worker = site.supervise("--threads", "2", "--recycle", "2", "--grace", "0")
     wait_until(lambda: site.ledger("begin"))
@@ -103,10 +103,10 @@ def test_failing_to_spawn_a_successor_does_not_interrupt_a_draining_worker(site:
     assert wait_until(lambda: site.ledger("end", label="long"))
 
 
-def test_gevent_is_refused_in_so_many_words(site: Site, tmp_path: Path) -> None:
+def test_gevent_is_rejected_with_a_clear_message(site: Site, tmp_path: Path) -> None:
     patched = "m.is_module_patched = lambda name: True\nsys.modules['gevent.monkey'] = m\n"
     code = f"import sys, types\nm = types.ModuleType('gevent.monkey')\n{patched}"
-    site.environment.update(at_every_start(tmp_path, code))
+    site.environment.update(with_sitecustomize(tmp_path, code))
     site.dispatch(Brief("one"))
 
     worker = site.supervise()

@@ -103,7 +103,7 @@ NUMPY = "seeds = 0\ndef seed():\n    global seeds\n    seeds += 1\n"
 
 
 class PreloadShop:
-    """The app in a folder, and the commands that were started for it."""
+    """An app in a folder, and the commands started for it."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -115,7 +115,7 @@ class PreloadShop:
         (folder / "numpy" / "random.py").write_text(NUMPY)
 
     def dispatch(self, job: str, times: int = 1) -> None:
-        """Store jobs of the app from here, which takes less time than loading it; loads count from now on."""
+        """Dispatch jobs from this process, which is faster than loading the app, and reset the record of app loads."""
         app, jobs = Flask("shop"), Jobs()
         app.config.update(SECRET_KEY="not a secret")
         app.config["JOBS_CONNECTIONS"] = {"database": {"url": f"sqlite:///{self.folder / 'jobs.db'}"}}
@@ -147,7 +147,7 @@ def shop(tmp_path: Path) -> Iterator[PreloadShop]:
         worker.end()
 
 
-def test_a_job_sees_no_difference_between_a_forked_and_a_started_worker(shop: PreloadShop) -> None:
+def test_a_job_sees_no_difference_between_a_forked_and_a_spawned_worker(shop: PreloadShop) -> None:
     shop.dispatch("look", 3)
     # systemd watches the supervisor only.
     environment = {"NOTIFY_SOCKET": str(shop.folder / "systemd")}
@@ -156,27 +156,27 @@ def test_a_job_sees_no_difference_between_a_forked_and_a_started_worker(shop: Pr
     assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", **environment).ended() == 0
 
     started, *forked = shop.noted("looks")
-    assert len({look["pid"] for look in forked}) == 2
-    for look in forked:
-        files = look["surroundings"].pop("files")
+    assert len({report["pid"] for report in forked}) == 2
+    for report in forked:
+        files = report["surroundings"].pop("files")
         assert {file.replace("log-1", "log-0") for file in files} == set(started["surroundings"]["files"]) - {"shop.db"}
         assert files.count("jobs.db") == started["surroundings"]["files"].count("jobs.db")
-        assert look["surroundings"].items() <= started["surroundings"].items()
+        assert report["surroundings"].items() <= started["surroundings"].items()
 
 
-def test_forked_workers_draw_random_numbers_of_their_own(shop: PreloadShop) -> None:
+def test_forked_workers_generate_different_random_numbers(shop: PreloadShop) -> None:
     shop.dispatch("look", 3)
 
     assert shop.work("--preload", "--recycle", "1", "--stop-when-empty").ended() == 0
 
-    looks = shop.noted("looks")
-    assert len({look["pid"] for look in looks}) == 3
-    for numbers in zip(*(look["numbers"] for look in looks), strict=True):
+    reports = shop.noted("looks")
+    assert len({report["pid"] for report in reports}) == 3
+    for numbers in zip(*(report["numbers"] for report in reports), strict=True):
         assert len(set(numbers)) == 3
-    assert [look["numpy"] for look in looks] == [1, 1, 1]
+    assert [report["numpy"] for report in reports] == [1, 1, 1]
 
 
-def test_the_job_of_a_killed_worker_runs_again_without_another_load(shop: PreloadShop) -> None:
+def test_a_killed_worker_is_replaced_without_reloading_the_app(shop: PreloadShop) -> None:
     shop.dispatch("wait")
     worker = shop.work("--preload", "--processes", "2")
 
@@ -190,7 +190,7 @@ def test_the_job_of_a_killed_worker_runs_again_without_another_load(shop: Preloa
 
 
 @pytest.mark.slow
-def test_ten_idle_workers_take_less_than_half_of_the_memory(site: Site) -> None:
+def test_preloading_halves_the_memory_of_ten_idle_workers(site: Site) -> None:
     memory = []
     for options in ([], ["--preload"]):
         worker = site.supervise("--processes", "10", *options)
@@ -218,28 +218,28 @@ def test_a_forked_worker_takes_a_job_within_100_ms(site: Site) -> None:
 
 
 def _started_at(pid: int) -> float:
-    """When the process was forked, to a hundredth of a second."""
+    """Return when the process was forked, to a hundredth of a second."""
     ticks = int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19])
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + ticks / os.sysconf("SC_CLK_TCK")
 
 
-def test_when_the_template_is_gone_one_worker_loads_the_app_and_leaves_another(shop: PreloadShop) -> None:
+def test_a_killed_fork_server_is_replaced_with_a_single_app_load(shop: PreloadShop) -> None:
     shop.dispatch("wait")
     worker = shop.work("--preload")
     wait_until(lambda: shop.noted("waits"))
-    (template,) = {child.pid for child in psutil.Process(worker.pid).children()} - {shop.noted("waits")[0][0]}
+    (fork_server,) = {child.pid for child in psutil.Process(worker.pid).children()} - {shop.noted("waits")[0][0]}
 
-    os.kill(template, signal.SIGKILL)
+    os.kill(fork_server, signal.SIGKILL)
     for deaths in range(3):
         wait_until(lambda count=deaths: len(shop.noted("waits")) > count)
         os.kill(shop.noted("waits")[-1][0], signal.SIGKILL)
     wait_until(lambda: len(shop.noted("waits")) == 4)
 
     assert len(shop.noted("loads")) == 2
-    assert template not in [child.pid for child in psutil.Process(worker.pid).children()]
+    assert fork_server not in [child.pid for child in psutil.Process(worker.pid).children()]
 
 
-def test_changed_code_is_loaded_by_one_worker_and_forked_from_there(shop: PreloadShop) -> None:
+def test_reload_loads_changed_code_once_and_forks_workers_from_it(shop: PreloadShop) -> None:
     worker = shop.work("--preload", "--reload").started()
 
     (shop.folder / "texts.py").write_text("TEXT = 'new'\n")
@@ -265,8 +265,8 @@ def test_nothing_outlives_a_killed_supervisor(shop: PreloadShop) -> None:
     assert psutil.wait_procs(children, timeout=20)[1] == []
 
 
-def test_what_loading_has_left_open_is_named_and_no_worker_starts(shop: PreloadShop) -> None:
-    leaves = """
+def test_threads_and_connections_left_open_by_the_app_prevent_startup(shop: PreloadShop) -> None:
+    setup_code = """
 import sqlite3
 threading.Thread(target=time.sleep, args=(60,), name="metrics", daemon=True).start()
 server = socket.create_server(("127.0.0.1", 0))
@@ -275,7 +275,7 @@ print("port", server.getsockname()[1], flush=True)
 held = sqlite3.connect("shop.db")
 held.execute("CREATE TABLE IF NOT EXISTS held (id)")
 """
-    worker = shop.work("--preload", SHOP_LEAVES=leaves)
+    worker = shop.work("--preload", SHOP_LEAVES=setup_code)
 
     assert worker.ended() == 2
     port = worker.output.split()[1]
@@ -287,14 +287,14 @@ held.execute("CREATE TABLE IF NOT EXISTS held (id)")
 
 
 def test_shared_files_pipes_and_memory_cause_a_warning_and_workers_start(shop: PreloadShop) -> None:
-    leaves = """
+    setup_code = """
 import multiprocessing
 cache, queue, value = open("cache.bin", "w+b"), multiprocessing.Queue(), multiprocessing.Value("i")
 lock = multiprocessing.Lock()
 """
     shop.dispatch("look")
 
-    worker = shop.work("--preload", "--stop-when-empty", SHOP_LEAVES=leaves)
+    worker = shop.work("--preload", "--stop-when-empty", SHOP_LEAVES=setup_code)
 
     assert worker.ended() == 0
     assert len(shop.noted("looks")) == 1
@@ -304,7 +304,7 @@ lock = multiprocessing.Lock()
 
 def test_each_worker_has_its_own_position_in_a_file_that_was_opened_at_import(shop: PreloadShop) -> None:
     (shop.folder / "table.bin").write_text("aabbccdd")
-    leaves = """
+    setup_code = """
 import logging
 table = open("table.bin", "rb", buffering=0)
 table.read(2)
@@ -312,17 +312,17 @@ journal, handler = open("journal", "a"), logging.FileHandler("app.log", "w")
 """
     shop.dispatch("read", 3)
 
-    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", SHOP_LEAVES=leaves).ended() == 0
+    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", SHOP_LEAVES=setup_code).ended() == 0
     assert shop.noted("reads") == ["bb"] * 3
 
 
 @pytest.mark.parametrize("option", ["--preload", "--in-process"])
 def test_worker_process_started_is_sent_once_in_the_process_that_runs_jobs(shop: PreloadShop, option: str) -> None:
-    leaves = """
+    setup_code = """
 from flask_jobs import worker_process_started
 worker_process_started.connect(lambda app, **_: note("starts", os.getpid()), weak=False)
 """
     shop.dispatch("look")
 
-    assert shop.work(option, "--threads", "3", "--stop-when-empty", SHOP_LEAVES=leaves).ended() == 0
-    assert shop.noted("starts") == [look["pid"] for look in shop.noted("looks")]
+    assert shop.work(option, "--threads", "3", "--stop-when-empty", SHOP_LEAVES=setup_code).ended() == 0
+    assert shop.noted("starts") == [report["pid"] for report in shop.noted("looks")]

@@ -1,4 +1,4 @@
-"""What a job starts hears signals as it would without a worker around."""
+"""Processes started by a job handle signals as they would outside a worker."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import pytest
 
 from tests.support.processes import wait_until
 
-from ..hard_jobs import EndsItsForks, EndsItsProgram
+from ..hard_jobs import TerminatesForks, TerminatesSubprocess
 from ..workers import Site
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
-def test_a_process_that_a_job_forks_ends_when_it_is_asked_to_at_once(site: Site, threads: str) -> None:
-    site.dispatch(EndsItsForks())
+def test_a_process_forked_by_a_job_can_be_terminated_immediately(site: Site, threads: str) -> None:
+    site.dispatch(TerminatesForks())
 
     worker = site.supervise("--stop-when-empty", "--threads", threads, "--tries", "1")
 
@@ -23,10 +23,10 @@ def test_a_process_that_a_job_forks_ends_when_it_is_asked_to_at_once(site: Site,
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
-def test_a_program_that_a_job_starts_ends_when_it_is_asked_to(site: Site, threads: str) -> None:
+def test_a_subprocess_of_a_job_can_be_terminated(site: Site, threads: str) -> None:
     site.supervise("--threads", threads, "--tries", "1").started()
 
-    site.dispatch(EndsItsProgram())
+    site.dispatch(TerminatesSubprocess())
     wait_until(lambda: site.sizes()[:3] == (0, 0, 0))
 
     assert [line["code"] for line in site.ledger("program")] == [-signal.SIGTERM]

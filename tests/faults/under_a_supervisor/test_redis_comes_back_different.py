@@ -1,4 +1,4 @@
-"""What a supervisor owes to its jobs while Redis dies, forgets its scripts or refuses to write."""
+"""How a supervisor settles jobs when Redis crashes, loses its scripts or rejects writes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.app import Brief, Gated
-from tests.faults.hard_jobs import Hard
+from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site
 from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
@@ -17,7 +17,7 @@ from tests.support.servers import free_port, redis_server
 
 
 @pytest.mark.slow
-def test_a_worker_that_dies_while_redis_is_away_is_settled_for_when_it_is_back(site: Site, tmp_path: Path) -> None:
+def test_jobs_of_a_worker_killed_during_a_redis_outage_are_settled_afterwards(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis", "--appendonly", "yes", "--save", "") as server:
         site.name = "redis"
@@ -25,7 +25,7 @@ def test_a_worker_that_dies_while_redis_is_away_is_settled_for_when_it_is_back(s
             driver="redis", url=f"{server.url}?socket_timeout=1", prefix="comes-back", retry_after=60
         )
         worker = site.supervise("--processes", "2").started()
-        kept, hit = site.dispatch(Gated("kept"), Hard("sleep", bad=1))
+        kept, hit = site.dispatch(Gated("kept"), Misbehaving("sleep", bad=1))
         wait_until(lambda: len(site.ledger("begin")) == 2)
         (victim,) = site.ledger("begin", job=hit)
 
@@ -49,7 +49,7 @@ def test_a_worker_that_dies_while_redis_is_away_is_settled_for_when_it_is_back(s
 
 
 @pytest.mark.slow
-def test_what_a_worker_has_finished_but_had_no_time_to_settle_is_settled_for_it(site: Site, tmp_path: Path) -> None:
+def test_the_supervisor_settles_a_finished_job_that_its_worker_could_not(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis", "--appendonly", "yes", "--save", "") as server:
         site.name = "redis"
@@ -77,7 +77,7 @@ def test_what_a_worker_has_finished_but_had_no_time_to_settle_is_settled_for_it(
         site.close()
 
 
-def test_a_store_that_is_away_for_too_long_ends_the_command_with_a_code_of_its_own(site: Site, tmp_path: Path) -> None:
+def test_the_supervisor_exits_with_code_3_after_give_up_after(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis") as server, proxy_to(server.port) as proxy:
         site.name = "redis"
@@ -88,16 +88,14 @@ def test_a_store_that_is_away_for_too_long_ends_the_command_with_a_code_of_its_o
 
         server.kill()
 
-        assert worker.ended(25) == 3  # well before the grace of running jobs is over
+        assert worker.ended(25) == 3  # well before the grace period for running jobs expires
         assert [line for line in worker.lines("ERROR") if "Giving up: the store has been unavailable" in line]
         assert "Traceback" not in worker.log
-        site.renew()
+        site.reset_app()
 
 
 @pytest.mark.slow
-def test_what_a_dead_worker_held_does_not_keep_a_command_that_has_given_its_store_up(
-    site: Site, tmp_path: Path
-) -> None:
+def test_unsettled_jobs_of_a_dead_worker_do_not_delay_giving_up(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis") as server, proxy_to(server.port) as proxy:
         site.name = "redis"
@@ -113,4 +111,4 @@ def test_what_a_dead_worker_held_does_not_keep_a_command_that_has_given_its_stor
         assert worker.ended(8) == 3
         assert "they become available when their leases expire" in worker.log
         assert "Traceback" not in worker.log
-        site.renew()
+        site.reset_app()

@@ -1,4 +1,4 @@
-"""Short jobs are taken several at a time: none waits behind a long one, and none is rerun or charged for another."""
+"""Short jobs are prefetched, but never wait behind a long job, rerun, or lose an attempt because of another job."""
 
 from __future__ import annotations
 
@@ -8,31 +8,31 @@ import signal
 import pytest
 
 from flask_jobs.driver.envelope import Counters
-from tests.faults.hard_jobs import Hard, SlowHook
+from tests.faults.hard_jobs import Misbehaving, SlowHook
 from tests.faults.workers import Site, Worker
 from tests.support.processes import wait_until
 
 
-def quick(amount: int) -> list[Hard]:
-    return [Hard("sleep", bad=0) for _ in range(amount)]
+def quick(amount: int) -> list[Misbehaving]:
+    return [Misbehaving("sleep", bad=0) for _ in range(amount)]
 
 
 def warm(site: Site, *arguments: str) -> Worker:
-    """A worker that knows how little time these jobs take."""
+    """Start a worker, and let it learn that these jobs are short."""
     worker = site.supervise(*arguments).started()
     site.dispatch(*quick(3))
     wait_until(lambda: site.sizes() == (0, 0, 0, 0) and len(site.ledger("end")) == 3)
     return worker
 
 
-def test_a_worker_that_dies_amid_several_reruns_none_that_ended_and_charges_none_that_waits(
+def test_a_crash_reruns_no_finished_job_and_costs_prefetched_jobs_no_attempt(
     site_on_each_store: Site,
 ) -> None:
     site = site_on_each_store
     site.connection["retry_after"] = 600
     warm(site)
 
-    ids = site.dispatch(*quick(2), Hard("die", tries=2), *quick(3))
+    ids = site.dispatch(*quick(2), Misbehaving("die", tries=2), *quick(3))
     deadly = ids.pop(2)
     wait_until(lambda: site.sizes() == (0, 0, 0, 1))
 
@@ -45,14 +45,14 @@ def test_a_worker_that_dies_amid_several_reruns_none_that_ended_and_charges_none
     assert failed.counters == Counters(attempts=2, errors=failed.counters.errors)
 
 
-def test_what_was_taken_along_with_a_long_job_is_run_by_others_while_it_runs(site_on_each_store: Site) -> None:
+def test_jobs_prefetched_with_a_long_job_are_released_to_other_workers(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.connection["retry_after"] = 600
     worker = warm(site)
-    ids = site.dispatch(*quick(2), Hard("sleep", seconds=600, bad=1), *quick(3))
+    ids = site.dispatch(*quick(2), Misbehaving("sleep", seconds=600, bad=1), *quick(3))
     (begun,) = wait_until(lambda: site.ledger("begin", job=ids[2]))
 
-    # What had ended is settled, and what waits is free, though the one worker there is runs on.
+    # Finished jobs are acked and prefetched ones released, although the only worker is still busy.
     wait_until(lambda: site.sizes() == (3, 0, 1, 0))
     other = site.supervise()
     wait_until(lambda: site.sizes() == (0, 0, 1, 0))
@@ -67,17 +67,17 @@ def test_what_was_taken_along_with_a_long_job_is_run_by_others_while_it_runs(sit
     assert worker.is_alive
 
 
-def test_workers_that_pause_keep_nothing_that_others_could_run(site: Site) -> None:
+def test_paused_workers_release_their_prefetched_jobs(site: Site) -> None:
     warm(site)
 
-    site.dispatch(Hard("pause", bad=1), *quick(3))
+    site.dispatch(Misbehaving("pause", bad=1), *quick(3))
     wait_until(lambda: len(site.ledger("begin", label="pause")) == 1)
     wait_until(lambda: site.sizes() == (3, 0, 0, 0))
 
     assert len(site.ledger("end")) == 3 + 1
 
 
-def test_what_is_finished_does_not_wait_for_the_hook_of_a_job_whose_worker_died(site: Site) -> None:
+def test_finished_jobs_are_acked_while_a_slow_failed_hook_runs(site: Site) -> None:
     site.supervise()
 
     site.dispatch(SlowHook(600, limit=600), *quick(1_000))
@@ -88,14 +88,14 @@ def test_what_is_finished_does_not_wait_for_the_hook_of_a_job_whose_worker_died(
 
 
 @pytest.mark.parametrize("site_on_each_store", ["postgresql", "mariadb"], indirect=True)
-def test_what_is_looked_at_and_left_is_not_passed_by_for_a_later_queue(site_on_each_store: Site) -> None:
+def test_concurrent_prefetching_respects_queue_priority(site_on_each_store: Site) -> None:
     site = site_on_each_store
-    first = site.dispatch(*[Hard("sleep in one", seconds=0.013, bad=1) for _ in range(160)], queue="high")
-    site.dispatch(*[Hard("sleep in one", seconds=0.013, bad=1) for _ in range(40)])
+    first = site.dispatch(*[Misbehaving("sleep in one", seconds=0.013, bad=1) for _ in range(160)], queue="high")
+    site.dispatch(*[Misbehaving("sleep in one", seconds=0.013, bad=1) for _ in range(40)])
 
     site.supervise("--queue", "high,default", "--processes", "3")
     wait_until(lambda: len(site.ledger("end")) == 200)
 
-    # The last ones may be under way while others begin with the next queue.
+    # The last few may still be in progress when other workers move on to the next queue.
     begun = [line["job"] for line in site.ledger("begin")][:150]
     assert set(begun) <= set(first)

@@ -1,4 +1,4 @@
-"""Starts that are cut short: by a stop before anything has begun, and by the death of a worker on its way."""
+"""Startup that is interrupted by a stop signal or by the death of a worker."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ needs_forks = pytest.mark.skipif(sys.platform != "linux", reason="only on Linux 
 
 
 def left_behind(site: Site) -> list[int]:
-    """The processes of the site's app that live."""
+    """Return the pids of the site's live processes."""
     found = []
     for process in psutil.process_iter():
         try:
             if process.environ().get("FAULTS_FOLDER") == str(site.folder) and process.pid != os.getpid():
                 found.append(process.pid)
-        except psutil.Error:  # it has just ended, or is somebody else's
+        except psutil.Error:  # it has just exited, or belongs to another user
             continue
     return found
 
 
 def starting(site: Site, who: str) -> int:
-    """The process that has begun to load the app last."""
+    """Return the pid of the process that most recently started loading the app."""
     file = site.folder / f"{who}-is-starting"
     wait_until(lambda: file.exists() and file.read_text())
     return int(file.read_text())
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT])
-def test_a_stop_that_comes_while_the_app_is_loaded_is_obeyed_at_once(site: Site, number: signal.Signals) -> None:
+def test_a_stop_signal_while_the_app_loads_exits_immediately(site: Site, number: signal.Signals) -> None:
     supervisor = site.supervise(FAULTS_SLOW="60")
     starting(site, "command")
 
@@ -48,7 +48,7 @@ def test_a_stop_that_comes_while_the_app_is_loaded_is_obeyed_at_once(site: Site,
     assert supervisor.log == supervisor.output == ""
 
 
-def test_a_stop_that_comes_while_the_first_worker_starts_is_obeyed_at_once(site: Site) -> None:
+def test_a_stop_signal_while_the_first_worker_starts_exits_immediately(site: Site) -> None:
     supervisor = site.supervise(FAULTS_SLOW="3")
     starting(site, "worker")
 
@@ -59,21 +59,21 @@ def test_a_stop_that_comes_while_the_first_worker_starts_is_obeyed_at_once(site:
     assert left_behind(site) == []
 
 
-def test_a_stop_at_any_instant_of_the_start_leaves_nothing_behind(site: Site) -> None:
-    instants = random.Random(13)
+def test_a_stop_signal_at_any_point_of_startup_leaves_no_process_behind(site: Site) -> None:
+    rng = random.Random(13)
     supervisors = [site.supervise("--processes", "2") for _ in range(3)]
     began = time.monotonic()
-    for supervisor, instant in zip(supervisors, sorted(instants.uniform(0, 3) for _ in supervisors), strict=True):
-        wait_until(lambda instant=instant: time.monotonic() >= began + instant)
+    for supervisor, delay in zip(supervisors, sorted(rng.uniform(0, 3) for _ in supervisors), strict=True):
+        wait_until(lambda delay=delay: time.monotonic() >= began + delay)
         supervisor.process.send_signal(signal.SIGTERM)
 
-    # Before Python has read the command it ends by the signal, as every process does.
+    # Until the command has installed its handlers, the signal terminates it like any other process.
     assert {supervisor.ended(20) for supervisor in supervisors} <= {0, -signal.SIGTERM}
     assert left_behind(site) == []
     assert not any(supervisor.lines("WARNING") + supervisor.lines("ERROR") for supervisor in supervisors)
 
 
-def test_a_worker_that_is_killed_before_any_was_ready_is_tried_again(site: Site) -> None:
+def test_a_first_worker_killed_during_startup_is_restarted(site: Site) -> None:
     site.dispatch(Brief("one"))
     supervisor = site.supervise("--stop-when-empty", FAULTS_SLOW="0.5")
 
@@ -86,7 +86,7 @@ def test_a_worker_that_is_killed_before_any_was_ready_is_tried_again(site: Site)
 
 
 @pytest.mark.slow
-def test_workers_that_are_killed_at_each_start_end_the_command(site: Site) -> None:
+def test_the_supervisor_exits_if_workers_are_killed_at_every_start(site: Site) -> None:
     supervisor = site.supervise(FAULTS_BROKEN="killed")
 
     assert supervisor.ended() == 1
@@ -94,7 +94,7 @@ def test_workers_that_are_killed_at_each_start_end_the_command(site: Site) -> No
     assert [line for line in supervisor.lines("ERROR") if "could not start 5 times in a row" in line]
 
 
-def test_a_worker_that_takes_too_long_to_start_is_ended_and_started_again(site: Site) -> None:
+def test_a_worker_that_exceeds_the_start_timeout_is_killed_and_restarted(site: Site) -> None:
     supervisor = site.supervise("--start-timeout", "0.1")
 
     wait_until(lambda: supervisor.log.count("is being killed: it was not ready in time") == 2, within=60)
@@ -104,7 +104,7 @@ def test_a_worker_that_takes_too_long_to_start_is_ended_and_started_again(site: 
 
 
 def waiting(supervisor: Worker) -> int:
-    """The process that waits until its supervisor has loaded the app."""
+    """Return the pid of the worker that is waiting for its supervisor to load the app."""
     (pid,) = wait_until(lambda: supervisor.children)
     return pid
 
@@ -123,7 +123,7 @@ def test_the_first_worker_waits_while_the_supervisor_loads_the_app(site: Site) -
 
 
 @needs_forks
-def test_a_worker_that_dies_while_it_waits_is_replaced_without_a_word(site: Site) -> None:
+def test_a_worker_that_dies_while_waiting_is_replaced_silently(site: Site) -> None:
     site.dispatch(Brief("one"))
     supervisor = site.supervise("--stop-when-empty", FAULTS_SLOW="1")
     starting(site, "command")
@@ -135,7 +135,7 @@ def test_a_worker_that_dies_while_it_waits_is_replaced_without_a_word(site: Site
     assert supervisor.lines("WARNING") == supervisor.lines("ERROR") == []
 
 
-def test_a_command_that_is_refused_says_so_once_and_leaves_nothing_behind(site: Site) -> None:
+def test_a_usage_error_is_reported_once_and_leaves_no_process_behind(site: Site) -> None:
     supervisor = site.supervise("--connection", "elsewhere", FAULTS_SLOW="0.1")
 
     assert supervisor.ended() == 2
@@ -144,7 +144,7 @@ def test_a_command_that_is_refused_says_so_once_and_leaves_nothing_behind(site: 
 
 
 @needs_forks
-def test_the_first_worker_ends_with_a_supervisor_that_is_killed_while_it_loads_the_app(site: Site) -> None:
+def test_the_first_worker_exits_if_the_supervisor_is_killed_while_loading_the_app(site: Site) -> None:
     supervisor = site.supervise(FAULTS_SLOW="60")
     starting(site, "command")
     waiting(supervisor)

@@ -13,7 +13,7 @@ from flask_jobs.testing.contract.support import pop_one
 from tests.support.processes import wait_until
 
 from ..app import Brief, jobs
-from ..hard_jobs import Hard
+from ..hard_jobs import Misbehaving
 from ..workers import Site
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,7 @@ def stop(site: Site, job_id: str) -> None:
 
 
 def wait_for_poll(site: Site) -> None:
-    """Wait until a supervisor has polled, which it shows by deleting the request for a job that has ended."""
+    """Wait until a supervisor has polled, which it shows by deleting the stop request for a finished job."""
     (job_id,) = site.dispatch(Brief(), queue="unserved")
     with site.driver() as driver:
         reservation = pop_one(driver, "unserved")
@@ -36,7 +36,7 @@ def wait_for_poll(site: Site) -> None:
 
 def test_a_stopped_job_whose_worker_dies_fails(site_on_each_store: Site) -> None:
     site = site_on_each_store
-    (job_id,) = site.dispatch(Hard("sleep", seconds=600, limit=0, bad=1))
+    (job_id,) = site.dispatch(Misbehaving("sleep", seconds=600, limit=0, bad=1))
     site.supervise()
     (begun,) = wait_until(lambda: site.ledger("begin"))
 
@@ -51,7 +51,7 @@ def test_a_stopped_job_whose_worker_dies_fails(site_on_each_store: Site) -> None
 
 def test_a_stopped_job_that_was_prefetched_and_returned_does_not_start(site_on_each_store: Site) -> None:
     site, token = site_on_each_store, new_id()
-    (job_id,) = site.dispatch(Hard("sleep", bad=0))
+    (job_id,) = site.dispatch(Misbehaving("sleep", bad=0))
     with site.driver() as driver:
         driver.pop(["default"], token, Room())
         stop(site, job_id)
@@ -69,7 +69,7 @@ def test_a_stopped_job_that_was_prefetched_and_returned_does_not_start(site_on_e
 
 
 def test_a_stopped_job_that_was_released_at_the_same_moment_does_not_wait_for_its_backoff(site: Site) -> None:
-    (job_id,) = site.dispatch(Hard("sleep", bad=0))
+    (job_id,) = site.dispatch(Misbehaving("sleep", bad=0))
     with site.driver() as driver:
         reservation = pop_one(driver)
         stop(site, job_id)

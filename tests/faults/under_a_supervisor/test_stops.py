@@ -1,4 +1,4 @@
-"""A supervisor that is told to stop lets jobs end, and puts back uncharged what does not end in time."""
+"""A stopping supervisor lets jobs finish, and releases those that take too long without using up an attempt."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ import time
 import pytest
 
 from flask_jobs.driver.stored import State
-from tests.faults.app import Brief, Gated, Shelling
-from tests.faults.hard_jobs import Hard
+from tests.faults.app import Brief, Gated, RunsSubprocess
+from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site
 from tests.support.processes import wait_until
 
 
 @pytest.mark.alone
-def test_ctrl_c_lets_the_job_and_what_it_started_complete(site: Site) -> None:
+def test_ctrl_c_lets_the_job_and_its_subprocess_finish(site: Site) -> None:
     busy = site.supervise()
     idle = site.supervise("--queue", "idle", "--sleep", "60").started()
-    site.dispatch(Shelling())
+    site.dispatch(RunsSubprocess())
     wait_until(lambda: site.ledger("begin"))
     site.dispatch(Brief("next"))
 
-    told = time.monotonic()
+    signalled_at = time.monotonic()
     idle.send(signal.SIGINT)
-    idle_code, idle_took = idle.ended(), time.monotonic() - told
+    idle_code, idle_took = idle.ended(), time.monotonic() - signalled_at
     busy.send(signal.SIGINT)
 
     assert busy.ended() == 0
@@ -38,20 +38,20 @@ def test_ctrl_c_lets_the_job_and_what_it_started_complete(site: Site) -> None:
 
 
 @pytest.mark.parametrize("way", ["sleep", "swallow all"])
-def test_a_second_ctrl_c_puts_the_job_back_uncharged(site: Site, way: str) -> None:
-    (job_id,) = site.dispatch(Hard(way))
+def test_a_second_ctrl_c_releases_the_job_without_using_an_attempt(site: Site, way: str) -> None:
+    (job_id,) = site.dispatch(Misbehaving(way))
     worker = site.supervise()
     wait_until(lambda: site.ledger("begin"))
 
     worker.send(signal.SIGINT)
-    said = "Stopping: waiting up to 30 s for 1 running job; a second signal interrupts it.\n"
-    wait_until(lambda: said in worker.log)
-    still_there = worker.is_alive
+    message = "Stopping: waiting up to 30 s for 1 running job; a second signal interrupts it.\n"
+    wait_until(lambda: message in worker.log)
+    was_alive = worker.is_alive
     worker.send(signal.SIGINT)
     code = worker.ended(8)
 
     stored = site.stored(job_id)
-    assert (still_there, code) == (True, 1)
+    assert (was_alive, code) == (True, 1)
     assert stored is not None
     assert (stored.state, stored.counters.attempts, stored.counters.interruptions) == (State.READY, 0, 1)
     assert site.sizes() == (1, 0, 0, 0)
@@ -63,11 +63,11 @@ def test_a_second_ctrl_c_puts_the_job_back_uncharged(site: Site, way: str) -> No
 
 
 @pytest.mark.slow
-def test_five_stops_with_a_short_grace_cost_a_job_none_of_its_tries(site: Site) -> None:
+def test_interruptions_after_the_grace_period_do_not_count_as_attempts(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):
         worker = site.supervise("--tries", "2", "--grace", "1")
-        wait_until(lambda wanted=round_: len(site.ledger("begin")) == wanted)
+        wait_until(lambda expected=round_: len(site.ledger("begin")) == expected)
         worker.send(signal.SIGTERM)
         assert worker.ended(5) == 1
         assert f"--grace (1 s) has expired; interrupting [job:{job_id}] faults.gated. Increase it to let" in worker.log

@@ -1,4 +1,4 @@
-"""A terminal that closes, a pipe whose reader goes, and an application that changes what its process was given."""
+"""Workers cope with a closed terminal, a broken pipe, and an app that changes its environment variables."""
 
 from __future__ import annotations
 
@@ -63,21 +63,23 @@ def shop(shop_with_a_job: Path, tmp_path: Path) -> Path:
     return tmp_path
 
 
-def command(*words: str) -> list[str]:
-    return [sys.executable, "-m", "flask", "--app", "shop", "jobs", *words]
+def command(*arguments: str) -> list[str]:
+    return [sys.executable, "-m", "flask", "--app", "shop", "jobs", *arguments]
 
 
 def environment() -> dict[str, str]:
     return {**os.environ, "SHOP_SECRET_KEY": "s3cr3t"}
 
 
-def flask(folder: Path, *words: str) -> str:
-    done = subprocess.run(command(*words), cwd=folder, env=environment(), capture_output=True, text=True, timeout=60)
+def flask(folder: Path, *arguments: str) -> str:
+    done = subprocess.run(
+        command(*arguments), cwd=folder, env=environment(), capture_output=True, text=True, timeout=60
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout + done.stderr
 
 
-def has_nothing_left(shop: Path) -> bool:
+def is_store_empty(shop: Path) -> bool:
     engine = open_engine(f"sqlite:///{shop}/instance/{FILE}")
     driver = DatabaseDriver(engine)
     try:
@@ -87,7 +89,7 @@ def has_nothing_left(shop: Path) -> bool:
 
 
 @pytest.mark.parametrize("options", [(), ("--in-process",)], ids=["supervisor", "in process"])
-def test_a_closed_terminal_lets_the_job_at_work_end(shop: Path, options: tuple[str, ...]) -> None:
+def test_closing_the_terminal_lets_the_running_job_finish(shop: Path, options: tuple[str, ...]) -> None:
     terminal, device = pty.openpty()
 
     def log_in() -> None:
@@ -100,7 +102,7 @@ def test_a_closed_terminal_lets_the_job_at_work_end(shop: Path, options: tuple[s
         wait_until((shop / "begun").exists)
 
         os.close(terminal)
-        worker.send_signal(signal.SIGHUP)  # as a shell sends it, too: that is no second request
+        worker.send_signal(signal.SIGHUP)  # the shell sends one too, which must not count as a second stop signal
         (shop / "gate").touch()
 
         assert worker.wait(60) == 0
@@ -108,10 +110,10 @@ def test_a_closed_terminal_lets_the_job_at_work_end(shop: Path, options: tuple[s
         worker.kill()
         worker.wait()
     assert (shop / "ended").exists()
-    assert has_nothing_left(shop)
+    assert is_store_empty(shop)
 
 
-def test_a_pipe_whose_reader_has_gone_fails_no_job(shop: Path) -> None:
+def test_a_broken_output_pipe_does_not_fail_the_job(shop: Path) -> None:
     with subprocess.Popen(
         command("work", "--stop-when-empty"),
         cwd=shop,
@@ -127,19 +129,19 @@ def test_a_pipe_whose_reader_has_gone_fails_no_job(shop: Path) -> None:
 
         assert worker.wait(60) == 0
     assert (shop / "ended").exists()
-    assert has_nothing_left(shop)
+    assert is_store_empty(shop)
 
 
-def test_workers_get_the_environment_that_the_command_was_given(shop: Path) -> None:
+def test_workers_get_the_commands_original_environment(shop: Path) -> None:
     (shop / "gate").touch()
 
-    said = flask(shop, "work", "--stop-when-empty")
+    output = flask(shop, "work", "--stop-when-empty")
 
-    assert "written by a program" in said
+    assert "written by a program" in output
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="needs the list of open files that Linux has")
-def test_workers_keep_no_file_of_the_program_that_has_started_the_command(shop: Path) -> None:
+def test_workers_do_not_inherit_file_descriptors_passed_to_the_supervisor(shop: Path) -> None:
     lock = shop / "lock"
     with lock.open("w") as file:
         supervisor = subprocess.Popen(
@@ -166,8 +168,8 @@ def test_a_full_log_disk_does_not_stop_work(shop: Path, option: str) -> None:
     (shop / "gate").touch()
 
     with open("/dev/full", "w") as log:
-        words = command("work", "--stop-when-empty", option)
-        code = subprocess.call(words, cwd=shop, env=environment(), stdout=log, stderr=log, timeout=60)
+        arguments = command("work", "--stop-when-empty", option)
+        code = subprocess.call(arguments, cwd=shop, env=environment(), stdout=log, stderr=log, timeout=60)
 
     assert code == 0
     assert (shop / "ended").exists()

@@ -1,4 +1,4 @@
-"""A pool replaces each worker that ends, and its exit code says whether all went well."""
+"""A pool replaces every worker that exits, and its exit code reports success or failure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated
-from tests.faults.hard_jobs import Hard
+from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site, Worker
 from tests.support.processes import wait_until
 
@@ -22,7 +22,7 @@ def zombies(worker: Worker) -> list[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kills", [3, pytest.param(10, marks=pytest.mark.volume)])
-def test_a_pool_outlives_its_workers_and_they_do_not_outlive_it(site: Site, kills: int) -> None:
+def test_dead_workers_are_replaced_and_workers_exit_when_the_supervisor_dies(site: Site, kills: int) -> None:
     site.connection["retry_after"] = 600
     worker = site.supervise("--processes", "3").started()
     flowing = [job_id for _ in range(kills) for job_id in site.dispatch(*(Brief("flow", 0.05) for _ in range(20)))]
@@ -32,7 +32,7 @@ def test_a_pool_outlives_its_workers_and_they_do_not_outlive_it(site: Site, kill
         os.kill(before[0], signal.SIGKILL)
         wait_until(lambda gone=before[0]: gone not in worker.children and len(worker.children) == 3)
         wait_until(lambda seen=seen: len(site.ledger("begin")) > seen or len(site.ledger("end")) >= len(flowing))
-    exiting = site.dispatch(Hard("sys.exit", tries=1), Hard("os._exit", tries=1))
+    exiting = site.dispatch(Misbehaving("sys.exit", tries=1), Misbehaving("os._exit", tries=1))
     wait_until(lambda: {failed.envelope.id for failed in site.failed()} == set(exiting))
     wait_until(lambda: site.sizes()[:3] == (0, 0, 0), within=60)
     wait_until(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
@@ -63,7 +63,7 @@ def test_a_pool_outlives_its_workers_and_they_do_not_outlive_it(site: Site, kill
     assert site.ledger("begin", label="unserved") == []
 
 
-def test_an_empty_queue_is_a_clean_end(site: Site) -> None:
+def test_stop_when_empty_exits_cleanly(site: Site) -> None:
     site.dispatch(Brief("one"))
 
     worker = site.supervise("--stop-when-empty")
@@ -73,7 +73,7 @@ def test_an_empty_queue_is_a_clean_end(site: Site) -> None:
     assert worker.lines("WARNING") == worker.lines("ERROR") == []
 
 
-def test_workers_that_cannot_start_are_reported_once_and_end_the_command(site: Site) -> None:
+def test_a_worker_startup_error_is_reported_once_and_the_supervisor_exits(site: Site) -> None:
     worker = site.supervise("--processes", "3", FAULTS_BROKEN="yes")
 
     assert worker.ended() == 1

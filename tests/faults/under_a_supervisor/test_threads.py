@@ -1,4 +1,4 @@
-"""Jobs in the threads of one process stand in nothing of each other's, and are not charged for each other."""
+"""Jobs in the threads of one process share no state, and never cost each other an attempt."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ import pytest
 from flask_jobs.drivers.redis.scripts import load
 from flask_jobs.worker.outage import sleep
 from tests.faults.app import Brief, Gated
-from tests.faults.hard_jobs import BesideOthers, Hard
+from tests.faults.hard_jobs import Misbehaving, RecordsThreadState
 from tests.faults.workers import Site, Worker
 from tests.support.processes import wait_until
 from tests.support.proxy import Proxy, proxy_to
 from tests.support.servers import own_prefix, required_redis
 
 
-def test_each_thread_has_a_context_a_session_and_a_current_job_of_its_own(site: Site) -> None:
+def test_each_thread_has_its_own_app_context_session_and_current_job(site: Site) -> None:
     worker = site.supervise("--threads", "3").started()
     labels = ["a", "b", "c"]
-    ids = dict(zip(site.dispatch(*map(BesideOthers, labels)), labels, strict=True))
+    ids = dict(zip(site.dispatch(*map(RecordsThreadState, labels)), labels, strict=True))
     wait_until(lambda: len(site.ledger("in")) == 3)
     (site.folder / "beside").touch()
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
@@ -38,10 +38,10 @@ def test_each_thread_has_a_context_a_session_and_a_current_job_of_its_own(site: 
 
 
 @pytest.mark.slow
-def test_a_thread_that_hangs_takes_its_process_and_charges_no_other(site: Site) -> None:
+def test_a_hung_thread_kills_its_process_and_costs_other_jobs_no_attempt(site: Site) -> None:
     site.connection["retry_after"] = 600
     worker = site.supervise("--threads", "3", "--timeout", "30").started()
-    hanging, *others = site.dispatch(Hard("sleep in one", tries=1, limit=1), Gated("one"), Gated("two"))
+    hanging, *others = site.dispatch(Misbehaving("sleep in one", tries=1, limit=1), Gated("one"), Gated("two"))
     wait_until(lambda: len(site.ledger("begin")) == 3)
     (first,) = worker.children
 
@@ -61,10 +61,10 @@ def test_a_thread_that_hangs_takes_its_process_and_charges_no_other(site: Site) 
     assert first not in {line["pid"] for line in site.ledger("end")}
 
 
-def test_a_limit_that_the_thread_heeds_lets_the_jobs_beside_it_end(site: Site) -> None:
+def test_a_timeout_that_interrupts_its_thread_lets_the_other_jobs_finish(site: Site) -> None:
     worker = site.supervise("--threads", "2").started()
     (before,) = worker.children
-    late, other = site.dispatch(Hard("sleep", tries=1, limit=1), Gated("one"))
+    late, other = site.dispatch(Misbehaving("sleep", tries=1, limit=1), Gated("one"))
     wait_until(lambda: site.sizes() == (0, 0, 1, 1))
     site.open_gate("one", 1)
     wait_until(lambda: worker.children and before not in worker.children)
@@ -76,7 +76,7 @@ def test_a_limit_that_the_thread_heeds_lets_the_jobs_beside_it_end(site: Site) -
     assert site.ledger("end", label="next")[0]["pid"] != before
 
 
-def test_the_threads_of_a_process_run_no_more_jobs_than_it_is_to(site: Site) -> None:
+def test_max_jobs_applies_across_all_threads(site: Site) -> None:
     site.dispatch(*(Brief("one", 0.2) for _ in range(9)))
 
     worker = site.supervise("--threads", "4", "--max-jobs", "5")
@@ -88,15 +88,15 @@ def test_the_threads_of_a_process_run_no_more_jobs_than_it_is_to(site: Site) -> 
 
 
 def warm(site: Site) -> Worker:
-    """A worker whose threads know how long these jobs take, and so take what they want of the store together."""
+    """Start a worker and let it learn how long these jobs take, so that its threads combine their store requests."""
     worker = site.supervise("--threads", "6").started()
     site.dispatch(*busy(18))
     wait_until(lambda: site.sizes() == (0, 0, 0, 0) and len(site.ledger("end")) == 18)
     return worker
 
 
-def busy(amount: int) -> list[Hard]:
-    return [Hard("sleep", seconds=0.03) for _ in range(amount)]
+def busy(amount: int) -> list[Misbehaving]:
+    return [Misbehaving("sleep", seconds=0.03) for _ in range(amount)]
 
 
 def ran_once(site: Site, ids: list[str]) -> bool:
@@ -117,10 +117,8 @@ def behind_a_proxy(site: Site) -> Iterator[Proxy]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reached", [False, True], ids=["unheard", "heard"])
-def test_what_an_exchange_of_several_threads_leaves_behind_is_neither_lost_nor_run_twice(
-    site: Site, reached: bool
-) -> None:
-    """The request is held up on its way to Redis, or its answer on the way back, and then the worker dies."""
+def test_a_crash_during_a_shared_exchange_loses_and_duplicates_no_job(site: Site, reached: bool) -> None:
+    """The proxy holds back the request to Redis or its reply, and then the worker dies."""
     with behind_a_proxy(site) as proxy:
         worker = warm(site)
         (before,) = worker.children
@@ -128,7 +126,7 @@ def test_what_an_exchange_of_several_threads_leaves_behind_is_neither_lost_nor_r
         ids = site.dispatch(*busy(60))
         assert proxy.halted.wait(30)
         wait_until(lambda: len(site.ledger("begin")) == len(site.ledger("end")))
-        sleep(0.5, until=lambda: False)  # for what has written its end and has not quite ended
+        sleep(0.5, until=lambda: False)  # a job may have recorded its end without having returned yet
 
         os.kill(before, signal.SIGKILL)
         wait_until(lambda: before not in worker.children)
@@ -139,7 +137,7 @@ def test_what_an_exchange_of_several_threads_leaves_behind_is_neither_lost_nor_r
 
 
 @pytest.mark.slow
-def test_an_answer_that_is_lost_to_several_threads_leaves_nothing_with_any_of_them(site: Site) -> None:
+def test_a_lost_reply_to_a_shared_exchange_strands_no_job(site: Site) -> None:
     with behind_a_proxy(site) as proxy:
         warm(site)
         proxy.lose_answer(5, matching=load("exchange").digest.encode())
@@ -151,7 +149,7 @@ def test_an_answer_that_is_lost_to_several_threads_leaves_nothing_with_any_of_th
 
 
 @pytest.mark.slow
-def test_threads_that_are_killed_stopped_and_paused_lose_nothing_and_charge_only_what_ran(
+def test_kill_pause_and_stop_lose_no_job_and_cost_only_running_jobs_an_attempt(
     site_on_each_store: Site,
 ) -> None:
     site = site_on_each_store
@@ -177,10 +175,10 @@ def test_threads_that_are_killed_stopped_and_paused_lose_nothing_and_charge_only
     assert (reserved, failed) == (0, 0)
     assert ready > 0
     assert {line["job"] for line in site.ledger("end")} >= set(ids)
-    # Up to six ran when their worker was killed, and each is charged for that; no other is.
+    # Up to six jobs were running when the worker was killed. Only those lose an attempt.
     begun_at = [[line["attempt"] for line in site.ledger("begin", job=job_id)] for job_id in ids]
     twice = [attempts for attempts in begun_at if len(attempts) > 1]
     assert len(twice) <= 6
     assert all(attempts == [1, 2] for attempts in twice)
-    # One may have died before it wrote that it had begun.
+    # A job may have been killed before it recorded its start.
     assert sum(stored.counters.attempts for stored in waiting) <= 6

@@ -1,4 +1,4 @@
-"""A time limit holds against everything that a job can do, and is recorded at once."""
+"""A timeout is enforced whatever the job does, and is recorded immediately."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated, Row
-from tests.faults.hard_jobs import Hard, HardToPutOff, Lifting
+from tests.faults.hard_jobs import BadBackoff, Misbehaving, SlowToLoad
 from tests.faults.workers import Site
 from tests.support.databases import POSTGRESQL, an_apps_engine, own_database, required_server
 from tests.support.processes import wait_until
@@ -20,18 +20,18 @@ HARD = ["hold", "lock", "swallow errors", "swallow all"]
 
 
 @pytest.mark.slow
-def test_a_limit_ends_native_code_waits_for_locks_and_bodies_that_catch_the_timeout(site: Site, tmp_path: Path) -> None:
+def test_timeouts_stop_native_code_lock_waits_and_jobs_that_catch_them(site: Site, tmp_path: Path) -> None:
     with own_database(required_server(POSTGRESQL), f"flask_jobs_test_{tmp_path.name[-20:]}_limits") as url:
         site.config["SQLALCHEMY_DATABASE_URI"] = url.render_as_string(hide_password=False)
         site.connection["retry_after"] = 60
         worker = site.supervise("--processes", "4")
-        wait_until(lambda: worker.log.count("worker started") == 4, within=60)  # they start in turn
+        wait_until(lambda: worker.log.count("worker started") == 4, within=60)  # they start one after another
         engine = an_apps_engine(url)
         with engine.begin() as holder:
             holder.execute(sa.insert(Row).values(id=1, text="one"))
         with engine.begin() as holder:
             holder.execute(sa.update(Row).values(number=5))
-            ids = dict(zip(site.dispatch(*(Hard(way, tries=1, limit=1) for way in HARD)), HARD, strict=True))
+            ids = dict(zip(site.dispatch(*(Misbehaving(way, tries=1, limit=1) for way in HARD)), HARD, strict=True))
             wait_until(lambda: site.sizes() == (0, 0, 0, 4))
         served = site.dispatch(*(Gated(f"after-{number}") for number in range(4)))
         wait_until(lambda: len({line["pid"] for line in site.ledger("begin") if line["job"] in served}) == 4, within=60)
@@ -48,7 +48,7 @@ def test_a_limit_ends_native_code_waits_for_locks_and_bodies_that_catch_the_time
             assert "1 s" in failed.error.message
             (hook,) = site.ledger("hook", way=ids[failed.envelope.id])
             assert hook["error"] == "JobTimeout"
-            # What can be interrupted at all is so in its process, which has its hooks to call then.
+            # A job that can be interrupted keeps its process, which then calls the hook.
             assert (hook["pid"] == begun["pid"]) == (ids[failed.envelope.id] in ("lock", "swallow errors"))
             if ids[failed.envelope.id] in ("hold", "swallow all"):
                 assert failed.error.message == NO_REACTION == hook["message"]
@@ -73,8 +73,8 @@ def test_no_other_job_runs_after_the_last_one_times_out(site: Site, options: str
 
 
 @pytest.mark.slow
-def test_what_takes_long_to_load_is_not_ended_before_the_limit_of_its_job(site: Site) -> None:
-    (job_id,) = site.dispatch(Lifting(7))
+def test_slow_deserialization_is_not_cut_short_by_the_default_timeout(site: Site) -> None:
+    (job_id,) = site.dispatch(SlowToLoad(7))
 
     worker = site.supervise("--timeout", "1", "--stop-when-empty")
 
@@ -84,13 +84,13 @@ def test_what_takes_long_to_load_is_not_ended_before_the_limit_of_its_job(site: 
 
 
 @pytest.mark.slow
-def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site) -> None:
+def test_a_timeout_in_the_last_attempt_is_recorded_immediately(site: Site) -> None:
     site.connection["retry_after"] = 60
     worker = site.supervise("--processes", "2")
     wait_until(lambda: worker.log.count("worker started") == 2)
 
     cases = [("sleep", 1), ("swallow all", 1), ("sleep", 2), ("swallow all", 2)]
-    ids = site.dispatch(*(Hard(way, tries=tries, limit=1) for way, tries in cases))
+    ids = site.dispatch(*(Misbehaving(way, tries=tries, limit=1) for way, tries in cases))
     wait_until(lambda: site.sizes() == (0, 0, 0, 4), within=60)
     wait_until(lambda: len(site.ledger("hook")) == 4)
     wait_until(lambda: {failed.hook for failed in site.failed()} == {Hook.RAN})
@@ -102,8 +102,8 @@ def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site) -> None
         assert failed.error.type.endswith("JobTimeout")
         assert failed.failed_at - begun[-1]["at"] < 5
         assert [line["error"] for line in site.ledger("hook", way=way, tries=tries)] == ["JobTimeout"]
-        (told,) = {entry.reason for entry in failed.history}
-        assert told == "reached its limit of 1 s" + ", and its worker process was killed" * (way == "swallow all")
+        (reason,) = {entry.reason for entry in failed.history}
+        assert reason == "reached its limit of 1 s" + ", and its worker process was killed" * (way == "swallow all")
     assert site.ledger("end") == []
 
 
@@ -117,13 +117,11 @@ def test_the_last_attempt_that_times_out_is_recorded_at_once(site: Site) -> None
         ("sys.exit", True, "ValueError"),
     ],
 )
-def test_asking_a_job_for_its_pause_is_under_its_time_limit(
-    site: Site, way: str, when_failed: bool, error: str
-) -> None:
+def test_the_timeout_also_covers_the_backoff_method(site: Site, way: str, when_failed: bool, error: str) -> None:
     worker = site.supervise().started()
     before = worker.children
 
-    site.dispatch(HardToPutOff(way, when_failed=when_failed))
+    site.dispatch(BadBackoff(way, when_failed=when_failed))
     wait_until(site.failed, within=20)
 
     assert [failed.error.type for failed in site.failed()] == [error]
@@ -140,9 +138,9 @@ RAISING = {
 
 
 @pytest.mark.slow
-def test_a_limit_is_enforced_though_the_apps_logging_raises(site: Site) -> None:
+def test_the_timeout_is_enforced_even_if_the_apps_logging_raises(site: Site) -> None:
     site.connection["retry_after"] = 60
-    hung, _ = site.dispatch(Hard("swallow all", tries=1, limit=1), Brief("next"))
+    hung, _ = site.dispatch(Misbehaving("swallow all", tries=1, limit=1), Brief("next"))
 
     worker = site.supervise("--stop-when-empty", FAULTS_LOGGING=json.dumps(RAISING))
 

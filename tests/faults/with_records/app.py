@@ -14,7 +14,7 @@ from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import Mapped, mapped_column
 
 from flask_jobs import Job, Jobs, current_job
-from tests.faults.app import note
+from tests.faults.app import write_ledger
 
 db, jobs = SQLAlchemy(), Jobs()
 
@@ -29,7 +29,7 @@ class Entry(db.Model):
 
 
 def die(*_):
-    note("kill")
+    write_ledger("kill")
     os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -40,7 +40,7 @@ def die_after(target, method):
 
 @jobs.task("say")
 def say(word):
-    note("said", word=word)
+    write_ledger("said", word=word)
 
 
 @jobs.task("plain", max_attempts=1)
@@ -50,7 +50,7 @@ def plain():
 
 @jobs.task("compute", keep_result=600)
 def compute():
-    note("begin")
+    write_ledger("begin")
     die_after(jobs.driver(), "write_record")
     return 42
 
@@ -91,7 +91,7 @@ class Fill(Job):
         cursor = current_job.cursor("rows", start=0)
         while (first := cursor.value) < ROWS:
             if first == self.stop_at:
-                note("waiting")
+                write_ledger("waiting")
                 while not current_job.stopping:
                     time.sleep(0.01)
             for number in range(first, first + PAGE):
@@ -99,8 +99,8 @@ class Fill(Job):
                 jobs.dispatch(say(number), queue="later")
             cursor.commit(first + PAGE)
 
-    def _arm(self, chance):
-        left = iter(range(chance.randrange(4 if current_job.attempt % 3 else 12)))
+    def _arm(self, rng):
+        left = iter(range(rng.randrange(4 if current_job.attempt % 3 else 12)))
 
         def count_down(*_):
             if next(left, None) is None:
@@ -126,7 +126,7 @@ def freeze(moment):
     """The first attempt stops its process, either before its step writes or between UPDATE and COMMIT."""
 
     def stop(*_):
-        note("frozen")
+        write_ledger("frozen")
         os.kill(os.getpid(), signal.SIGSTOP)
 
     def write():
