@@ -101,7 +101,7 @@ def _chunk_sizes(count: int) -> list[int]:
     return [min(CHUNK_SIZE, count - start) for start in range(0, count, CHUNK_SIZE)]
 
 
-def addresses(driver: Any, queue: str) -> Mapping[str, str]:
+def page_urls(driver: Any, queue: str) -> Mapping[str, str]:
     """Map page names to URLs that refer to existing jobs."""
     (_, waiting), *_ = driver.jobs_in_order(queue=queue, state=State.DELAYED, limit=1)
     (failed,) = driver.failed(limit=1)
@@ -148,7 +148,7 @@ class QueryCounts:
 
 
 @contextmanager
-def counted() -> Iterator[QueryCounts]:
+def count_queries() -> Iterator[QueryCounts]:
     """Count this process's queries to any store within the block."""
     counts = QueryCounts()
 
@@ -198,7 +198,7 @@ def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iter
         while driver.group_failed():
             pass
         take_stock()
-        pages = addresses(driver, amounts.names[-1])
+        pages = page_urls(driver, amounts.names[-1])
         with _worker(driver, amounts.names if drains else ["empty"]):
             for name, address in pages.items():
                 open_page(app, address)
@@ -207,7 +207,7 @@ def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iter
                     began = time.perf_counter()
                     open_page(app, address)
                     seconds.append(time.perf_counter() - began)
-                with counted() as counts:
+                with count_queries() as counts:
                     open_page(app, address)
                 yield name, 1_000 * sorted(seconds)[int(0.95 * (times - 1))], counts
 

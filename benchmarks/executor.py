@@ -32,7 +32,7 @@ from flask_jobs.worker.worker import build_worker
 
 from .app import create_app, nothing
 from .app import jobs as queue
-from .report import rows_of
+from .report import format_table
 
 JOBS = 5_000
 REPEATS = 5
@@ -111,7 +111,7 @@ def measured(jobs: int, repeats: int) -> dict[str, list[float]]:
 def section(jobs: int = JOBS, repeats: int = REPEATS) -> str:
     """The results as a Markdown table."""
     cells = [[kind, *(f"{value:.1f}" for value in values)] for kind, values in measured(jobs, repeats).items()]
-    return rows_of([["µs of CPU for each job, without a store", *MEASURES], *cells])
+    return format_table([["µs of CPU for each job, without a store", *MEASURES], *cells])
 
 
 def _state(folder: str, *, sign: bool) -> AppState:

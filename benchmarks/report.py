@@ -63,11 +63,11 @@ def tables(sheet: Sheet) -> list[str]:
         lines = [[row.contender.name, *(format_cell(row.figures.get(name, [])) for name in columns)] for row in rows]
         lines += [[f"**{who}**", *cells] for who, cells in _comparisons(rows, columns)]
         if lines:
-            found.append(rows_of([[sheet.store, *columns], *lines]))
+            found.append(format_table([[sheet.store, *columns], *lines]))
     return found
 
 
-def rows_of(lines: Sequence[Sequence[str]]) -> str:
+def format_table(lines: Sequence[Sequence[str]]) -> str:
     """A Markdown table with aligned columns. The first line is the header."""
     head, *others = lines
     ruled = [head, ["-", *("-:" for _ in head[1:])], *others]

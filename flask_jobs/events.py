@@ -136,13 +136,13 @@ class JobEvents:
         details = {"reason": reason}
         self._report(job_discarded, logging.INFO, job.envelope, job.counters.attempts, details, reason)
 
-    def discarded_duplicate(self, envelope: Envelope, *, holder: str, answered: bool = False) -> None:
+    def discarded_duplicate(self, envelope: Envelope, *, holder: str, is_expected: bool = False) -> None:
         """Report a job that is not stored because the job `holder` has its unique key.
 
-        `answered` means that the dispatching code receives this result, so no warning is logged.
+        `is_expected` means that the dispatching code receives this result, so no warning is logged.
         """
         reason = f"its unique key is held by the job {holder}"
-        level = logging.INFO if answered else logging.WARNING
+        level = logging.INFO if is_expected else logging.WARNING
         self._report(job_discarded, level, envelope, 0, {"reason": reason}, "discarded: %s", reason)
 
     def processing(self, reservation: Reservation, *, job: Job, now: float) -> None:

@@ -467,7 +467,7 @@ class Jobs:
         stored, because they are deduplicated by id. Raises `InvalidArgument` if the error carries no jobs, because the
         call that raised it sent nothing.
         """
-        return [push.answer for push in self.state.dispatcher.push_again(error, Options(connection=connection))]
+        return [push.result for push in self.state.dispatcher.push_again(error, Options(connection=connection))]
 
     def after_commit(self) -> AbstractContextManager[None]:
         """Within the block every dispatch waits for the next commit of the app's session."""

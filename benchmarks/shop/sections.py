@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 
 from ..contenders import EVERYWHERE, OURS
-from ..report import format_cell, rows_of
+from ..report import format_cell, format_table
 from . import measurements
 from .deployment import LIBRARIES, NO_QUEUE, THREADED
 from .measurements import JOBS, OVERHEAD, REQUESTS, VARIANTS, Lineup, Sample, Size
@@ -48,9 +48,9 @@ class Section:
             columns = list(next(iter(rows.values())))
             if columns != [OVERHEAD]:  # a relative spread is meaningless around zero
                 lines = [[name, *(format_cell(row[column]) for column in columns)] for name, row in rows.items()]
-                parts.append(rows_of([[store, *columns], *lines]))
+                parts.append(format_table([[store, *columns], *lines]))
         if targets := list(self.targets(results)):
-            parts.append(rows_of([[OURS, "target", "measured", "met"], *targets]))
+            parts.append(format_table([[OURS, "target", "measured", "met"], *targets]))
         return parts
 
 

@@ -49,12 +49,12 @@ class OutageTracker:
         """Whether it is too early to retry."""
         return self.seconds_left > 0
 
-    def next_pause(self) -> float:
+    def next_delay(self) -> float:
         """Return the seconds to wait before retrying: 0.1, doubled on each call, up to `max_delay`."""
         self._delay, seconds = min(self._max_delay, self._delay * 2), self._delay
         return seconds
 
-    def note_failure(self, error: Exception) -> None:
+    def record_failure(self, error: Exception) -> None:
         """Record a failed attempt."""
         now = clock.monotonic()
         if self._began is None:
@@ -67,10 +67,10 @@ class OutageTracker:
 
     def back_off(self, error: Exception) -> None:
         """Record a failed attempt and schedule the retry, for callers that do not sleep."""
-        self.note_failure(error)
-        self._retry_at = clock.monotonic() + self.next_pause()
+        self.record_failure(error)
+        self._retry_at = clock.monotonic() + self.next_delay()
 
-    def note_answer(self) -> None:
+    def record_success(self) -> None:
         """Record a successful attempt, which ends the outage."""
         if self._began is not None:
             template = "%s is available again after %.1f s."

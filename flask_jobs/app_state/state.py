@@ -46,7 +46,7 @@ from ..records.service import AppRecords
 from ..registry.options import read_or_default, record_options
 from ..registry.registry import Registry
 from ..registry.schedules import Schedule
-from ..scheduling.scheduler import LOOK_EVERY, ScheduleKeeper
+from ..scheduling.scheduler import POLL_INTERVAL, ScheduleKeeper
 from ..serializer.late_references import LateReferences
 from ..serializer.metadata import JobTick
 from ..serializer.serializer import Serializer
@@ -81,7 +81,7 @@ class AppState:
         self.registry = registry
         self.stop_session_discovery: Callable[[], None] = lambda: None
         self.on_first_request: Callable[..., None] | None = None  # signals hold only weak references
-        self.trial_ids: set[str] = set()
+        self.test_run_ids: set[str] = set()
         """The ids of the jobs that `Jobs.run` is currently running. These jobs are not stored."""
         self.used_queues: dict[str, set[str]] = {}
         self._session = session
@@ -171,7 +171,7 @@ class AppState:
         *,
         report: Callable[[Push, Pushed], None],
         missed: str | None = None,
-        read_every: float = LOOK_EVERY,
+        read_every: float = POLL_INTERVAL,
     ) -> ScheduleKeeper:
         """Return a `ScheduleKeeper` that fires these schedules on the driver's connection."""
         return ScheduleKeeper(

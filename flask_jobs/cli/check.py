@@ -10,7 +10,7 @@ from flask import current_app
 from flask.cli import ScriptInfo
 
 from ..app_state import AppState, current_state
-from ..drivers.brokers.driver import Intake
+from ..drivers.brokers.driver import BrokerDriver
 from ..errors import JobsError
 from ..operations import documents
 from ..operations.findings import Finding
@@ -76,7 +76,7 @@ class _DetectsPooler(Protocol):
 def _check_drivers(state: AppState, connections: Sequence[str]) -> Iterator[Finding]:
     for name in connections:
         driver = state.connections.driver(name)
-        warnings = driver.warnings() if isinstance(driver, Intake) else []
+        warnings = driver.warnings() if isinstance(driver, BrokerDriver) else []
         warnings += driver.pooler_warnings() if isinstance(driver, _DetectsPooler) else []
         yield from (Finding("store", warning, connection=name) for warning in warnings)
 

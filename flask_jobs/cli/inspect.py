@@ -208,7 +208,7 @@ def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple
     if job.envelope.retried_from is not None:
         yield "retried from", job.envelope.retried_from
     if (trace := trace_id(job.envelope)) is not None:
-        yield "trace", target.state.config.address_of_trace(trace) or trace
+        yield "trace", target.state.config.url_of_trace(trace) or trace
     if job.envelope.ties is not None:
         yield from _tie_facts(job.envelope.ties, chain_of(target.driver, job))
     yield from _result_facts(job)

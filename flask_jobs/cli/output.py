@@ -34,7 +34,7 @@ ERROR = 1
 USAGE = 2
 """The command line is invalid; the command did nothing."""
 
-STORE_AWAY = StopReason.STORE_AWAY.exit_code
+STORE_UNAVAILABLE = StopReason.STORE_UNAVAILABLE.exit_code
 """A worker gave up, because the store was unavailable for too long."""
 
 INTERRUPTED = 130

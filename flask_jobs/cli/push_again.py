@@ -16,7 +16,7 @@ import click
 
 from .. import clock
 from ..app_state import AppState, current_state
-from ..dispatch.dispatcher import REMEMBERED_FOR
+from ..dispatch.dispatcher import REPUSH_RETENTION
 from ..dispatch.recovery import NOT_CANCELLED, NOT_STORED, Record, package_of, read_record
 from ..dispatch.results import CancelStatus, Options, Status
 from ..driver import KeepsLocks
@@ -149,10 +149,10 @@ class RecoveryRun:
         package = package_of(records)
         self._check(package, first, connection)
         (item,) = self.state.dispatcher.push_packages([package], options)
-        if item.answer.status is Status.DUPLICATE:
-            self._record("duplicate", item.answer.id, f" of {item.answer.holder}, which holds its unique key")
+        if item.result.status is Status.DUPLICATE:
+            self._record("duplicate", item.result.id, f" of {item.result.holder}, which holds its unique key")
         else:
-            self._record("pushed" if item.stored else "stored before", item.answer.id)
+            self._record("pushed" if item.stored else "stored before", item.result.id)
 
     def _check(self, package: Package, first: Record, connection: str) -> None:
         """Raise `InvalidArgument` if a job was corrupted in the log, or might run twice."""
@@ -162,7 +162,7 @@ class RecoveryRun:
                 raise InvalidArgument(f"{push.envelope.name} {push.envelope.id}: {description['problem']}")
         remembered_for = self.state.connections.settings(connection).remember_ids
         if not first.may_be_stored and isinstance(self.state.connections.driver(connection), KeepsLocks):
-            remembered_for = REMEMBERED_FOR
+            remembered_for = REPUSH_RETENTION
         if not self.allow_repeats and (first.at is None or clock.now() - first.at > remembered_for):
             raise InvalidArgument(
                 f"{first.id} may have been stored already, and the store no longer remembers ids of this age. Check "

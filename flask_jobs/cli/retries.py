@@ -54,7 +54,7 @@ def retries(
         return
     read_fields = target.state.serializer.open_fields
     rows = scan_retries(driver, Search(queue=queue), read_fields=read_fields, limit=sys.maxsize, name=name, cause=cause)
-    matching = (row["retry"] for row in rows if row["is_wanted"])
+    matching = (row["retry"] for row in rows if row["is_match"])
     found: Sequence[Retry | RetryCause] = group_retries(matching)[:limit] if by_cause else [*islice(matching, limit)]
     if as_json:
         show_json({"connection": target.name, "causes" if by_cause else "retries": [one.document() for one in found]})

@@ -30,7 +30,7 @@ from ..worker import main as worker_main
 from ..worker.main import (
     SUPERVISOR_NAME,
     WORKER_NAME,
-    refuse_green_threads,
+    reject_green_threads,
 )
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
@@ -244,7 +244,7 @@ def work(
     reload = current_state().app.debug if reload is None else reload
     pool = _pool_rules(processes, clear_in, jobs_each, total, needs_worker=once or stop_when_empty or reload)
     _reject_unavailable_options(click.get_current_context().params)
-    refuse_green_threads()
+    reject_green_threads()
     _import_driver_early(connection)
     target = CommandTarget.of(connection)
     is_renewed = target.settings.renew and isinstance(target.driver, Renewable)
@@ -438,7 +438,7 @@ def _announce(target: CommandTarget, settings: WorkSettings) -> None:
     queues = ", ".join(f"{queue}{share}" for queue, share in zip(worker.queues, shares, strict=True))
     processes, threads, pool = settings.processes, settings.threads, settings.pool
     sizes = [f"{processes} processes"] if processes > 1 else []
-    sizes = sizes if pool is None else [f"{pool.least} to {pool.most} processes"]
+    sizes = sizes if pool is None else [f"{pool.min_processes} to {pool.max_processes} processes"]
     sizes += [f"{threads} threads each" if sizes else f"{threads} threads"] if threads > 1 else []
     size = f", {' of '.join(sizes)}" if sizes else ""
     click.echo(f"Worker{name} (pid {os.getpid()}) on connection {target.name}, queues {queues}{size}.", err=True)

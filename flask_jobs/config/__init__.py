@@ -163,7 +163,7 @@ class Config:
         """Return the latency, in seconds, above which this queue is late."""
         return self.late_after if isinstance(self.late_after, float) else self.late_after.get(queue, LATE_AFTER)
 
-    def address_of_trace(self, trace_id: str) -> str | None:
+    def url_of_trace(self, trace_id: str) -> str | None:
         """Return the URL of this trace; None without JOBS_TRACE_URL."""
         return None if self.trace_url is None else self.trace_url.replace("{trace}", trace_id)
 

@@ -14,7 +14,7 @@ from ..driver.operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ..driver.stored import FailedJob
 from ..execution.attempt_log import FAILED
 from ..operations import documents
-from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_wanted, read_causes, resolve_cause, with_cause
+from ..operations.jobs.browsing import SEARCHED_JOBS, failed_jobs, first_matches, read_causes, resolve_cause, with_cause
 from ..operations.jobs.retries import error_text
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection
@@ -92,7 +92,7 @@ def _jobs(current: DashboardRequest, store: StoresFailedJobs) -> Response:
     before = before if before is not None and 0 < before < 2**63 else None
     # Read one extra row to detect a next page.
     limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
-    found = first_wanted(failed_rows(current, search, limit=limit, cause=cause, before=before), limit=PAGE_ROWS)
+    found = first_matches(failed_rows(current, search, limit=limit, cause=cause, before=before), limit=PAGE_ROWS)
     search = search if found.rows else current.with_hint(search)
     document = {
         "failed": [row["document"] for row in found.rows],
@@ -117,17 +117,17 @@ def _jobs(current: DashboardRequest, store: StoresFailedJobs) -> Response:
 def failed_rows(
     current: DashboardRequest, search: Search, *, limit: int, cause: str | None = None, before: int | None = None
 ) -> Iterator[dict[str, Any]]:
-    """Scan up to `limit` failed jobs, newest first, and yield a row for each, as `first_wanted` expects."""
+    """Scan up to `limit` failed jobs, newest first, and yield a row for each, as `first_matches` expects."""
     store = current.bound.require(StoresFailedJobs)
     read_fields = current.state.serializer.open_fields
 
     def row(job: FailedJob) -> dict[str, Any]:
         cursor = {"position": job.position, "failed_at": job.failed_at}
         if not search.matches(job.envelope, error_text(job.error), at=job.failed_at, read_fields=read_fields):
-            return {**cursor, "is_wanted": False}
+            return {**cursor, "is_match": False}
         return {
             **cursor,
-            "is_wanted": True,
+            "is_match": True,
             "error": documents.shortened(error_text(job.error)),
             "about": current.summary(job.envelope),
             "document": current.redact(documents.failed_job(job)),

@@ -21,7 +21,7 @@ from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
 from ..operations import documents
 from ..operations.formatting import iso
-from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_wanted, listed_jobs
+from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matches, listed_jobs
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
@@ -63,7 +63,7 @@ def jobs(current: DashboardRequest) -> Response:
         # Read one extra row to detect a next page.
         limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
         rows = queued_rows(current, search, limit=limit, state=state, after=after, from_end=from_end, queues=queues)
-        return first_wanted(rows, limit=PAGE_ROWS)
+        return first_matches(rows, limit=PAGE_ROWS)
 
     from_end, after = search.queue is not None and request.args.get("from") == "end", request.args.get("after", "")
     try:
@@ -106,7 +106,7 @@ def _finished(current: DashboardRequest, text: str) -> Response:
         search = replace(search, problem=_NEEDS_KEEP_FIELDS)
     after = normalized_id(request.args.get("after", ""))
     last = None if after is None else find_finished(driver, after)
-    found = first_wanted(finished_rows(current, search, after=last), limit=PAGE_ROWS)
+    found = first_matches(finished_rows(current, search, after=last), limit=PAGE_ROWS)
     search = search if found.rows else current.with_hint(search)
     document = {
         "jobs": [row["document"] for row in found.rows],
@@ -126,17 +126,17 @@ def queued_rows(
     from_end: bool = False,
     queues: Sequence[str] | None = None,
 ) -> Iterator[dict[str, Any]]:
-    """Scan up to `limit` queued and running jobs lazily, and yield a row for each, as `first_wanted` expects."""
+    """Scan up to `limit` queued and running jobs lazily, and yield a row for each, as `first_matches` expects."""
     driver, now, read_fields = current.bound.require(Inspectable), clock.now(), current.state.serializer.open_fields
     commands = cache(lambda: read_commands(driver))
 
     def row(job: StoredJob) -> dict[str, Any]:
         error, is_running = latest_error(job), job.state is State.RESERVED
         if not search.matches(job.envelope, error, at=job.pushed_at, read_fields=read_fields):
-            return {"id": job.envelope.id, "is_wanted": False}
+            return {"id": job.envelope.id, "is_match": False}
         return {
             "id": job.envelope.id,
-            "is_wanted": True,
+            "is_match": True,
             "about": current.summary(job.envelope),
             "document": current.redact(documents.stored_job(job)),
             "state": documents.state_text(job, now, commands().stop_of(job) if is_running else None),
@@ -160,9 +160,9 @@ def finished_rows(
     def row(job: EndedJob) -> dict[str, Any]:
         envelope = Envelope(job.id, job.name, job.queue, bodies.of(job) if reads_bodies else "")
         if not search.matches(envelope, at=job.ended_at, read_fields=current.state.serializer.open_fields):
-            return {"id": job.id, "is_wanted": False}
+            return {"id": job.id, "is_match": False}
         about = current.summary(envelope) if envelope.body else ""
-        return {"id": job.id, "is_wanted": True, "job": job, "about": about, "document": documents.finished_job(job)}
+        return {"id": job.id, "is_match": True, "job": job, "about": about, "document": documents.finished_job(job)}
 
     jobs = finished_jobs(current.driver, queue=search.queue, after=after)
     return map(row, takewhile(lambda job: not search.is_over(job.ended_at), jobs))
@@ -198,7 +198,7 @@ def job(current: DashboardRequest, job_id: str) -> Response:
         can_edit=position_lost_by_editing(driver, found.envelope) is None,
         editable=editable(current.state.serializer.open_fields(found.envelope)) if current.access.may_act else {},
         command=dispatch_command(current.bound, found.envelope) if current.access.may_act else None,
-        trace_url=current.state.config.address_of_trace(details["trace"]) if details["trace"] else None,
+        trace_url=current.state.config.url_of_trace(details["trace"]) if details["trace"] else None,
         is_running=isinstance(found, StoredJob) and found.state is State.RESERVED,
         is_stopping=report.stop_request is not None,
         can_promote=isinstance(found, StoredJob) and found.state is State.DELAYED and isinstance(driver, Promotable),

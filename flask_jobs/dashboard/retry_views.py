@@ -11,7 +11,7 @@ from .. import clock
 from ..driver import PORTION, Inspectable, StoresFailedJobs, validation
 from ..driver.operator_capabilities import Promotable
 from ..execution.attempt_log import RETRIED
-from ..operations.jobs.browsing import SEARCHED_JOBS, first_wanted
+from ..operations.jobs.browsing import SEARCHED_JOBS, first_matches
 from ..operations.jobs.retries import Retry, group_retries, scan_retries
 from ..operations.jobs.search import Search
 from ..operations.notes.heartbeats import read_heartbeats
@@ -32,13 +32,13 @@ def retries(current: DashboardRequest) -> Response:
 
     def summarize(row: dict[str, Any]) -> dict[str, Any]:
         envelope, retry = row.pop("envelope"), row["retry"]
-        if row["is_wanted"] and len(listed[retry.cause]) < (PAGE_ROWS if cause else _JOBS_PER_CAUSE):
+        if row["is_match"] and len(listed[retry.cause]) < (PAGE_ROWS if cause else _JOBS_PER_CAUSE):
             listed[retry.cause].append((retry, current.summary(envelope)))
         return row
 
     read_fields = current.state.serializer.open_fields
     rows = scan_retries(driver, search, read_fields=read_fields, limit=SEARCHED_JOBS, cause=cause, after=after)
-    found = first_wanted(map(summarize, rows), limit=PAGE_ROWS if cause else PORTION)
+    found = first_matches(map(summarize, rows), limit=PAGE_ROWS if cause else PORTION)
     causes = group_retries(row["retry"] for row in found.rows)
     document = {
         "retries": [row["retry"].document() for row in found.rows],
@@ -74,7 +74,7 @@ def counts(current: DashboardRequest) -> Response:
         sizes = [driver.size(queue) if level is None else level.sizes for queue, level in levels.items()]
         numbers["jobs"] = sum(size.ready + size.delayed + size.reserved + size.waiting for size in sizes)
         rows = scan_retries(driver, Search(), read_fields=current.state.serializer.open_fields, limit=PORTION)
-        scanned = Counter(row["is_wanted"] for row in rows)
+        scanned = Counter(row["is_match"] for row in rows)
         numbers["retries"], is_capped = scanned[True], scanned.total() == PORTION
     suffixes = {"retries": "+"} if is_capped else {}
     return json_response({page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number})

@@ -12,7 +12,7 @@ from flask import Response, request
 from ..driver import PORTION, Inspectable, StoresFailedJobs
 from ..driver.operator_capabilities import ListsAllJobs
 from ..driver.validation import split_short_id
-from ..operations.jobs.browsing import first_wanted
+from ..operations.jobs.browsing import first_matches
 from ..operations.jobs.lookup import find_stored_job, trace_job
 from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id
@@ -43,7 +43,7 @@ def search(current: DashboardRequest) -> Response:
         sources["failed"] = failed_rows(current, query, limit=PORTION)
     if current.settings.keep_fields or not query.reads_bodies:
         sources["finished"] = finished_rows(current, query)
-    found = {state: first_wanted(rows, limit=_ROWS, scan=PORTION, seconds=_SECONDS) for state, rows in sources.items()}
+    found = {state: first_matches(rows, limit=_ROWS, scan=PORTION, seconds=_SECONDS) for state, rows in sources.items()}
     query = query if any(page.rows for page in found.values()) else current.with_hint(query)
     document = {
         **{state: [row["document"] for row in page.rows] for state, page in found.items()},

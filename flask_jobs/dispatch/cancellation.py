@@ -30,7 +30,7 @@ class PendingCancel:
     """
 
     connection: NamedConnection
-    answer: Cancellation
+    result: Cancellation
     found: StoredJob | None = None
     removed_from: PendingPush | None = None
     removed: Sequence[Push] = ()
@@ -39,7 +39,7 @@ class PendingCancel:
     @property
     def job_id(self) -> str:
         """The id under which the job is stored. After a manual retry it differs from the id that the caller passed."""
-        return self.answer.id if self.found is None else self.found.envelope.id
+        return self.result.id if self.found is None else self.found.envelope.id
 
 
 Pending = PendingPush | PendingCancel
@@ -75,7 +75,7 @@ def find_latest(driver: Inspectable, job_id: str) -> StoredJob | None:
 def cancel_now(cancel: PendingCancel) -> CancelStatus:
     """Remove the job from its store, and return what happened."""
     driver = _inspectable(cancel)
-    cancel.found = None if driver is None else find_latest(driver, cancel.answer.id)
+    cancel.found = None if driver is None else find_latest(driver, cancel.result.id)
     if driver is None or cancel.found is None:
         return CancelStatus.UNKNOWN
     if driver.cancel(cancel.job_id):
@@ -99,20 +99,20 @@ def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
     """Update the results of `cancel_within` after its transaction has committed. Does not raise."""
     for cancel in cancels:
         if cancel.is_done:
-            cancel.answer.status = CancelStatus.CANCELLED
+            cancel.result.status = CancelStatus.CANCELLED
             if cancel.found is not None and isinstance(driver := cancel.connection.driver, CancelsWithin):
                 driver.cancellation_committed(cancel.found)
         elif cancel.removed_from is None:
-            cancel.answer.status = CancelStatus.UNKNOWN
+            cancel.result.status = CancelStatus.UNKNOWN
             with suppress(JobsError):
                 # The transaction's snapshot may have been too old to include a job that is still waiting.
-                cancel.answer.status = cancel_now(cancel)
+                cancel.result.status = cancel_now(cancel)
 
 
 def find_status(cancel: PendingCancel) -> CancelStatus:
     """Check whether the job is waiting in its store, so that the commit can cancel it. Read-only."""
     driver = _inspectable(cancel)
-    cancel.found = None if driver is None else find_latest(driver, cancel.answer.id)
+    cancel.found = None if driver is None else find_latest(driver, cancel.result.id)
     if cancel.found is None:
         return CancelStatus.UNKNOWN
     return CancelStatus.RUNNING if cancel.found.state is State.RESERVED else CancelStatus.DEFERRED
@@ -124,9 +124,9 @@ def is_job_queued(queued: Iterable[Pending], cancel: PendingCancel) -> bool:
     for item in queued:
         if item.connection.settings.name == cancel.connection.settings.name:
             if isinstance(item, PendingCancel):
-                is_queued = is_queued and item.answer.id != cancel.answer.id
+                is_queued = is_queued and item.result.id != cancel.result.id
             else:
-                is_queued = is_queued or bool(_jobs_cancelled_by(item, cancel.answer.id))
+                is_queued = is_queued or bool(_jobs_cancelled_by(item, cancel.result.id))
     return is_queued
 
 
@@ -147,9 +147,9 @@ def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
     envelopes = []
     for cancel in cancels:
         if cancel.removed_from is not None:
-            cancel.answer.status = CancelStatus.CANCELLED
+            cancel.result.status = CancelStatus.CANCELLED
             if not isinstance(cancel.removed_from.package, BatchPush):
-                cancel.removed_from.answer.status = Status.DISCARDED
+                cancel.removed_from.result.status = Status.DISCARDED
             envelopes += [push.envelope for push in cancel.removed]
     if envelopes:
         events.discarded(envelopes, reason="they were cancelled before the commit")
@@ -158,7 +158,7 @@ def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
 def report_cancelled(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
     """Report one connection's stored jobs that were cancelled."""
     for cancel in cancels:
-        if cancel.found is not None and cancel.answer.status is CancelStatus.CANCELLED:
+        if cancel.found is not None and cancel.result.status is CancelStatus.CANCELLED:
             events.removed(cancel.found, reason="cancelled")
 
 
@@ -166,7 +166,7 @@ def _remove_from(queued: list[Pending], cancel: PendingCancel) -> bool:
     for index, item in enumerate(queued):
         if isinstance(item, PendingCancel) or item.connection.settings.name != cancel.connection.settings.name:
             continue
-        if removed := _jobs_cancelled_by(item, cancel.answer.id):
+        if removed := _jobs_cancelled_by(item, cancel.result.id):
             cancel.removed_from, cancel.removed = item, removed
             if isinstance(item.package, BatchPush):
                 remaining = tuple(push for push in item.package.members if push not in removed)

@@ -39,10 +39,10 @@ from .commit_queue import Reason
 from .pusher import (
     PendingPush,
     Pusher,
-    answered_pushes,
     as_deferred,
     has_unique_key,
     id_of,
+    leading_pushes,
     new_result,
     unique_key_of,
 )
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-REMEMBERED_FOR = 90 * 86_400.0
+REPUSH_RETENTION = 90 * 86_400.0
 """How many seconds the id of a job that was pushed again is remembered, so that it is not stored twice."""
 
 P = TypeVar("P", PendingPush, PendingCancel, Pending)
@@ -92,7 +92,7 @@ class Dispatcher:
         require_job(job)
         pending = self._build(job, self.builder.connection_for(job, options), options)
         self.push_or_defer((pending,), options)
-        return pending.answer
+        return pending.result
 
     def dispatch_many(self, jobs: Iterable[Job], options: Options) -> list[Dispatched]:
         """Push the jobs in order, with one push for each connection.
@@ -102,7 +102,7 @@ class Dispatcher:
         """
         pending = list(self._build_many(jobs, options))
         self.push_or_defer(pending, options)
-        return [push.answer for push in pending]
+        return [push.result for push in pending]
 
     def push_or_defer(self, pending: Sequence[PendingPush], options: Options) -> None:
         """Push the jobs that need not wait, and queue the others for the commit of the current transaction."""
@@ -135,20 +135,20 @@ class Dispatcher:
         if isinstance(job, Dispatched):
             job_id = job.id
             options = replace(options, connection=options.connection or job.connection)
-        answer = Cancellation(checked_id(job_id), CancelStatus.DEFERRED)
-        connection = self.builder.connection_for(None, options, answer.id)
-        cancel = PendingCancel(connection, answer)
+        result = Cancellation(checked_id(job_id), CancelStatus.DEFERRED)
+        connection = self.builder.connection_for(None, options, result.id)
+        cancel = PendingCancel(connection, result)
         session = self.session_for(options)
         if not cancellation.is_job_queued(transactions.queued_for(session, self), cancel):
             default = connection.settings.after_commit
             if not transactions.must_wait(session, self, call=options.after_commit, default=default):
                 self.require_free_lock(connection, session)
                 self._cancel_now([cancel])
-                return answer
-            answer.status = cancellation.find_status(cancel)
-        if answer:
+                return result
+            result.status = cancellation.find_status(cancel)
+        if result:
             transactions.defer(session or self._sessions().for_deferral(), self, [cancel], call=options.after_commit)
-        return answer
+        return result
 
     def run_now(self, job: object, options: Options) -> bool:
         """Make a delayed job due immediately, and return whether it was delayed."""
@@ -243,7 +243,7 @@ class Dispatcher:
             cancellation.confirm_cancelled(cancels)
             for cancelled in _by_connection(cancels):
                 cancellation.report_cancelled(cancelled, self._events(cancelled[0].connection.settings.name))
-            pushes = [push for push in pushes if push.answer.status is not Status.DISCARDED]
+            pushes = [push for push in pushes if push.result.status is not Status.DISCARDED]
         for group in _by_connection(pushes):
             driver = group[0].connection.driver
             if isinstance(driver, Transactional):
@@ -281,13 +281,13 @@ class Dispatcher:
         """Report jobs whose transaction did not commit. Jobs that it would have cancelled remain stored."""
         pushes, cancels = separate(items)
         for cancel in cancels:
-            cancel.answer.status = CancelStatus.DISCARDED
+            cancel.result.status = CancelStatus.DISCARDED
             if reason.is_mistake:
                 message = "Job %s is not cancelled, because %s. Call commit() after cancel()."
-                log.write(logger, logging.ERROR, message, cancel.answer.id, reason.text)
+                log.write(logger, logging.ERROR, message, cancel.result.id, reason.text)
         for group in _by_connection(pushes):
             for push in group:
-                push.answer.status = Status.DISCARDED
+                push.result.status = Status.DISCARDED
             envelopes = [each.envelope for push in group for each in pushes_in(push.package)]
             events = self._events(group[0].connection.settings.name)
             events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
@@ -317,15 +317,15 @@ class Dispatcher:
             except StoreError as error:
                 if not group[0].connection.driver.runs_inline:  # otherwise an inline job raised it
                     for push in chain.from_iterable(groups[index + 1 :]):
-                        push.answer.status = Status.FAILED
+                        push.result.status = Status.FAILED
                     remaining = chain.from_iterable(groups[index:])
-                    add_lost(error, [push for push in remaining if push.answer.status is Status.FAILED])
+                    add_lost(error, [push for push in remaining if push.result.status is Status.FAILED])
                 raise
 
     def _cancel_now(self, cancels: Sequence[PendingCancel]) -> None:
         """Remove jobs of one connection from its store, and report them."""
         for cancel in cancels:
-            cancel.answer.status = cancellation.cancel_now(cancel)
+            cancel.result.status = cancellation.cancel_now(cancel)
         if cancels:
             cancellation.report_cancelled(cancels, self._events(cancels[0].connection.settings.name))
 
@@ -348,8 +348,8 @@ class Dispatcher:
 
     def _build(self, job: Job, connection: NamedConnection, options: Options) -> PendingPush:
         push = self.builder.build_push(job, connection, options)
-        answer = Dispatched(push.envelope.id, Status.PUSHED, None, None, connection.settings.name)
-        return PendingPush(connection, push, answer, bool(job.sensitive), job.after_commit)
+        result = Dispatched(push.envelope.id, Status.PUSHED, None, None, connection.settings.name)
+        return PendingPush(connection, push, result, bool(job.sensitive), job.after_commit)
 
     def _find_key_holder(
         self, session: Session | None, push: PendingPush, deferred: Sequence[PendingPush]
@@ -367,7 +367,7 @@ class Dispatcher:
                 cancelled.add(other.job_id)
                 holder = None if holder in cancelled else holder
             elif holder is None and (other_key := unique_key_of(other.package)) and other_key.digest == key.digest:
-                holder = answered_pushes(other.package)[0].envelope.id
+                holder = leading_pushes(other.package)[0].envelope.id
         # A stored holder may start before the commit, and then would not see this transaction's changes.
         if holder is None and not key.until_processing and isinstance(driver := push.connection.driver, HoldsKeys):
             shared = transactions.open_connection(session, driver.shares) if isinstance(driver, Transactional) else None
@@ -381,7 +381,7 @@ def _count_repush(push: PendingPush, amount: int = 1) -> int:
     driver = push.connection.driver
     if not isinstance(driver, KeepsLocks):
         return 0
-    return driver.store.tally(f"flask_jobs:pushed-again:{push.answer.id}", amount, seconds=REMEMBERED_FOR).count
+    return driver.store.tally(f"flask_jobs:pushed-again:{push.result.id}", amount, seconds=REPUSH_RETENTION).count
 
 
 def _by_connection(pending: Sequence[P]) -> list[list[P]]:
@@ -403,11 +403,11 @@ def _mark_failed(pending: list[Pending]) -> list[Pending]:
     """Mark the results of the operations that are still deferred as failed."""
     pushes, cancels = separate(pending)
     for push in pushes:
-        if push.answer.status is Status.DEFERRED:
-            push.answer.status = Status.FAILED
+        if push.result.status is Status.DEFERRED:
+            push.result.status = Status.FAILED
     for cancel in cancels:
-        if cancel.answer.status is CancelStatus.DEFERRED:
-            cancel.answer.status = CancelStatus.FAILED
+        if cancel.result.status is CancelStatus.DEFERRED:
+            cancel.result.status = CancelStatus.FAILED
     return pending
 
 

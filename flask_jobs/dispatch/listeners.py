@@ -39,7 +39,7 @@ class ListenerContext(Protocol):
     app: Flask
     connections: Connections
     dispatcher: Dispatcher
-    trial_ids: set[str]
+    test_run_ids: set[str]
 
     @property
     def serializer(self) -> Serializer: ...
@@ -145,7 +145,7 @@ class _Listener:
 
     def _would_outlive_test_run(self, state: ListenerContext, payload: Mapping[str, object]) -> bool:
         """Whether this would store a job about a `Jobs.run` job, which is not stored and cannot be looked up."""
-        is_test_run = _is_library_signal(self.signal) and payload.get("job_id") in state.trial_ids
+        is_test_run = _is_library_signal(self.signal) and payload.get("job_id") in state.test_run_ids
         return is_test_run and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
 
     def _check(self, payload: Mapping[str, object]) -> None:

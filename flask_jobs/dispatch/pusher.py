@@ -45,7 +45,7 @@ class Pusher:
                 self.report_stored(group, status)
         except Exception as error:
             for push in pending[done:]:
-                push.answer.status = Status.FAILED
+                push.result.status = Status.FAILED
             self._trace_failure(pending[done:], error)
             raise
         finally:
@@ -74,7 +74,7 @@ class Pusher:
         is_final = is_joined or named.driver.has_one_writer
         postponed = []
         for push in pending:
-            leading, key = answered_pushes(push.package), unique_key_of(push.package)
+            leading, key = leading_pushes(push.package), unique_key_of(push.package)
             results = [next(all_results) for _ in leading]
             if key is not None and key.until_processing and results[0].holder is not None and not is_final:
                 postponed.append(push)
@@ -93,8 +93,8 @@ class Pusher:
     def report_stored(self, pending: Sequence[PendingPush], status: Status) -> None:
         """Set the results to `status`, and send `job_dispatched` for each stored job."""
         for push in pending:
-            if push.answer.holder is None:  # else the job is a duplicate
-                push.answer.status = status
+            if push.result.holder is None:  # else the job is a duplicate
+                push.result.status = status
                 if not push.stored:
                     self._report_if_cancelled(push)
         if not has_dispatch_listeners():
@@ -108,34 +108,34 @@ class Pusher:
 
     def report_duplicate(self, pending: PendingPush, package: Package, holder: str) -> None:
         """Report a job that is not stored, because the job `holder` holds its unique key."""
-        dropped = answered_pushes(package)[0]
+        dropped = leading_pushes(package)[0]
         if not isinstance(pending.package, BatchPush):
-            pending.answer.status, pending.answer.holder = Status.DUPLICATE, holder
+            pending.result.status, pending.result.holder = Status.DUPLICATE, holder
         name = pending.connection.settings.name
         key = unique_key_of(dropped)
         is_expected = not dropped.deferred or (key is not None and key.until_processing)
-        self._events(name).discarded_duplicate(dropped.envelope, holder=holder, answered=is_expected)
+        self._events(name).discarded_duplicate(dropped.envelope, holder=holder, is_expected=is_expected)
         driver = pending.connection.driver
         if isinstance(driver, HoldsKeys):
             driver.duplicate_dropped(dropped, holder)
 
     def _trace_failure(self, pending: Sequence[PendingPush], error: Exception) -> None:
         for one in pending:
-            for push in answered_pushes(one.package):
+            for push in leading_pushes(one.package):
                 self._events(one.connection.settings.name).trace_failure("send", push.envelope, error)
 
     def _report_if_cancelled(self, pending: PendingPush) -> None:
         """Correct the status of a push that repeats the id of a cancelled job."""
-        driver, answer = pending.connection.driver, pending.answer
+        driver, result = pending.connection.driver, pending.result
         if isinstance(pending.package, BatchPush) or not isinstance(driver, Inspectable):
             return
         try:
-            was_cancelled = driver.was_cancelled(answer.id)
+            was_cancelled = driver.was_cancelled(result.id)
         except JobsError:  # other jobs of this call or commit are stored, so it must not fail
-            answer.status, answer.holder = Status.DUPLICATE, answer.id
+            result.status, result.holder = Status.DUPLICATE, result.id
             return
         if was_cancelled:
-            answer.status = Status.CANCELLED
+            result.status = Status.CANCELLED
             envelopes = [push.envelope for push in pushes_in(pending.package)]
             self._events(pending.connection.settings.name).discarded(
                 envelopes, reason="the id belongs to a cancelled job"
@@ -150,14 +150,14 @@ class Pusher:
                 return
         pushes = [push.package for push in pending if isinstance(push.package, Push)]
         if pushes:
-            for single, push, answer in zip(pending, pushes, send(connection, driver.push, pushes), strict=True):
-                if answer.stored:
+            for single, push, result in zip(pending, pushes, send(connection, driver.push, pushes), strict=True):
+                if result.stored:
                     single.stored = (push,)
                 else:
-                    self.record_results(single, (push,), (answer,))
+                    self.record_results(single, (push,), (result,))
             return
         for workflow in pending:
-            leading = answered_pushes(workflow.package)
+            leading = leading_pushes(workflow.package)
             results = send(connection, partial(_push_workflow, driver, workflow.package), leading)
             self.record_results(workflow, leading, results)
 
@@ -172,7 +172,7 @@ class PendingPush:
 
     connection: NamedConnection
     package: Package
-    answer: Dispatched
+    result: Dispatched
     is_sensitive: bool = False
     after_commit: bool | None = None
     stored: Sequence[Push] = ()
@@ -189,12 +189,12 @@ def run_if_inline(pending: Sequence[PendingPush]) -> None:
     for one in pending if dropped else ():
         # A batch counts its dropped members itself.
         if not isinstance(one.package, BatchPush) and any(p.envelope.id in dropped for p in pushes_in(one.package)):
-            one.answer.status = Status.DROPPED
+            one.result.status = Status.DROPPED
 
 
 def as_deferred(pending: PendingPush) -> PendingPush:
     """Return a copy whose jobs are marked as deferred, and set the result's status to `DEFERRED`."""
-    pending.answer.status = Status.DEFERRED
+    pending.result.status = Status.DEFERRED
     match pending.package:
         case Push() as push:
             package: Package = replace(push, deferred=True)
@@ -205,7 +205,7 @@ def as_deferred(pending: PendingPush) -> PendingPush:
     return replace(pending, package=package)
 
 
-def answered_pushes(package: Package) -> Sequence[Push]:
+def leading_pushes(package: Package) -> Sequence[Push]:
     """Return the jobs for which a driver returns a result: a chain's first job, or each member of a batch."""
     match package:
         case Push():
@@ -224,7 +224,7 @@ def new_result(connection: NamedConnection, package: Package) -> Dispatched:
 
 def id_of(package: Package) -> str:
     """Return the id that the dispatch reports: the job's, the chain's first job's, or the batch's."""
-    return package.id if isinstance(package, BatchPush) else answered_pushes(package)[0].envelope.id
+    return package.id if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.id
 
 
 def has_unique_key(package: Package) -> bool:
@@ -238,7 +238,7 @@ def has_unique_key(package: Package) -> bool:
 
 def unique_key_of(package: Package) -> Key | None:
     """Return the package's unique key. None for a batch, whose members acquire their keys individually."""
-    ties = None if isinstance(package, BatchPush) else answered_pushes(package)[0].envelope.ties
+    ties = None if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.ties
     return None if ties is None else ties.key
 
 

@@ -39,7 +39,7 @@ Failure = tuple[Sequence[Pending], Exception]
 def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
     """Add the lost jobs to the error of a dispatch, so that `Jobs.push_again` can repeat it."""
     error.packages = tuple(push.package for push in lost)
-    error.ids = tuple(push.answer.id for push in lost)
+    error.ids = tuple(push.result.id for push in lost)
     error.connections = _connections(lost)
     if lost:
         error.add_note(f"jobs.push_again(error) stores each missing job once: {_listed(error.ids)}.")
@@ -48,7 +48,7 @@ def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
 def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -> PushFailed:
     """Combine all failures into one error. It carries the jobs, so that they can be pushed again."""
     lost = [item for items, _ in failures for item in _lost_of(items)]
-    uncancelled = [cancel.answer.id for items, _ in failures for cancel in not_cancelled(items)]
+    uncancelled = [cancel.result.id for items, _ in failures for cancel in not_cancelled(items)]
     causes = [error for _, error in failures]
     sentences = [_describe_lost(lost, causes)] if lost else []
     if uncancelled:
@@ -59,7 +59,7 @@ def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -
         f"{' '.join([*sentences, *map(str, causes)])} Push them again (this is idempotent): "
         "jobs.push_again(error), or `flask jobs push-again` with the log flask_jobs.recovery.",
         packages=[item.package for item in lost],
-        ids=[item.answer.id for item in lost],
+        ids=[item.result.id for item in lost],
         causes=[*causes, *raised],
         not_cancelled=uncancelled,
         connections=_connections([item for items, _ in failures for item in items]),
@@ -68,12 +68,12 @@ def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -
 
 def _lost_of(items: Sequence[Pending]) -> list[PendingPush]:
     """Return the pushes that could not be stored."""
-    return [item for item in separate(items)[0] if item.answer.status is Status.FAILED]
+    return [item for item in separate(items)[0] if item.result.status is Status.FAILED]
 
 
 def not_cancelled(items: Sequence[Pending]) -> list[PendingCancel]:
     """Return the cancellations that failed."""
-    return [cancel for cancel in separate(items)[1] if cancel.answer.status is CancelStatus.FAILED]
+    return [cancel for cancel in separate(items)[1] if cancel.result.status is CancelStatus.FAILED]
 
 
 def log_for_recovery(failure: Failure) -> None:
@@ -84,10 +84,10 @@ def log_for_recovery(failure: Failure) -> None:
     may_be_stored = getattr(error, "stored", Stored.NO) is not Stored.NO or len(items) > PORTION
     for item in items:
         if isinstance(item, PendingCancel):
-            if item.answer.status is CancelStatus.FAILED:
-                named = {"connection": item.connection.settings.name, "id": item.answer.id, "at": _iso(at)}
+            if item.result.status is CancelStatus.FAILED:
+                named = {"connection": item.connection.settings.name, "id": item.result.id, "at": _iso(at)}
                 log.write(recovery, logging.ERROR, f"{NOT_CANCELLED}%s", json.dumps(named))
-        elif item.answer.status is Status.FAILED:
+        elif item.result.status is Status.FAILED:
             for place, push in enumerate(pushes_in(item.package)):
                 record = _row_of(item, push, place, at=at, may_be_stored=may_be_stored)
                 log.write(recovery, logging.ERROR, f"{NOT_STORED}%s", json.dumps(record))
@@ -166,7 +166,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _connections(items: Iterable[Pending]) -> dict[str, str]:
-    return {item.answer.id: item.connection.settings.name for item in items}
+    return {item.result.id: item.connection.settings.name for item in items}
 
 
 _decode = json.JSONDecoder().raw_decode

@@ -41,10 +41,10 @@ class WorkflowDispatcher:
         if not jobs:
             return Dispatched(id_ := new_id(), Status.RAN, chain=id_)
         chain = self._builder.build_chain(jobs, catch, connection, options)
-        answer = new_result(connection, chain)
-        pending = PendingPush(connection, chain, answer, _has_sensitive([*jobs, catch]), jobs[0].after_commit)
+        result = new_result(connection, chain)
+        pending = PendingPush(connection, chain, result, _has_sensitive([*jobs, catch]), jobs[0].after_commit)
         self._dispatcher.push_or_defer([pending], options)
-        return answer
+        return result
 
     def batch(
         self,
@@ -66,11 +66,11 @@ class WorkflowDispatcher:
         batch = self._builder.build_batch(
             jobs, callbacks, connection, options, name=name, allow_failures=allow_failures
         )
-        answer = new_result(connection, batch)
+        result = new_result(connection, batch)
         is_sensitive = _has_sensitive([*jobs, *callbacks.values()])
-        pending = PendingPush(connection, batch, answer, is_sensitive, jobs[0].after_commit if jobs else None)
+        pending = PendingPush(connection, batch, result, is_sensitive, jobs[0].after_commit if jobs else None)
         self._dispatcher.push_or_defer([pending], options)
-        return self._batch(connection, driver, answer)
+        return self._batch(connection, driver, result)
 
     def find_batch(self, batch_id: str, options: Options) -> results.Batch | None:
         """Return the batch with this id, if it is stored."""
@@ -112,7 +112,7 @@ class WorkflowDispatcher:
             require_job(job)
         return self._builder.connection_for(actual[0] if actual else None, options, [type(job) for job in actual])
 
-    def _batch(self, connection: NamedConnection, driver: RunsBatches, answer: Dispatched) -> results.Batch:
+    def _batch(self, connection: NamedConnection, driver: RunsBatches, result: Dispatched) -> results.Batch:
         def add(batch_id: str, jobs: Iterable[Job]) -> int:
             return self.add_to_batch(batch_id, jobs, Options(connection=connection.settings.name))
 
@@ -120,7 +120,7 @@ class WorkflowDispatcher:
             self._dispatcher.require_free_lock(connection, self._dispatcher.session_for(Options()))
 
         report = self._events(connection.settings.name).of_connection.batch_cancelled
-        return results.Batch(answer, driver, add, require_free_lock, report)
+        return results.Batch(result, driver, add, require_free_lock, report)
 
 
 def _require_batches(connection: NamedConnection) -> RunsBatches:

@@ -12,7 +12,7 @@ from ..config import WITHOUT_STORE, Config, ConnectionSettings
 from ..driver import Driver
 from ..job import Job
 
-READING_SECONDS = 2.0
+READ_TIMEOUT = 2.0
 """The timeout of each dashboard query, in seconds."""
 
 Subject = str | Collection[type[Job]]
@@ -64,14 +64,14 @@ class Connections:
         return found
 
     def reader(self, name: str | None = None) -> Driver:
-        """Return the driver for dashboard queries, which time out after `READING_SECONDS`.
+        """Return the driver for dashboard queries, which time out after `READ_TIMEOUT`.
 
         Fakes and third-party drivers do not support that timeout, so their regular driver is returned.
         """
         settings = self.settings(name)
         if not self._supports_timeout(settings) or self._replacement(settings, ()) is not None:
             return self.driver_of(settings)
-        return self._open(settings, READING_SECONDS)
+        return self._open(settings, READ_TIMEOUT)
 
     def stores(self, name: str | None, subject: Subject) -> bool:
         """Whether the named or default connection currently stores such jobs. `sync` and fakes do not."""

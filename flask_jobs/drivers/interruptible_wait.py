@@ -9,7 +9,7 @@ from typing import Any
 
 from .._internal.portability import can_poll, wait_readable
 
-WOKEN, UNWOKEN = 0.5, 0.1
+MAX_INTERRUPTIBLE_WAIT, MAX_FALLBACK_WAIT = 0.5, 0.1
 """The maximum wait in seconds, when signals can and cannot interrupt it."""
 
 
@@ -17,7 +17,7 @@ class InterruptibleWait:
     """Lets signals interrupt a wait for a socket. Use as a context manager.
 
     Works in the main thread, for signals with a handler. In other threads, without `select.poll`, or if other code has
-    set a wakeup file descriptor, each wait lasts at most `UNWOKEN` seconds.
+    set a wakeup file descriptor, each wait lasts at most `MAX_FALLBACK_WAIT` seconds.
     """
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class InterruptibleWait:
         descriptors = [socket if isinstance(socket, int) else socket.fileno()]
         if self._pipe is not None:
             descriptors.append(self._pipe[0])
-        longest = UNWOKEN if self._pipe is None else WOKEN
+        longest = MAX_FALLBACK_WAIT if self._pipe is None else MAX_INTERRUPTIBLE_WAIT
         # At least a millisecond, because a limit of 0 would make the caller a busy loop.
         woken = wait_readable(descriptors, max(0.001, min(limit, longest)))
         if self._pipe is not None and self._pipe[0] in woken:

@@ -13,7 +13,7 @@ from . import policy, sentry
 from .executor import Attempt, AttemptAndSettlement
 from .outcome import Interrupted, Skipped, TimedOut
 
-LEASE_PASSED = "its lease had passed to another worker"
+LEASE_LOST_REASON = "its lease had passed to another worker"
 """Why the store rejected a settlement."""
 
 CallFailed = Callable[[Attempt, Fail, BaseException], None]
@@ -38,7 +38,7 @@ class OutcomeReporter:
             ended = [(attempt, settlement) for attempt, settlement in ended if not isinstance(settlement, Ack)]
         for attempt, settlement in ended:
             if settlement.reservation.receipt in stale:
-                self.report_lost(attempt, settlement, LEASE_PASSED, known=True)
+                self.report_lost(attempt, settlement, LEASE_LOST_REASON, known=True)
             elif attempt.redactor is None and attempt.sentry_scope is None:
                 self._report(attempt, settlement)
             else:

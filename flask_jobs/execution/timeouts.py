@@ -406,7 +406,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_count_fork)
 
 
-def exiting_forks(timer: Timer) -> Timer:
+def with_fork_exit(timer: Timer) -> Timer:
     """Wrap the timer: a process that a body forks exits at the end of the body, instead of becoming a second worker."""
 
     def timed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:

@@ -205,7 +205,7 @@ def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) ->
     def push_now(stored: StoredSchedule | None, now: float) -> tuple[StoredSchedule, Push]:
         pushes.append(bound.state.build_scheduled(bound.name, schedule, timing, int(now), job_id))
         known = stored or next_state(None, timing, now=now, started_at=now)[0]
-        return known.noting(Tick(int(now), TickResult.RUN_NOW, job_id)), pushes[-1]
+        return known.with_tick(Tick(int(now), TickResult.RUN_NOW, job_id)), pushes[-1]
 
     pushed = change_schedule(driver, name, push_now)
     assert isinstance(pushed, Pushed)

@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 KIND = "schedule"
 """The kind of the notes that hold schedules. Each is keyed by its schedule's name."""
 
-LOOK_EVERY = 30.0
+POLL_INTERVAL = 30.0
 """The maximum polling interval for stored schedules, in seconds."""
 
 CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
@@ -44,10 +44,10 @@ _CONSTRUCTOR_POLL_INTERVAL = 0.25
 _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 
 # If no supervisor claims the stored timing for this many seconds, another one declares its own.
-_UNCLAIMED = 3 * LOOK_EVERY
+_UNCLAIMED = 3 * POLL_INTERVAL
 
 # Backoff limits after a constructor error, in seconds.
-_SHORTEST_PAUSE, _MAX_BACKOFF = 5.0, 300.0
+_MIN_BACKOFF, _MAX_BACKOFF = 5.0, 300.0
 
 # Maximum attempts for an update that conflicts with a supervisor.
 _ATTEMPTS = 20
@@ -59,7 +59,7 @@ _MAX_PROBLEM_LENGTH = 500
 _AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
 
 # Timeouts in seconds: the first poll at startup, then the last poll and signal receivers at shutdown.
-_FIRST_LOOK, _LAST_POLL_TIMEOUT, _REPORTS_TIMEOUT = 5.0, 1.0, 1.0
+_FIRST_POLL_TIMEOUT, _LAST_POLL_TIMEOUT, _REPORTS_TIMEOUT = 5.0, 1.0, 1.0
 
 # Seconds by which a slow constructor may delay the other schedules.
 _CONSTRUCTOR_WAIT = 0.25
@@ -81,7 +81,7 @@ class ScheduleKeeper:
         report: Callable[[Push, Pushed], None],
         zone: str,
         missed: str | None = None,
-        read_every: float = LOOK_EVERY,
+        read_every: float = POLL_INTERVAL,
     ) -> None:
         self._driver = driver
         self._build = build
@@ -120,9 +120,9 @@ class ScheduleKeeper:
         return is_done
 
     def wait(self) -> float:
-        """Return the seconds until the next tick, at most `LOOK_EVERY`."""
+        """Return the seconds until the next tick, at most `POLL_INTERVAL`."""
         due_times = (max(entry.next_tick - self._clock_offset, entry.retry_at) for entry in self._entries)
-        return max(0.0, min([LOOK_EVERY, *(due - clock.monotonic() for due in due_times)]))
+        return max(0.0, min([POLL_INTERVAL, *(due - clock.monotonic() for due in due_times)]))
 
     def _read(self) -> None:
         now, notes = read_notes(self._driver)
@@ -254,7 +254,7 @@ class _Entry:
 
     def back_off(self, error: BaseException) -> str:
         """Log a constructor error, back off, and return the error's summary."""
-        self.pause = min(max(_SHORTEST_PAUSE, 2 * self.pause), _MAX_BACKOFF)
+        self.pause = min(max(_MIN_BACKOFF, 2 * self.pause), _MAX_BACKOFF)
         self.retry_at = clock.monotonic() + self.pause
         message = "The job of the schedule %s cannot be created; trying again in %.0f s."
         log.write(logger, logging.ERROR, message, self.schedule.name, self.pause, error=error)
@@ -308,7 +308,7 @@ def _log_irregularities(step: _Step) -> None:
 def report_tick(events: JobEvents, push: Push, result: Pushed) -> None:
     """Report the job of a tick, as a dispatch would."""
     if result.holder is not None:
-        events.discarded_duplicate(push.envelope, holder=result.holder, answered=True)
+        events.discarded_duplicate(push.envelope, holder=result.holder, is_expected=True)
     elif result.stored:
         events.dispatched(push.envelope)
 
@@ -395,7 +395,7 @@ class Scheduler:
         # Both threads call application code, which may start subprocesses that would inherit blocked signals.
         self._thread = PeriodicThread(
             self._poll,
-            every=LOOK_EVERY,
+            every=POLL_INTERVAL,
             pause_after_error=_AFTER_ERROR,
             at_once=True,
             name="scheduler",
@@ -409,7 +409,7 @@ class Scheduler:
         self._reports.start()
         self._thread.start()
         # A worker that stops when the queue is empty must first see the jobs that are already due.
-        self._has_polled.wait(_FIRST_LOOK)
+        self._has_polled.wait(_FIRST_POLL_TIMEOUT)
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -423,7 +423,7 @@ class Scheduler:
             if not self._lacks_tables:
                 log.write(logger, logging.WARNING, "Schedules cannot be fired: %s", error)
             self._lacks_tables = True
-            return LOOK_EVERY
+            return POLL_INTERVAL
         else:
             self._lacks_tables = False
             return wait

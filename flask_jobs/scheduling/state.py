@@ -105,13 +105,13 @@ class StoredSchedule:
         except (ValueError, TypeError, KeyError, AttributeError):
             return None
 
-    def noting(self, tick: Tick) -> StoredSchedule:
+    def with_tick(self, tick: Tick) -> StoredSchedule:
         """Return a copy with the tick added to the history."""
         return replace(self, ticks=(*self.ticks, tick)[-KEPT_TICKS:])
 
     def after(self, tick: Tick, *, next_tick: int) -> StoredSchedule:
         """Return a copy advanced past this tick."""
-        return replace(self.noting(tick), next=next_tick, replaced=None, problem="")
+        return replace(self.with_tick(tick), next=next_tick, replaced=None, problem="")
 
     def next_unfired(self, timing: Timing, after: float) -> int:
         """Return the first tick after this timestamp that did not fire early."""
@@ -197,7 +197,7 @@ def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_a
     if changed.next <= max(now, stored.next) or stored.paused_since is not None:
         return changed
     lost = _tick_lost_by_change(stored, timing, now)
-    return changed if lost is None else changed.noting(Tick(lost, TickResult.MISSED))
+    return changed if lost is None else changed.with_tick(Tick(lost, TickResult.MISSED))
 
 
 def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int | None:

@@ -142,7 +142,7 @@ class Scoreboard:
         """Keep this many threads from fetching jobs, counted from the last. The first thread always runs."""
         self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
 
-    def note_renewal(self, view: ThreadView, sent: float) -> None:
+    def record_renewal(self, view: ThreadView, sent: float) -> None:
         """Tell the worker that the store confirmed a renewal of this view's jobs, sent at time `sent`."""
         at = HEADER_SIZE + view.number * SECTION_SIZE + RENEWED
         for copy in (0, 1):

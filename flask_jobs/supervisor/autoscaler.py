@@ -20,12 +20,12 @@ from ..execution.attempt_log import read_attempts
 from ..operations.notes.heartbeats import read_heartbeats
 from ..scoreboard.layout import ControlFlag, HeldEntry, ThreadView
 from ..worker.settings import PoolRules, WorkSettings
-from .scaling import Backlog, BusyThread, MeanRunTimes, Peers, enough_jobs, wanted_processes
+from .scaling import Backlog, BusyThread, MeanRunTimes, Peers, desired_processes, saturating_jobs
 from .slots import ProcessSlot
 
 logger = logging.getLogger(__name__)
 
-ENOUGH_FOR = 60
+SCALE_DOWN_AFTER = 60
 """Seconds for which fewer workers must have sufficed before idle ones are stopped."""
 
 # Seconds between backlog checks while all threads are busy.
@@ -36,7 +36,7 @@ _POLL_INTERVAL = 1.0
 _READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
 
 
-class Pool:
+class Autoscaler:
     """Activates and deactivates a supervisor's slots. An inactive slot starts no process.
 
     If the scoreboards show an idle thread, the pool is large enough. Due jobs are counted only while all threads are
@@ -58,17 +58,17 @@ class Pool:
         self._is_polling = False
         self._is_stopped = False
         self._has_been_idle = False
-        self._desired = rules.least
+        self._desired = rules.min_processes
         # Limits on active slots: this supervisor's share of the total, and what the others' processes leave free.
-        self._share = self._room = rules.most if rules.total is None else 0
+        self._share = self._room = rules.max_processes if rules.total is None else 0
         self._next_poll, self._next_heartbeats = -math.inf, math.inf
         if rules.total is not None:
             self._next_poll = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
         # The number of processes needed in each recent second.
-        self._needed: deque[int] = deque(maxlen=ENOUGH_FOR)
+        self._needed: deque[int] = deque(maxlen=SCALE_DOWN_AFTER)
         self._next_second = 0.0
-        for slot in slots[min(rules.least, self._room) :]:
-            slot.is_resting = True
+        for slot in slots[min(rules.min_processes, self._room) :]:
+            slot.is_inactive = True
 
     def start(self) -> None:
         """Start the thread that counts due jobs."""
@@ -78,7 +78,7 @@ class Pool:
         """Stop counting due jobs."""
         self._is_stopped = True
 
-    def note_attempts(self, message: bytes) -> None:
+    def record_attempts(self, message: bytes) -> None:
         """Update the mean run times from a worker's message."""
         self._run_times.add(read_attempts(message)[1])
 
@@ -100,12 +100,12 @@ class Pool:
             held = [job for view in busy for job in view.unsettled]
             self._poller.call(partial(self._poll, busy_threads, held, must_wait=not active_slots))
         started = sum(slot.process is not None or slot.not_before > now for slot in active_slots)
-        target = min(max(self._rules.least, self._desired), self._share, self._room)
+        target = min(max(self._rules.min_processes, self._desired), self._share, self._room)
         self._resize(max(started, target), active_slots, now)
         self._scale_down(started)
 
     def _active_slots(self) -> list[ProcessSlot]:
-        return [slot for slot in self._slots if not (slot.is_closed or slot.is_resting)]
+        return [slot for slot in self._slots if not (slot.is_closed or slot.is_inactive)]
 
     def _record_demand(self, needed: int, now: float) -> None:
         if now >= self._next_second:
@@ -146,7 +146,7 @@ class Pool:
             and (report.name, report.queues) == work
             and report.key != self._key
         ]
-        peers = Peers(self._key, self._rules.most, others)
+        peers = Peers(self._key, self._rules.max_processes, others)
         if total is not None:
             running = sum(slot.process is not None for slot in self._slots)
             self._share = peers.share(total)
@@ -158,14 +158,14 @@ class Pool:
     ) -> int:
         """Count the due jobs, and return this supervisor's share of the processes they need."""
         limit = min(peers.combined_max, self._rules.total or peers.combined_max)
-        combined = replace(self._rules, least=0, most=limit)
+        combined = replace(self._rules, min_processes=0, max_processes=limit)
         backlogs = self._backlogs(combined, held)
         if must_wait and not any(backlog.jobs for backlog in backlogs):
             timeout = min(self._settings.worker.sleep, _READ_HEARTBEATS_EVERY)
             self._driver.wait(self._settings.worker.queues, timeout=timeout, stopping=lambda: self._is_stopped)
             backlogs = self._backlogs(combined, held)
         busy_threads = [*busy_threads, *peers.busy_threads]
-        return peers.share(wanted_processes(combined, backlogs, busy_threads, threads=self._settings.threads))
+        return peers.share(desired_processes(combined, backlogs, busy_threads, threads=self._settings.threads))
 
     def _backlogs(self, rules: PoolRules, held: Sequence[HeldEntry]) -> list[Backlog]:
         """Count each queue's due jobs, up to the number that would require the whole pool."""
@@ -176,7 +176,7 @@ class Pool:
         queues = [queue for queue in self._settings.worker.queues if queue not in paused]
         seconds = {queue: self._run_times.of_queue(queue, names[queue]) for queue in queues}
         if isinstance(driver, MeasuresQueues) and queues:
-            count_limit = enough_jobs(rules, min(seconds.values()), threads=self._settings.threads)
+            count_limit = saturating_jobs(rules, min(seconds.values()), threads=self._settings.threads)
             sizes = {queue: levels.sizes for queue, levels in driver.levels_of(queues, upto=count_limit).items()}
         else:
             sizes = {queue: driver.size(queue) for queue in queues}
@@ -186,23 +186,23 @@ class Pool:
         """Activate slots, or deactivate empty ones, until `target` are active."""
         if target > len(active_slots):
             self._needed.clear()
-            inactive = [slot for slot in self._slots if slot.is_resting and not slot.is_closed]
+            inactive = [slot for slot in self._slots if slot.is_inactive and not slot.is_closed]
             # A worker that is shutting down still occupies its slot.
             inactive.sort(key=lambda slot: slot.process is not None)
             for slot in inactive[: target - len(active_slots)]:
-                slot.is_resting = False
+                slot.is_inactive = False
         # A slot stays active after its worker dies, so that no other slot bypasses the restart delay.
         unused = [slot for slot in reversed(active_slots) if slot.process is None and slot.not_before <= now]
         for slot in unused[: max(0, len(active_slots) - target)]:
-            slot.is_resting = True
+            slot.is_inactive = True
 
     def _scale_down(self, started: int) -> None:
         """Stop idle workers if fewer have sufficed for a minute, and any that exceed this supervisor's share.
 
         The newest are stopped first. A busy worker finishes its job.
         """
-        has_full_window = len(self._needed) == ENOUGH_FOR
-        surplus = started - max(self._rules.least, *self._needed) if has_full_window else 0
+        has_full_window = len(self._needed) == SCALE_DOWN_AFTER
+        surplus = started - max(self._rules.min_processes, *self._needed) if has_full_window else 0
         excess = started - self._share
         if surplus <= 0 and excess <= 0:
             return
@@ -214,7 +214,7 @@ class Pool:
         leaving = idle[: max(surplus, excess)]
         for slot, process in leaving + others[: max(0, excess - len(leaving))]:
             log.write(logger, logging.INFO, "Worker %d is stopping: scaling down.", slot.number)
-            slot.is_resting = True
+            slot.is_inactive = True
             # A job that the worker has just fetched still runs to completion.
             process.set_flag(ControlFlag.STOP)
             process.terminate()

@@ -38,7 +38,7 @@ _KEY = "open"
 
 
 # Slow checks back off by this multiple of their duration.
-_TIMES_ITS_COST = 10.0
+_BACKOFF_FACTOR = 10.0
 
 _MAX_FINDINGS = 100
 
@@ -164,7 +164,7 @@ class FindingWatch:
         if (began := clock.monotonic()) < self._due:
             return
         found = {_name(finding): finding for finding in self._read()[:_MAX_FINDINGS]}
-        self._due = began + _TIMES_ITS_COST * (clock.monotonic() - began)
+        self._due = began + _BACKOFF_FACTOR * (clock.monotonic() - began)
         before = self._load_open()
         if found.keys() == before.keys():
             return

@@ -85,7 +85,7 @@ def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReas
 
     def stop_reason() -> StopReason | None:
         if outage.has_lasted(settings.give_up_after):
-            return StopReason.STORE_AWAY
+            return StopReason.STORE_UNAVAILABLE
         is_late = settings.max_time is not None and clock.monotonic() - began >= settings.max_time
         return StopReason.MAX_TIME if is_late else None
 
@@ -93,12 +93,12 @@ def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReas
         try:
             bound.driver.prepare()
         except ConnectionLost as error:
-            outage.note_failure(error)
-            sleep(outage.next_pause(), until=lambda: stop_reason() is not None)
+            outage.record_failure(error)
+            sleep(outage.next_delay(), until=lambda: stop_reason() is not None)
         else:
-            outage.note_answer()
+            outage.record_success()
             return None
-    if reason is StopReason.STORE_AWAY:
+    if reason is StopReason.STORE_UNAVAILABLE:
         outage.log_giving_up()
     return reason
 
@@ -139,7 +139,7 @@ def _run_supervisor(
     leader = LeaderTasks(bound)
     probes.metrics = lambda: metrics(
         Stats() if recorder is None else recorder.totals,
-        {pool_name(settings.name, settings.worker.queues): probes.wanted_processes},
+        {pool_name(settings.name, settings.worker.queues): probes.desired_processes},
         leader.status,
         expected=expected_series(bound, settings.worker.queues),
     )

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from .._internal import log
 from .._internal.threads import PeriodicThread, start_with_signals_blocked
-from ..operations.health.metrics import Answer
+from ..operations.health.metrics import ProbeResponse
 from .probes import Probes
 
 logger = logging.getLogger(__name__)
 
 # Limits on request size in bytes, open connections, and seconds per connection.
-_MAX_REQUEST, _MAX_CONNECTIONS, _PATIENCE = 8_192, 50, 3.0
+_MAX_REQUEST, _MAX_CONNECTIONS, _TIMEOUT = 8_192, 50, 3.0
 
 # Seconds between touches of the heartbeat file: normally, and after an error, which is logged each time.
 _TOUCH_EVERY, _TOUCH_AGAIN_AFTER = 2.0, 30.0
@@ -33,7 +33,7 @@ class ProbeServer:
     The pages are rendered in that thread, so they must not block.
     """
 
-    def __init__(self, listener: socket.socket, pages: Mapping[str, Callable[[], Answer]]) -> None:
+    def __init__(self, listener: socket.socket, pages: Mapping[str, Callable[[], ProbeResponse]]) -> None:
         self._listener = listener
         self._pages = pages
         self._connections = 0
@@ -48,7 +48,7 @@ class ProbeServer:
     def __exit__(self, *exception: object) -> None:
         with contextlib.suppress(RuntimeError):  # the loop has already crashed
             self._loop.call_soon_threadsafe(self._ended.set)
-        self._thread.join(_PATIENCE)
+        self._thread.join(_TIMEOUT)
 
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
@@ -62,7 +62,7 @@ class ProbeServer:
         self._connections += 1
         try:
             if self._connections <= _MAX_CONNECTIONS:
-                async with asyncio.timeout(_PATIENCE):
+                async with asyncio.timeout(_TIMEOUT):
                     writer.write(self._respond(await reader.readuntil(b"\r\n\r\n")))
                     writer.close()
                     await writer.wait_closed()
@@ -82,17 +82,17 @@ class ProbeServer:
         )
         return head.encode() + (b"" if method == "HEAD" else body)
 
-    def _route(self, method: str, path: str) -> Answer:
+    def _route(self, method: str, path: str) -> ProbeResponse:
         if method not in ("GET", "HEAD"):
-            return Answer("Only GET and HEAD are supported.", HTTPStatus.METHOD_NOT_ALLOWED)
+            return ProbeResponse("Only GET and HEAD are supported.", HTTPStatus.METHOD_NOT_ALLOWED)
         page = self._pages.get(path)
         if page is None:
-            return Answer(f"The available paths are {', '.join(self._pages)}.", HTTPStatus.NOT_FOUND)
+            return ProbeResponse(f"The available paths are {', '.join(self._pages)}.", HTTPStatus.NOT_FOUND)
         try:
             return page()
         except Exception:  # a bug in one page must not take down the others
             log.exception(logger, "The health port could not answer %s.", path)
-            return Answer("Internal error. See the supervisor's log.", HTTPStatus.INTERNAL_SERVER_ERROR)
+            return ProbeResponse("Internal error. See the supervisor's log.", HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
 @contextmanager
@@ -121,5 +121,5 @@ def serve_probes(probes: Probes, listener: socket.socket | None, heartbeat: Path
 
 
 def _touch_if_popping(heartbeat: Path, probes: Probes) -> None:
-    if probes.popping().is_good:
+    if probes.popping().is_ok:
         heartbeat.touch()

@@ -9,7 +9,7 @@ from http import HTTPStatus
 
 from .. import clock
 from ..operations.formatting import duration
-from ..operations.health.metrics import Answer
+from ..operations.health.metrics import ProbeResponse
 from ..scoreboard.layout import ThreadView
 from .slots import ProcessSlot
 from .watchdog import HealthRules, is_running_in_time
@@ -47,9 +47,9 @@ class Probes:
     """
 
     def __init__(self, *, sleep: float) -> None:
-        self.metrics: Callable[[], Answer] = lambda: _unhealthy("The command is starting.")
+        self.metrics: Callable[[], ProbeResponse] = lambda: _unhealthy("The command is starting.")
         """Returns the `/metrics` response. Set when the supervisor starts."""
-        self.wanted_processes = 0
+        self.desired_processes = 0
         """The target number of worker processes."""
         self._fetch_timeout = sleep + FETCH_WITHIN
         self._last_round_at: float | None = None
@@ -60,46 +60,46 @@ class Probes:
         self._responded_at: float | None = None
         self._fetched_at = -math.inf
 
-    def store_answered(self) -> None:
+    def record_store_response(self) -> None:
         """Record that the store responded to the supervisor."""
         self._responded_at = clock.monotonic()
 
-    def note_round(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
+    def record_round(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         """Record an iteration of the supervisor's loop and, once a second, the state of the workers."""
         self._last_round_at = now = clock.monotonic()
         if now >= self._polled_at + _POLL_INTERVAL:
             self._polled_at = now
             self._poll_workers(slots, rules, is_stopping=is_stopping)
 
-    def live(self) -> Answer:
+    def live(self) -> ProbeResponse:
         """Whether the supervisor is responsive. If not, it may be restarted."""
         if self._last_round_at is None:
-            return Answer("The command is starting.")
+            return ProbeResponse("The command is starting.")
         silent = clock.monotonic() - self._last_round_at
         if silent > LIVE_WITHIN:
             return _unhealthy(f"The supervisor has been unresponsive for {duration(silent)}.")
-        return Answer("The supervisor is running.")
+        return ProbeResponse("The supervisor is running.")
 
-    def ready(self) -> Answer:
+    def ready(self) -> ProbeResponse:
         """Whether a worker has started, and the store is available."""
         if not self._has_started:
             return _unhealthy("No worker has started yet.")
         silent = clock.monotonic() - max(self._fetched_at, self._responded_at or -math.inf)
         if silent > STORE_WITHIN:
             return _unhealthy(f"The store has not responded for {duration(silent)}.")
-        return Answer("A worker has started, and the store is available.")
+        return ProbeResponse("A worker has started, and the store is available.")
 
-    def popping(self) -> Answer:
+    def popping(self) -> ProbeResponse:
         """Whether each worker fetches jobs, or runs one within its time limit. A pause counts as healthy."""
         workers, now = self._workers, clock.monotonic()
         if workers.is_stopping:
-            return Answer("The command is stopping.")
+            return ProbeResponse("The command is stopping.")
         if self._responded_at is not None and now - self._responded_at > self._fetch_timeout:
             return _unhealthy(f"The store has not responded for {duration(now - self._responded_at)}.")
         if not self._has_started:
             return _unhealthy("No worker has started yet.")
         if not workers.active_at:
-            return Answer("No worker is needed for now.")
+            return ProbeResponse("No worker is needed for now.")
         (slot, _), active_at = min(workers.active_at.items(), key=lambda thread: thread[1])
         if now - active_at > self._fetch_timeout:
             return _unhealthy(
@@ -107,21 +107,21 @@ class Probes:
                 "its time limit."
             )
         if workers.pausing:
-            return Answer(
+            return ProbeResponse(
                 f"{_named(workers.pausing)} no jobs for now: paused, in maintenance mode, or --max-jobs reached."
             )
-        return Answer("All workers are fetching or running jobs.")
+        return ProbeResponse("All workers are fetching or running jobs.")
 
     def _poll_workers(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
-        self.wanted_processes = sum(not (slot.is_closed or slot.is_resting) for slot in slots)
+        self.desired_processes = sum(not (slot.is_closed or slot.is_inactive) for slot in slots)
         # A worker that is due to start gets the same timeout as one that is due to fetch.
         before, now = self._workers.active_at, clock.monotonic()
         active_at: dict[tuple[int, int], float] = {}
         pausing = []
         for slot in slots:
             if slot.process is None:
-                if slot.is_resting:
-                    self._has_started |= all(other.is_resting for other in slots)
+                if slot.is_inactive:
+                    self._has_started |= all(other.is_inactive for other in slots)
                 elif not slot.is_closed:
                     threads = {thread: at for thread, at in before.items() if thread[0] == slot.number}
                     active_at.update(threads or {(slot.number, 0): now})
@@ -149,5 +149,5 @@ def _named(slots: Iterable[int]) -> str:
     return f"Worker {numbers[0]} fetches" if len(numbers) == 1 else f"Workers {', '.join(numbers)} fetch"
 
 
-def _unhealthy(text: str) -> Answer:
-    return Answer(text, HTTPStatus.SERVICE_UNAVAILABLE)
+def _unhealthy(text: str) -> ProbeResponse:
+    return ProbeResponse(text, HTTPStatus.SERVICE_UNAVAILABLE)

@@ -29,7 +29,7 @@ from ..execution import policy
 from ..execution.attempt_log import AttemptLog
 from ..execution.executor import Attempt, AttemptAndSettlement
 from ..execution.outcome import Died, Done, Interrupted, Outcome, Skipped, TimedOut, Unretryable
-from ..execution.reporter import LEASE_PASSED, OutcomeReporter
+from ..execution.reporter import LEASE_LOST_REASON, OutcomeReporter
 from ..execution.stop_requests import read_stop_request
 from ..execution.timeouts import stopped
 from ..registry.options import JobOptions, WorkerDefaults, resolve
@@ -135,15 +135,15 @@ class Rescuer:
             try:
                 step()
             except (ConnectionLost, StoreRefused) as error:
-                self._outage.note_failure(error)
-                sleep(self._outage.next_pause(), until=lambda: self._has_given_up)
+                self._outage.record_failure(error)
+                sleep(self._outage.next_delay(), until=lambda: self._has_given_up)
             except Exception:  # a driver bug
                 log.exception(
                     logger, "Could not settle jobs of a dead worker; they become available when their leases expire."
                 )
                 return
             else:
-                self._outage.note_answer()
+                self._outage.record_success()
                 return
 
     def _steps(self, dead_worker: DeadWorker) -> Iterator[Callable[[], object]]:
@@ -193,7 +193,7 @@ class Rescuer:
                 decisions.append(self._decide_job(dead_worker, view, job, reservation, outcome))
             elif dead_worker.has_lost_lease:
                 lost = self._decide_job(dead_worker, view, job, reservation_of(job), outcome)
-                self._reports.call(partial(self._reporter.report_lost, *lost, LEASE_PASSED, known=True))
+                self._reports.call(partial(self._reporter.report_lost, *lost, LEASE_LOST_REASON, known=True))
         return decisions
 
     def _decide_job(
@@ -304,7 +304,7 @@ class DeadWorker:
         """Return what each thread held. The leases are renewed until the jobs are settled."""
         return self.threads
 
-    def note_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
+    def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
         """Do nothing: the store rejects the settlement of a job whose lease is lost."""
 
 

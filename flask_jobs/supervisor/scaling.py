@@ -50,7 +50,7 @@ class BusyThread:
     usual: float = UNKNOWN_SECONDS
 
 
-def wanted_processes(
+def desired_processes(
     rules: PoolRules, backlogs: Sequence[Backlog], busy: Iterable[BusyThread] = (), *, threads: int = 1
 ) -> int:
     """Return the target process count, given `threads` threads per process."""
@@ -65,12 +65,12 @@ def wanted_processes(
     usable = min(with_waiting + long, sum(backlog.max_concurrency for backlog in backlogs))
     # Rounded first, because floating-point error can push a sum just past a whole number.
     needed = math.ceil(round(max(load + long, usable) / threads, 6))
-    return max(rules.least, min(rules.most, needed))
+    return max(rules.min_processes, min(rules.max_processes, needed))
 
 
-def enough_jobs(rules: PoolRules, seconds: float, *, threads: int = 1) -> int:
+def saturating_jobs(rules: PoolRules, seconds: float, *, threads: int = 1) -> int:
     """Return how many due jobs of this duration require the whole pool. Counting can stop there."""
-    return math.ceil(rules.most * threads / max(_MIN_THREAD_FRACTION, _threads_per_job(rules, seconds)))
+    return math.ceil(rules.max_processes * threads / max(_MIN_THREAD_FRACTION, _threads_per_job(rules, seconds)))
 
 
 def _threads_per_job(rules: PoolRules, seconds: float) -> float:
@@ -101,13 +101,13 @@ class Peers:
     """
 
     own: str
-    most: int
+    max_processes: int
     others: Sequence[SupervisorReport] = ()
 
     @property
     def combined_max(self) -> int:
         """The sum of all their process limits."""
-        return self.most + sum(report.most_workers or 0 for report in self.others)
+        return self.max_processes + sum(report.most_workers or 0 for report in self.others)
 
     @property
     def busy_threads(self) -> list[BusyThread]:
@@ -131,7 +131,7 @@ class Peers:
 
     @property
     def _limits(self) -> dict[str, int]:
-        return {report.key: report.most_workers or 0 for report in self.others} | {self.own: self.most}
+        return {report.key: report.most_workers or 0 for report in self.others} | {self.own: self.max_processes}
 
 
 class MeanRunTimes:

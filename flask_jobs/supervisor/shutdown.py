@@ -76,10 +76,10 @@ class Shutdown:
 
     def on_exit(self, process: WorkerProcess) -> None:
         """Handle a worker's exit, which may start the shutdown and determine the exit code."""
-        if process.stop_reason is StopReason.STORE_AWAY:
-            self.exit_code = StopReason.STORE_AWAY.exit_code
+        if process.stop_reason is StopReason.STORE_UNAVAILABLE:
+            self.exit_code = StopReason.STORE_UNAVAILABLE.exit_code
             if self.reason is None:
-                self.begin(StopReason.STORE_AWAY, grace=self._grace)
+                self.begin(StopReason.STORE_UNAVAILABLE, grace=self._grace)
             return
         was_interrupted = process.stop_reason is StopReason.INTERRUPTED or process.kill_reason is KillReason.STOP
         if self.reason is not None and was_interrupted:

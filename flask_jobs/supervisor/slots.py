@@ -37,7 +37,7 @@ _MAX_FAILED_STARTS = 5
 class Restart(Enum):
     """When the next process starts in a slot."""
 
-    AT_ONCE = auto()
+    IMMEDIATELY = auto()
     LATER = auto()
     """After a delay, with exponential backoff."""
     NEVER = auto()
@@ -48,14 +48,14 @@ class ProcessSlot:
     """The slot occupied by one worker process and its successive replacements.
 
     `not_before`: when the next process may start, on the monotonic clock. `is_closed`: no further process will start.
-    `is_resting`: none is needed for now. `draining`: replaced processes that are still finishing their jobs.
+    `is_inactive`: none is needed for now. `draining`: replaced processes that are still finishing their jobs.
     """
 
     number: int
     process: WorkerProcess | None = None
     not_before: float = 0.0
     is_closed: bool = False
-    is_resting: bool = False
+    is_inactive: bool = False
     delayed_restarts: int = 0
     draining: list[WorkerProcess] = field(default_factory=list)
 
@@ -76,7 +76,7 @@ class ProcessSlot:
     def schedule(self, restart: Restart, now: float) -> None:
         """Set when the next process may start."""
         match restart:
-            case Restart.AT_ONCE:
+            case Restart.IMMEDIATELY:
                 self.delayed_restarts, self.not_before = 0, now
             case Restart.LATER:
                 self.not_before = now + min(_MAX_DELAY, _FIRST_DELAY * 2**self.delayed_restarts)
@@ -89,11 +89,11 @@ def next_restart(*, stop_reason: StopReason | None, was_ready: bool, lived: floa
     """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if it recorded none."""
     if stop_reason is None:
         is_likely_healthy = was_ready and (had_work or lived >= _MIN_UPTIME)
-        return Restart.AT_ONCE if is_likely_healthy else Restart.LATER
+        return Restart.IMMEDIATELY if is_likely_healthy else Restart.LATER
     # The supervisor is alive, so a worker only considers itself orphaned if a job has closed its pipe.
     has_lost_pipe = stop_reason is StopReason.ORPHANED
     if has_lost_pipe or stop_reason.needs_new_process or stop_reason in (StopReason.SIGNAL, StopReason.INTERRUPTED):
-        return Restart.AT_ONCE
+        return Restart.IMMEDIATELY
     return Restart.NEVER
 
 
@@ -128,12 +128,12 @@ class WorkerStarter:
 
     def start_if_due(self, slot: ProcessSlot) -> None:
         """Start a process in this empty slot, if one is needed and its restart delay has passed."""
-        needs_no_worker = self._shutdown.reason is not None or slot.is_closed or slot.is_resting
+        needs_no_worker = self._shutdown.reason is not None or slot.is_closed or slot.is_inactive
         # Even if no worker is needed, one is started to call pending `failed()` hooks.
         if needs_no_worker and (not self._hook_queue or self._shutdown.is_immediate):
             return
         processes = [other.process for other in self._slots if other.process is not None]
-        if slot.is_resting and processes:
+        if slot.is_inactive and processes:
             return
         # The first process starts alone, so that a startup error is logged once.
         if clock.monotonic() < slot.not_before or (slot.number > 1 and not self.has_been_ready):
@@ -146,7 +146,7 @@ class WorkerStarter:
         if needs_no_worker and slot.process is not None:
             slot.process.set_flag(ControlFlag.STOP)
 
-    def note_ready(self) -> None:
+    def record_ready(self) -> None:
         """Record that a worker is ready, or that none is needed for now."""
         self.has_been_ready, self._failed_starts = True, 0
 
@@ -155,7 +155,7 @@ class WorkerStarter:
         waiting = [slot for slot in self._slots if slot.process is None and slot.not_before > clock.monotonic()]
         if self._files is not None and waiting and self._files.find_change() is not None:
             for slot in waiting:
-                slot.schedule(Restart.AT_ONCE, clock.monotonic())
+                slot.schedule(Restart.IMMEDIATELY, clock.monotonic())
 
     def count_failed_start(self, process: WorkerProcess, *, has_exited: bool) -> None:
         """Stop the command if retrying is pointless: the first worker exited by itself, or too many starts failed.

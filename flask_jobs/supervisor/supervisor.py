@@ -25,7 +25,7 @@ from ..worker.outage import sleep
 from ..worker.settings import WorkSettings
 from ..worker.signals import PAUSE_SIGNAL, REPORT_SECONDS, STOP_SIGNALS, pause_message
 from ..worker.stopping import StopReason
-from .autoscaler import Pool
+from .autoscaler import Autoscaler
 from .probes import Probes
 from .remote_control import RemoteControl
 from .rescuer import DeadWorker, HookQueue, Rescuer
@@ -55,7 +55,7 @@ _STOPPED_BY_SIGNAL = tuple(-number for number in STOP_SIGNALS)
 _CHECK_EVERY = 0.1
 
 # Seconds between polls for stop requests, which may query the store.
-ASK_EVERY = 2.0
+STORE_POLL_INTERVAL = 2.0
 
 # How long the supervisor waits, in seconds, for rescued jobs and `failed()` hooks when no worker is left.
 RESCUE_SECONDS = 30.0
@@ -100,7 +100,10 @@ class Supervisor:
         self._requested_stop: StopReason | None = None
         # In a separate thread, because the store may be slow.
         self._poller = PeriodicThread(
-            self._poll_store, every=ASK_EVERY, name="restart-watcher", problem="Could not check for a restart request"
+            self._poll_store,
+            every=STORE_POLL_INTERVAL,
+            name="restart-watcher",
+            problem="Could not check for a restart request",
         )
         self._hook_queue = HookQueue()
         # Signal receivers are application code, which may be slow and may start subprocesses.
@@ -124,7 +127,7 @@ class Supervisor:
         self._autoscaler = None
         if settings.pool is not None:
             key = supervisor_key(socket.gethostname(), os.getpid())
-            self._autoscaler = Pool(settings, settings.pool, driver, self._slots, key=key)
+            self._autoscaler = Autoscaler(settings, settings.pool, driver, self._slots, key=key)
         self._signals = SupervisorSignals()
         self._systemd = SystemdNotifier.from_environment()
         self._shutdown = Shutdown(self._processes, self._systemd, grace=settings.grace)
@@ -185,12 +188,12 @@ class Supervisor:
             is_paused=self._remote_control.is_paused,
             workers=tuple(process.report() for process in self._processes()),
             deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(self._deaths)),
-            most_workers=None if settings.pool is None else settings.pool.most,
+            most_workers=None if settings.pool is None else settings.pool.max_processes,
         )
 
     def _poll_store(self) -> None:
         if self._remote_control.read():
-            self._probes.store_answered()
+            self._probes.record_store_response()
         self._requested_stop = self._requested_stop or self._check_stop_request()
 
     def _run_once(self) -> None:
@@ -203,7 +206,7 @@ class Supervisor:
             lambda: self._hook_queue.send_to_one_of(slot.process for slot in self._slots if slot.process),
             lambda: self._systemd.send_heartbeat(is_starting=not self._starter.has_been_ready),
             lambda: self._adopted_processes.reap([process.pid for process in self._processes()]),
-            lambda: self._probes.note_round(self._slots, self._rules, is_stopping=self._shutdown.reason is not None),
+            lambda: self._probes.record_round(self._slots, self._rules, is_stopping=self._shutdown.reason is not None),
         ]
         for step in steps:
             try:
@@ -214,7 +217,7 @@ class Supervisor:
     def _autoscale(self) -> None:
         if self._autoscaler is not None and self._shutdown.reason is None and not self._remote_control.is_paused:
             self._autoscaler.adjust()
-            if not self._starter.has_been_ready and all(slot.is_resting for slot in self._slots):
+            if not self._starter.has_been_ready and all(slot.is_inactive for slot in self._slots):
                 self._on_ready()
 
     def _processes(self) -> list[WorkerProcess]:
@@ -233,13 +236,13 @@ class Supervisor:
     def _replace_if_draining(self, slot: ProcessSlot, process: WorkerProcess) -> None:
         """Free the slot of a process that is finishing its last jobs, so that its idle threads are replaced now."""
         reason = process.drain_reason
-        if reason not in _REPLACED_WHILE_DRAINING or self._shutdown.reason is not None or slot.is_resting:
+        if reason not in _REPLACED_WHILE_DRAINING or self._shutdown.reason is not None or slot.is_inactive:
             return
         if sum(view.has_work for view in slot.views()) >= self._settings.threads:
             return
         slot.draining.append(process)
         slot.process = None
-        slot.schedule(Restart.AT_ONCE, clock.monotonic())
+        slot.schedule(Restart.IMMEDIATELY, clock.monotonic())
         if self._fork_server is not None and reason is StopReason.CODE_CHANGED:
             self._fork_server.discard()
 
@@ -249,7 +252,7 @@ class Supervisor:
         for message in process.read_messages():
             self._record(message)
             if self._autoscaler is not None:
-                self._autoscaler.note_attempts(message)
+                self._autoscaler.record_attempts(message)
         # Even if the process became ready and died since the last check.
         if process.has_been_ready:
             self._on_ready()
@@ -298,7 +301,7 @@ class Supervisor:
             had_work=not dead_worker.held_nothing or process.kill_reason is not None,
         )
         # The process exited with `failed()` hooks pending, and its replacement might do the same.
-        if restart is Restart.AT_ONCE and process.pending_hooks:
+        if restart is Restart.IMMEDIATELY and process.pending_hooks:
             restart = Restart.LATER
         slot.schedule(restart, dead_worker.died_at)
         if self._fork_server is not None and process.stop_reason is StopReason.CODE_CHANGED:
@@ -340,7 +343,7 @@ class Supervisor:
     def _on_ready(self) -> None:
         if not self._starter.has_been_ready:
             self._systemd.notify_ready()
-        self._starter.note_ready()
+        self._starter.record_ready()
 
     def _stop_if_requested(self) -> None:
         """Begin a shutdown on a signal, a stored request or a time limit, and advance one that is in progress."""
@@ -391,18 +394,18 @@ class Supervisor:
         self._without_workers_since = min(self._without_workers_since, clock.monotonic())
         has_waited = clock.monotonic() - self._without_workers_since > RESCUE_SECONDS
         # The workers have already waited --give-up-after seconds for the store.
-        has_waited = has_waited or self._shutdown.reason is StopReason.STORE_AWAY
+        has_waited = has_waited or self._shutdown.reason is StopReason.STORE_UNAVAILABLE
         return self._shutdown.is_immediate or has_waited or not (self._hook_queue or self._rescuer.dead_workers)
 
     @property
     def _needs_no_more_workers(self) -> bool:
         """Whether none of the exited workers will be replaced."""
         is_any_closed = any(slot.is_closed for slot in self._slots)
-        return is_any_closed and all(slot.is_closed or slot.is_resting for slot in self._slots)
+        return is_any_closed and all(slot.is_closed or slot.is_inactive for slot in self._slots)
 
     def _finish_rescue(self) -> None:
         # The supervisor has already waited for the store, unless the stop was immediate.
-        must_wait = self._shutdown.is_immediate and self._shutdown.reason is not StopReason.STORE_AWAY
+        must_wait = self._shutdown.is_immediate and self._shutdown.reason is not StopReason.STORE_UNAVAILABLE
         sleep(LAST_RESCUE_SECONDS if must_wait else _LAST_TRY_SECONDS, until=lambda: not self._rescuer.dead_workers)
         if self._rescuer.dead_workers:
             log.write(

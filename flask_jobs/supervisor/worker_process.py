@@ -245,11 +245,11 @@ class WorkerProcess:
             self._hook_calls += 1
         return self._requested_hooks
 
-    def note_renewal(self, view: ThreadView, sent: float, lost: Iterable[HeldEntry]) -> None:
+    def record_renewal(self, view: ThreadView, sent: float, lost: Iterable[HeldEntry]) -> None:
         """Record that the store has renewed this thread's leases, except for the `lost` ones."""
         self._lost_leases.update((job.id, job.receipt) for job in lost)
         self._renewals[view.number] = view.serial, sent
-        self.scoreboard.note_renewal(view, sent)
+        self.scoreboard.record_renewal(view, sent)
 
     def lease_began(self, view: ThreadView) -> float:
         """Return when the current leases of this thread began, on the monotonic clock."""

@@ -13,7 +13,7 @@ from flask import current_app, has_app_context
 from .._internal.ids import new_id
 from ..app_state import EXTENSION, AppState
 from ..config import ConnectionSettings
-from ..dispatch.pusher import PendingPush, answered_pushes
+from ..dispatch.pusher import PendingPush, leading_pushes
 from ..dispatch.transactions import queued_for
 from ..driver import Driver
 from ..driver.envelope import Room, instant
@@ -403,7 +403,7 @@ class FakeQueue:
             PushedJob(push, item.connection.settings.name, self._recording.now(), self._state)
             for item in queued
             if isinstance(item, PendingPush) and item.connection.driver in self._drivers.values()
-            for push in answered_pushes(item.package)
+            for push in leading_pushes(item.package)
         ]
         return f"\nWaiting for a commit:\n{pushed_text(deferred)}" if deferred else ""
 

@@ -199,7 +199,7 @@ def work_one(state: AppState, queues: Sequence[str], connection: str | None) -> 
             message = "work_one() found no job. It cannot see those in the transaction of a rollback fixture."
             log.write(logger, logging.WARNING, "%s Use jobs_fake.drain().", message)
         return None
-    with LeaseRenewer(driver, is_wanted=_is_renewed(settings, driver), retry_after=settings.retry_after) as leases:
+    with LeaseRenewer(driver, is_enabled=_is_renewed(settings, driver), retry_after=settings.retry_after) as leases:
         (held_job,) = leases.hold(popped.reservations, sent=sent)
         return run_attempt(state, driver, held_job, settings.name)
 
@@ -243,7 +243,7 @@ def run_once(
     simulation = Simulation(resume, crash_at)
     executor = state.new_executor(settings.name, lambda name: driver.store, simulation)
     steps: list[str] = []
-    state.trial_ids.add(envelope.id)
+    state.test_run_ids.add(envelope.id)
     try:
         while True:
             pending_crash = simulation.crash_at
@@ -254,7 +254,7 @@ def run_once(
                 break
             (reservation,) = driver.pop([envelope.queue], new_id(), Room()).reservations
     finally:
-        state.trial_ids.discard(envelope.id)
+        state.test_run_ids.discard(envelope.id)
     if simulation.crash_at is not None and isinstance(result.settlement, Ack):
         raise InvalidArgument(f"{name} reached no checkpoint named {crash_at!r}. Pass the name of a step or cursor.")
     return replace(result, steps=steps)

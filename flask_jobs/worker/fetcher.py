@@ -238,7 +238,7 @@ class RunTimes:
         """The mean run times, in seconds, of jobs that are short enough to be prefetched together."""
         return self._short
 
-    def note(self, run_times: Sequence[tuple[str, float]]) -> None:
+    def record(self, run_times: Sequence[tuple[str, float]]) -> None:
         """Record the names and run times, in seconds, of finished jobs."""
         with self._lock:
             for name, seconds in run_times:

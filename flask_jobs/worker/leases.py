@@ -41,13 +41,13 @@ class LeaseRenewer:
         self,
         driver: Driver,
         *,
-        is_wanted: bool,
+        is_enabled: bool,
         retry_after: float,
         is_supervised: bool = False,
         supervisor_renewed_at: Callable[[], float] = lambda: float("-inf"),
         on_renewed: Callable[[float], None] = lambda sent: None,
     ) -> None:
-        self._driver = driver if is_wanted and isinstance(driver, Renewable) else None
+        self._driver = driver if is_enabled and isinstance(driver, Renewable) else None
         self._is_supervised = is_supervised
         self._on_renewed = on_renewed
         self._retry_after = driver.retry_after if isinstance(driver, Renewable) else retry_after
@@ -153,7 +153,7 @@ class LeaseHolder(Protocol):
     def views(self) -> Sequence[ThreadView]:
         """Return what each thread holds."""
 
-    def note_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
+    def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
         """Record that the store has renewed this thread's leases, except for the `lost` ones.
 
         `sent`: when the renewal was sent, on the monotonic clock.
@@ -181,7 +181,7 @@ class ProcessLeaseRenewer(RunsPeriodically):
         sent = clock.monotonic()
         lost = {(reservation.envelope.id, reservation.receipt) for reservation in self._driver.renew(reservations)}
         for holder, view, jobs in held:
-            holder.note_renewal(view, sent, [job for job in jobs if (job.id, job.receipt) in lost])
+            holder.record_renewal(view, sent, [job for job in jobs if (job.id, job.receipt) in lost])
 
 
 def reservation_of(job: HeldEntry) -> Reservation:

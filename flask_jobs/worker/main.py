@@ -96,7 +96,7 @@ def create_threads(
         yield WorkerThreads(make, contexts)
 
 
-def refuse_green_threads() -> None:
+def reject_green_threads() -> None:
     """Raise if gevent or eventlet has replaced the threads that time limits and stops rely on."""
     if library := find_green_thread_library():
         raise ConfigurationError(

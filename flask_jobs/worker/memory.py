@@ -27,7 +27,7 @@ def over_memory_limit(megabytes: float) -> Callable[[], StopReason | None]:
 _NEARLY_FULL = 0.9
 
 # A process's minimum lifetime in seconds. Without it, a group that is always nearly full would keep restarting workers.
-_KEPT_FOR = 60.0
+_MIN_LIFETIME = 60.0
 
 
 def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
@@ -39,7 +39,7 @@ def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
     started_at = clock.monotonic()
 
     def check() -> StopReason | None:
-        if clock.monotonic() - started_at < _KEPT_FOR:
+        if clock.monotonic() - started_at < _MIN_LIFETIME:
             return None
         limit = _nearly_reached_limit()
         # The supervisor has loaded the application as well.

@@ -21,7 +21,7 @@ from .settler import Settler
 logger = logging.getLogger(__name__)
 
 # Seconds after a fetch until the watchdog returns the jobs that have not started. A fetch reserves about 20 ms of work.
-_PATIENCE = 0.04
+_RETURN_AFTER = 0.04
 
 
 class PrefetchBuffer:
@@ -51,7 +51,7 @@ class PrefetchBuffer:
         self._token, self._kept = token, set(others)
         self._jobs.extend(jobs)
         if len(jobs) > 1:
-            self._watchdog.schedule(_PATIENCE)
+            self._watchdog.schedule(_RETURN_AFTER)
 
     def next(self, *, must_not_start: Callable[[], bool]) -> HeldJob | None:
         """Return the next job to run. Return None if there is none, if its lease has expired, or `must_not_start()`."""

@@ -44,14 +44,14 @@ class WorkerSettings:
 
 @dataclass(frozen=True, slots=True)
 class PoolRules:
-    """Autoscaling rules: run as many processes as the due jobs need, between `least` and `most`.
+    """Autoscaling rules: run as many processes as the due jobs need, between `min_processes` and `max_processes`.
 
     The goal is to start all due jobs within `clear_in` seconds or, with `jobs_each`, to run one thread per that many
     due jobs. `total` caps the processes across all hosts.
     """
 
-    least: int
-    most: int
+    min_processes: int
+    max_processes: int
     clear_in: float = 30.0
     jobs_each: int | None = None
     total: int | None = None

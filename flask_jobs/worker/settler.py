@@ -80,9 +80,9 @@ class Settler:
                 self._log_failure(error)
                 self.give_up_expired()
                 if self._finished:
-                    sleep(self._outage.next_pause(), until=self._is_interrupted)
+                    sleep(self._outage.next_delay(), until=self._is_interrupted)
             else:
-                self._outage.note_answer()
+                self._outage.record_success()
                 self.mark_settled(settled)
         self._report_unreported()
 
@@ -158,7 +158,7 @@ class Settler:
 
     def _log_failure(self, error: Exception) -> None:
         if isinstance(error, ConnectionLost | StoreRefused):
-            self._outage.note_failure(error)
+            self._outage.record_failure(error)
         else:
             log.exception(logger, "Settling failed; trying again.")
 

@@ -30,7 +30,7 @@ class StopReason(Enum):
     EMPTY = "nothing is due"
     MAX_JOBS = "it has run as many jobs as it was to"
     MAX_TIME = "its time is up"
-    STORE_AWAY = "the store was away for longer than it was to wait"
+    STORE_UNAVAILABLE = "the store was away for longer than it was to wait"
     RESTART = "a restart was asked for"
     MEMORY = "it takes more memory than it was to, and a fresh process takes over"
     RECYCLED = "it has run as many jobs as one process was to, and a fresh one takes over"
@@ -52,7 +52,7 @@ class StopReason(Enum):
     @property
     def ends_whole_process(self) -> bool:
         """Whether the other threads of the process must stop as well."""
-        return self.needs_new_process or self in (StopReason.STORE_AWAY, StopReason.RESTART, StopReason.ORPHANED)
+        return self.needs_new_process or self in (StopReason.STORE_UNAVAILABLE, StopReason.RESTART, StopReason.ORPHANED)
 
     @property
     def needs_new_process(self) -> bool:
@@ -60,7 +60,7 @@ class StopReason(Enum):
         return self in (StopReason.MEMORY, StopReason.RECYCLED, StopReason.TIMED_OUT, StopReason.CODE_CHANGED)
 
 
-_EXIT_CODES = {StopReason.INTERRUPTED: 1, StopReason.STORE_AWAY: 3}
+_EXIT_CODES = {StopReason.INTERRUPTED: 1, StopReason.STORE_UNAVAILABLE: 3}
 _DESCRIPTIONS = {
     StopReason.SIGNAL: "a stop signal was received",
     StopReason.INTERRUPTED: "shutdown interrupted a running job",
@@ -68,7 +68,7 @@ _DESCRIPTIONS = {
     StopReason.EMPTY: "no jobs are due",
     StopReason.MAX_JOBS: "--max-jobs was reached",
     StopReason.MAX_TIME: "--max-time was reached",
-    StopReason.STORE_AWAY: "the store was unavailable for longer than --give-up-after",
+    StopReason.STORE_UNAVAILABLE: "the store was unavailable for longer than --give-up-after",
     StopReason.RESTART: "a restart was requested",
     StopReason.MEMORY: "the memory limit was exceeded; replacing the process",
     StopReason.RECYCLED: "the per-process job limit was reached; replacing the process",
@@ -109,7 +109,7 @@ def reason_to_stop(state: WorkerState, settings: WorkerSettings) -> StopReason |
         (StopReason.RECYCLED, _is_reached(settings.recycle_after, state.jobs)),
         (StopReason.TIMED_OUT, state.needs_new_process),
         (state.request, not is_too_early),
-        (StopReason.STORE_AWAY, _is_reached(settings.give_up_after, state.outage)),
+        (StopReason.STORE_UNAVAILABLE, _is_reached(settings.give_up_after, state.outage)),
         (StopReason.ONCE, is_finished),
         (StopReason.EMPTY, settings.stop_when_empty and state.is_idle),
     )

@@ -103,7 +103,7 @@ class WorkerThreads:
 
 
 # The reasons that determine the exit code come first.
-_FIRST = (StopReason.INTERRUPTED, StopReason.STORE_AWAY, StopReason.SIGNAL)
+_FIRST = (StopReason.INTERRUPTED, StopReason.STORE_UNAVAILABLE, StopReason.SIGNAL)
 
 _BY_IMPORTANCE: tuple[StopReason, ...] = (*_FIRST, *(reason for reason in StopReason if reason not in _FIRST))
 

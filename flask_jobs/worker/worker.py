@@ -22,7 +22,7 @@ from ..execution.failed_hooks import FailedHooks
 from ..execution.outcome import Interrupted, Outcome, TimedOut, Unretryable
 from ..execution.reporter import OutcomeReporter
 from ..execution.runner import HeldJob, JobRunner
-from ..execution.timeouts import JobTimer, SignalTimer, exiting_forks
+from ..execution.timeouts import JobTimer, SignalTimer, with_fork_exit
 from .abort import AbortingTimer
 from .context import JobBudget, WorkerContext
 from .fetcher import MAX_PREFETCH, Fetcher, FetchRequest, FetchResult
@@ -130,7 +130,7 @@ class Worker:
                     self._run_once()
             finally:
                 self._buffer.end()
-            if reason is StopReason.STORE_AWAY:
+            if reason is StopReason.STORE_UNAVAILABLE:
                 self._outage.log_giving_up()
             self._settle_all()
             self._connection_events.stopping(self._settings.queues, reason=reason.value, description=reason.description)
@@ -160,11 +160,11 @@ class Worker:
             elif not result.others_took_all:
                 self._wait_for_work(result.popped)
         except (ConnectionLost, StoreRefused) as error:
-            self._outage.note_failure(error)
-            sleep(self._outage.next_pause(), until=lambda: self.is_stopping or self._has_given_up)
+            self._outage.record_failure(error)
+            sleep(self._outage.next_delay(), until=lambda: self.is_stopping or self._has_given_up)
         except Exception:  # a bug in a driver or in this package must not kill a worker that may recover
             log.exception(logger, "The worker loop failed; trying again.")
-            sleep(self._outage.next_pause(), until=lambda: self.is_stopping)
+            sleep(self._outage.next_delay(), until=lambda: self.is_stopping)
         finally:
             self._buffer.discard_unstarted()
 
@@ -172,7 +172,7 @@ class Worker:
 
     def _fetch(self, limit: int) -> FetchResult:
         """Settle finished jobs and reserve up to `limit` new ones into the buffer, in one round trip."""
-        self._fetcher.run_times.note(self._run_times)
+        self._fetcher.run_times.record(self._run_times)
         self._run_times = []
         count, sent = 0, clock.monotonic()
         request = FetchRequest(
@@ -186,7 +186,7 @@ class Worker:
             self._budget.give_back(limit - count)
         self._buffer.add(request.token, held_jobs, others=result.other_ids)
         self._has_fetched = True
-        self._outage.note_answer()
+        self._outage.record_success()
         self._settler.mark_settled(result.settled, is_recorded=True)
         return result
 
@@ -352,14 +352,14 @@ def build_worker(
     scoreboard, defaults, outage = context.scoreboard, settings.defaults, Outage()
     leases = LeaseRenewer(
         driver,
-        is_wanted=settings.renew,
+        is_enabled=settings.renew,
         retry_after=settings.retry_after,
         is_supervised=scoreboard.is_supervised,
         supervisor_renewed_at=lambda: scoreboard.supervisor_renewed_at,
         on_renewed=scoreboard.leases_renewed,
     )
     aborting_timer = AbortingTimer(timer, statements or StatementCanceller(), scoreboard)
-    job_timer = exiting_forks(aborting_timer)
+    job_timer = with_fork_exit(aborting_timer)
     runner = JobRunner(
         driver,
         executor,

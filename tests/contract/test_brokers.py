@@ -36,10 +36,10 @@ class WithBroker:
     @pytest.fixture
     def connect(self, queues, transports, monkeypatch):
         """Connect each driver to the next transport, with timeouts that are long enough for a busy machine."""
-        monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
-        monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
-        monkeypatch.setattr(sqs, "_PATIENCE", 5.0)
-        monkeypatch.setattr(sqs, "_SHORTEST_POLL", 0)  # short polls on moto miss nothing
+        monkeypatch.setattr(broker_driver, "_FETCH_TIMEOUT", 30.0)
+        monkeypatch.setattr(broker_driver, "_IDLE_FETCH_TIMEOUT", 30.0)
+        monkeypatch.setattr(sqs, "_FETCH_TIMEOUT", 5.0)
+        monkeypatch.setattr(sqs, "_MIN_POLL_SECONDS", 0)  # short polls on moto miss nothing
         queues.empty()
         drivers = []
 

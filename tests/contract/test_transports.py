@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from flask_jobs.drivers.brokers.transport import Parcel
+from flask_jobs.drivers.brokers.transport import BrokerMessage
 from tests.support.brokers import own_queues
 from tests.support.processes import wait_until
 from tests.support.sqs import own_sqs_queues
@@ -25,7 +25,7 @@ def transport(queues):
 
 
 def make_messages(amount, queue="default"):
-    return [Parcel(queue, f"id-{number}", f"{number}: é 漢 \U0001f600 \\ \" '\n\t") for number in range(amount)]
+    return [BrokerMessage(queue, f"id-{number}", f"{number}: é 漢 \U0001f600 \\ \" '\n\t") for number in range(amount)]
 
 
 def received(transport, *queues, limit=50):
@@ -57,7 +57,7 @@ def test_queues_are_read_in_priority_order(transport):
 def test_acked_messages_are_not_redelivered(queues, transport):
     transport.send(make_messages(3))
     transport.done(received(transport))
-    transport.give_back()
+    transport.requeue_held()
 
     assert received(queues.transport()) == []
     assert transport.depth("default") == 0
@@ -67,14 +67,14 @@ def test_unacked_messages_are_redelivered(queues, transport):
     transport.send(make_messages(3))
     first = received(transport)
     transport.done(first[:1])
-    transport.give_back()
+    transport.requeue_held()
 
     other = queues.transport()
     redelivered = []
     wait_until(lambda: redelivered.extend(received(other)) or len(redelivered) == 2, what="the other parcels")
 
     assert sorted(message.text for message in redelivered) == sorted(message.text for message in first[1:])
-    other.give_back()
+    other.requeue_held()
 
 
 def test_listen_returns_with_the_first_message(queues, transport):

@@ -74,7 +74,7 @@ def test_unpartitioned_jobs_run_no_partition_statements(tmp_path: Path) -> None:
 
 
 def test_partition_statements_scan_no_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "CHECK_PARTITIONS_EVERY", 0.0)
+    monkeypatch.setattr(module, "PARTITION_SCAN_INTERVAL", 0.0)
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
     file = tmp_path / "jobs.db"
     shop = InstrumentedDriver(file)

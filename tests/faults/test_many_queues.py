@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 import time_machine
 
-from benchmarks.dashboard import counted
+from benchmarks.dashboard import count_queries
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Room
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
@@ -88,7 +88,7 @@ def test_an_exchange_pops_the_next_job_of_the_partition(driver):
 def test_empty_queues_cost_no_statements(driver):
     driver.push([job("999")])
 
-    with counted() as usage:
+    with count_queries() as usage:
         pop_one(driver, *map(str, range(1_000)))
 
     assert usage.statements < 30

@@ -19,7 +19,7 @@ from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.brokers import amqp_connection, rabbitmq
 from flask_jobs.drivers.brokers.driver import through_broker
-from flask_jobs.drivers.brokers.transport import Parcel, Unsure
+from flask_jobs.drivers.brokers.transport import BrokerMessage, SendUnconfirmed
 from flask_jobs.drivers.database import DatabaseDriver, TableDriver, open_engine
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import envelope, pop, pop_ids, pop_one, push, release, room_for
@@ -232,7 +232,7 @@ class TestUnconfirmedSend:
 
             def send(self, parcels):
                 super().send(parcels)
-                raise Unsure("cut off")
+                raise SendUnconfirmed("cut off")
 
         driver, sent = open_driver(queues.transport(of=Silent)), envelope()
         database = DatabaseDriver(driver.engine, remember_ids=DAY, clock="local")
@@ -288,7 +288,7 @@ class TestPrefetch:
     def test_cancelled_subscriptions_do_not_leak_callbacks(self, queues):
         transport = queues.transport()
         for _ in range(20):
-            transport.send([Parcel("default", "1", "text")])
+            transport.send([BrokerMessage("default", "1", "text")])
             transport.done(transport.listen(["default"], 10, lambda: False))
 
         remembered = [len(each.callbacks) for each in gc.get_objects() if isinstance(each, amqp.Channel)]
@@ -366,7 +366,7 @@ class TestWithAnApp:
         assert shop.driver("database").size("default") == Sizes(ready=1)
 
     def test_unreadable_message_becomes_a_failed_job(self, shop, inspector):
-        inspector.send([Parcel("default", "7", "no job at all")])
+        inspector.send([BrokerMessage("default", "7", "no job at all")])
         with shop.context():
             shop.jobs.dispatch(Note("next"), connection="rabbit")
             shop.work("rabbit")
@@ -400,8 +400,10 @@ class TestWithAnApp:
         def take_upload(message: Message) -> None:
             note(f"{message.id}: {json.loads(message.text)['key']}")
 
-        copy = Parcel("uploads", "7", '{"key": "a.png"}')
-        inspector.send([copy, copy, Parcel("uploads", "8", "{"), Parcel("uploads", "9", '{"v": 1, "name": "note"}')])
+        copy = BrokerMessage("uploads", "7", '{"key": "a.png"}')
+        inspector.send(
+            [copy, copy, BrokerMessage("uploads", "8", "{"), BrokerMessage("uploads", "9", '{"v": 1, "name": "note"}')]
+        )
         with shop.context():
             shop.work("rabbit", queues=("uploads",))
             failed = {job.envelope.name for job in shop.driver("rabbit").failed()}

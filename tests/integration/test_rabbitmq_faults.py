@@ -11,7 +11,7 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.drivers.brokers import amqp_publisher
 from flask_jobs.drivers.brokers import driver as broker_driver
 from flask_jobs.drivers.brokers.amqp_connection import Address, AmqpConnection
-from flask_jobs.drivers.brokers.transport import NotSent, Parcel, Unsure
+from flask_jobs.drivers.brokers.transport import BrokerMessage, NotSent, SendUnconfirmed
 from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import StoreRefused
 from flask_jobs.testing.contract.support import pop_ids, push
@@ -22,7 +22,7 @@ from tests.support.proxy import proxy_to
 
 QUORUM = {"x-queue-type": "quorum"}
 BINARY = bytes(range(256))
-PARCEL = Parcel("default", "1", "text")
+PARCEL = BrokerMessage("default", "1", "text")
 
 
 class LimitedStore(TableDriver):
@@ -42,8 +42,8 @@ class LimitedStore(TableDriver):
 
 @pytest.fixture
 def queues(monkeypatch):
-    monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
-    monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
+    monkeypatch.setattr(broker_driver, "_FETCH_TIMEOUT", 30.0)
+    monkeypatch.setattr(broker_driver, "_IDLE_FETCH_TIMEOUT", 30.0)
     with own_queues() as queues:
         yield queues
 
@@ -230,7 +230,7 @@ def test_inaccessible_queue_does_not_affect_other_queues(queues, channel, declar
         lambda: received.extend(transport.listen(["default", "other"], 10, lambda: False)) or received, what="a message"
     )
     transport.done(received)
-    transport.give_back()
+    transport.requeue_held()
 
     assert received == [PARCEL]
     assert declare().message_count == 0
@@ -262,5 +262,5 @@ def test_a_dispatch_that_times_out_behind_another_thread_is_not_confirmed(queues
     # Simulate another thread having taken this thread's messages and still sending them.
     monkeypatch.setattr(amqp_publisher.Publisher, "_gather", lambda _: [])
 
-    with pytest.raises(Unsure):
+    with pytest.raises(SendUnconfirmed):
         queues.transport().send([PARCEL])

@@ -183,7 +183,7 @@ class Failing(Job):
 def test_tick_stays_due_if_its_job_cannot_be_constructed(
     start: Callable[..., Host], clock: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flask_jobs.scheduling.scheduler._SHORTEST_PAUSE", 0.0)
+    monkeypatch.setattr("flask_jobs.scheduling.scheduler._MIN_BACKOFF", 0.0)
     host = start(job=Failing)
     clock.shift(dt.timedelta(minutes=45))
     host.poll()
@@ -352,7 +352,7 @@ def test_a_hanging_constructor_is_reported_and_blocks_only_its_own_schedule(
     host.jobs.schedule("0 7 * * *", job=host.jobs.register("other")(Report), timezone="Europe/Berlin")
     host.command("resume", "other")
     clock.shift(dt.timedelta(minutes=45))
-    monkeypatch.setattr("flask_jobs.scheduling.scheduler._FIRST_LOOK", 0.0)
+    monkeypatch.setattr("flask_jobs.scheduling.scheduler._FIRST_POLL_TIMEOUT", 0.0)
     state, schedules = host.state, host.state.schedules("database")
 
     with Scheduler(

@@ -47,7 +47,7 @@ def test_a_message_that_is_delivered_twice_runs_once(open_driver, queues):
     driver = open_driver(transport)
     push(driver)
     (first,) = transport.receive(["default"], 10)
-    transport.give_back()
+    transport.requeue_held()
     transport.send([first])
 
     assert len(pop_ids(driver, amount=3)) == 1

@@ -11,14 +11,14 @@ from flask_jobs import clock
 from flask_jobs.cli import jobs_cli
 from flask_jobs.drivers.brokers import driver as broker_driver
 from flask_jobs.drivers.brokers import sqs_client
-from flask_jobs.drivers.brokers.transport import NotSent, Parcel, Unsure
+from flask_jobs.drivers.brokers.transport import BrokerMessage, NotSent, SendUnconfirmed
 from flask_jobs.drivers.database import TableDriver, open_engine
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import pop_ids, push
 from tests.support.processes import wait_until
 from tests.support.sqs import own_sqs_queues
 
-PARCELS = [Parcel("default", str(number), f"text {number}") for number in range(2)]
+PARCELS = [BrokerMessage("default", str(number), f"text {number}") for number in range(2)]
 
 
 class Faults(dict):
@@ -43,8 +43,8 @@ def faults(monkeypatch):
 
     monkeypatch.setattr(BaseClient, "_make_api_call", call)
     monkeypatch.setattr(sqs_client, "_RETRY_PAUSES", (0.0, 0.0))
-    monkeypatch.setattr(broker_driver, "_PATIENCE", 30.0)
-    monkeypatch.setattr(broker_driver, "_PATIENCE_WHEN_EMPTY", 30.0)
+    monkeypatch.setattr(broker_driver, "_FETCH_TIMEOUT", 30.0)
+    monkeypatch.setattr(broker_driver, "_IDLE_FETCH_TIMEOUT", 30.0)
     return faults
 
 
@@ -151,7 +151,7 @@ def test_a_throttled_send_is_retried(transport, faults):
 
 def test_send_is_unconfirmed_after_a_server_error_but_not_after_throttling(transport, faults):
     faults["SendMessageBatch"] = lambda *_: raise_client_error("InternalError", 500)
-    with pytest.raises(Unsure):
+    with pytest.raises(SendUnconfirmed):
         transport.send(PARCELS)
 
     faults["SendMessageBatch"] = lambda *_: raise_client_error("RequestThrottled")

@@ -56,7 +56,7 @@ def _named(server: str) -> list[tuple[str, str]]:
     found = [each for part in parts for each in _statements(part, set())]
     match server:
         case "postgresql":
-            found.append(("sessions.transaction_settings", sessions.transaction_settings(None, lasting=False)[:-2]))
+            found.append(("sessions.transaction_settings", sessions.transaction_settings(None, durable=False)[:-2]))
             found.append(("sessions.configure_session", sessions.configuration(":backend_pid", sessions.Session())))
         case "mysql":
             found += [("engines.prepare_session", text) for text in engines._MYSQL_SESSION]

@@ -560,7 +560,7 @@ ORDER BY flask_jobs.seq
 FOR UPDATE;
 
 -- settle: notes jobs as acknowledged.
--- [SettlementWriter._note_ends]
+-- [SettlementWriter._record_ends]
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
@@ -585,7 +585,7 @@ WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.state + 0 = 2;
 
 -- settle: notes that a job was released.
--- [SettlementWriter._note_release]
+-- [SettlementWriter._record_release]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
@@ -618,7 +618,7 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 2;
 
 -- settle: notes that a job has failed.
--- [SettlementWriter._note_end]
+-- [SettlementWriter._record_end]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
@@ -708,7 +708,7 @@ WHERE flask_jobs_ended.seq IN (:seq0, :seq1)
     AND flask_jobs_ended.at < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6) - :keep;
 
 -- note_progress: stores the progress of a running job.
--- [SettlementWriter._note_progress]
+-- [SettlementWriter._update_progress]
 --   :progress_now  JSON: the progress
 --   :row_seq       number of the row
 --   :holder        token of the pop that reserved the job
@@ -1407,7 +1407,7 @@ WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause;
 
 -- was_cancelled: asks whether the id is that of a cancelled or cleared job.
--- [_OperatorStatements.was_cancelled]
+-- [_QueueStatements.was_cancelled]
 --   :job_id  id of the job
 SELECT 1
 FROM flask_jobs_ended
@@ -1416,7 +1416,7 @@ WHERE flask_jobs_ended.id = :job_id
     AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
 
 -- ended_at: tells when a job ended.
--- [_OperatorStatements.ended_at]
+-- [_QueueStatements.ended_at]
 --   :job_id  id of the job
 SELECT max(flask_jobs_ended.at) AS max_1
 FROM flask_jobs_ended
@@ -1424,7 +1424,7 @@ WHERE flask_jobs_ended.id = :job_id
     AND flask_jobs_ended.until > 0;
 
 -- levels, jobs: counts the jobs of a queue to a bound, and finds the oldest due one.
--- [_OperatorStatements.levels]
+-- [_QueueStatements.levels]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), (
@@ -1514,7 +1514,7 @@ SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP
 ) AS anon_15;
 
 -- levels_of: does the same for several queues.
--- [_OperatorStatements.levels_of]
+-- [_QueueStatements.levels_of]
 --   :queue0  name of the queue
 --   :limit   how many rows at most
 --   :queue1  name of the queue
@@ -2126,7 +2126,7 @@ SET hook=:hook_now
 WHERE flask_jobs_failed.id = :job_id;
 
 -- size: counts the jobs of a queue by their state.
--- [_OperatorStatements.sizes]
+-- [_QueueStatements.sizes]
 --   :queue  name of the queue
 SELECT (
     SELECT count(*) AS count_1
@@ -2165,7 +2165,7 @@ SELECT (
 ) AS anon_4;
 
 -- queues: gives the names of the queues that have a job or a pause.
--- [_OperatorStatements.queues]
+-- [_QueueStatements.queues]
 SELECT DISTINCT flask_jobs.state, flask_jobs.queue
 FROM flask_jobs
 WHERE flask_jobs.queue > ''
@@ -2193,7 +2193,7 @@ WHERE flask_jobs_paused.queue > ''
         UTC_TIMESTAMP(6)) / 1e6));
 
 -- all_jobs: reads a page of the jobs of all queues.
--- [_OperatorStatements.all_jobs]
+-- [_QueueStatements.all_jobs]
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
 SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.seq, flask_jobs.state,
@@ -2272,7 +2272,7 @@ ORDER BY flask_jobs.queue, flask_jobs.at, flask_jobs.seq
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2288,7 +2288,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2304,7 +2304,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2322,7 +2322,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2340,7 +2340,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2358,7 +2358,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2376,7 +2376,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2394,7 +2394,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2412,7 +2412,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2428,7 +2428,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2444,7 +2444,7 @@ ORDER BY flask_jobs.id
 LIMIT 0, :limit;
 
 -- find: reads a job.
--- [_OperatorStatements.find]
+-- [_QueueStatements.find]
 --   :job_id  id of the job
 SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
     flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,
@@ -2454,7 +2454,7 @@ FROM flask_jobs
 WHERE flask_jobs.id = :job_id;
 
 -- clear: locks jobs that wait for their partitions.
--- [_OperatorStatements.waiting]
+-- [_QueueStatements.waiting]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -2465,7 +2465,7 @@ LIMIT 0, :limit
 FOR UPDATE;
 
 -- cancel, cancel_within: locks a job that waits.
--- [_OperatorStatements.cancellable]
+-- [_QueueStatements.cancellable]
 --   :job_id  id of the job
 SELECT flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
@@ -2474,7 +2474,7 @@ WHERE flask_jobs.id = :job_id
 FOR UPDATE;
 
 -- cancel, cancel_within: notes the end of a job that waits.
--- [_OperatorStatements.note_cancelled]
+-- [_QueueStatements.record_cancelled]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :job_id      id of the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -2486,14 +2486,14 @@ WHERE flask_jobs.id = :job_id
 FOR UPDATE;
 
 -- cancel, cancel_within: removes a job that waits.
--- [_OperatorStatements.cancel]
+-- [_QueueStatements.cancel]
 --   :job_id  id of the job
 DELETE FROM flask_jobs
 WHERE flask_jobs.id = :job_id
     AND (flask_jobs.state != 2 OR flask_jobs.at <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6));
 
 -- clear: locks jobs that wait.
--- [_OperatorStatements.clearable]
+-- [_QueueStatements.clearable]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -2504,7 +2504,7 @@ LIMIT 0, :limit
 FOR UPDATE;
 
 -- clear: locks jobs whose lease is over.
--- [_OperatorStatements.abandoned]
+-- [_QueueStatements.abandoned]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -2516,7 +2516,7 @@ LIMIT 0, :limit
 FOR UPDATE;
 
 -- run_now: finds and locks a delayed job.
--- [_OperatorStatements.delayed]
+-- [_QueueStatements.delayed]
 --   :job_id  id of the job
 SELECT flask_jobs.queue
 FROM flask_jobs
@@ -2526,7 +2526,7 @@ WHERE flask_jobs.id = :job_id
 FOR UPDATE;
 
 -- run_now: makes a delayed job due now.
--- [_OperatorStatements.promote]
+-- [_QueueStatements.promote]
 --   :job_id  id of the job
 UPDATE flask_jobs
 SET at=(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
@@ -2535,7 +2535,7 @@ WHERE flask_jobs.id = :job_id
     AND flask_jobs.at > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
 
 -- clear: notes the end of a job.
--- [_OperatorStatements.note_cleared]
+-- [_QueueStatements.record_cleared]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -2546,20 +2546,20 @@ WHERE flask_jobs.seq = :row_seq
 FOR UPDATE;
 
 -- clear: removes a job.
--- [_OperatorStatements.remove]
+-- [_QueueStatements.remove]
 --   :row_seq  number of the row
 DELETE FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq;
 
 -- paused: reads the paused queues.
--- [_OperatorStatements.paused]
+-- [_QueueStatements.paused]
 SELECT flask_jobs_paused.queue, flask_jobs_paused.until
 FROM flask_jobs_paused
 WHERE flask_jobs_paused.until IS NULL
     OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
 
 -- resume: asks whether a queue is paused.
--- [_OperatorStatements.is_paused]
+-- [_QueueStatements.is_paused]
 --   :queue  name of the queue
 SELECT flask_jobs_paused.queue
 FROM flask_jobs_paused
@@ -2568,7 +2568,7 @@ WHERE flask_jobs_paused.queue = :queue
         UTC_TIMESTAMP(6)) / 1e6));
 
 -- pause: stores the pause of a queue.
--- [_OperatorStatements.pause]
+-- [_QueueStatements.pause]
 --   :queue    name of the queue
 --   :seconds  seconds from now
 INSERT INTO flask_jobs_paused (queue, until)
@@ -2768,7 +2768,7 @@ WHERE true = 1
 ON DUPLICATE KEY UPDATE `key` = flask_jobs_limits.`key`;
 
 -- book: stores where the quota has room.
--- [RateLimits._keep_limit]
+-- [RateLimits._update_limit]
 --   :amount_now    how many starts the quota allows
 --   :frontier_now  number of the first slice that may have room
 --   :last_now      number of the last slice that is taken
@@ -3052,7 +3052,7 @@ WHERE flask_jobs_locks.`key` = :lock_key
     )));
 
 -- acquire, now and then: notes when to look at a held place again.
--- [Locks._look_later]
+-- [Locks._postpone_check]
 --   :seconds     seconds from now
 --   :lock_key    key of the lock
 --   :lock_place  number of the place

@@ -296,7 +296,7 @@ FROM given g
 WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
 
 -- push: waits for transactions that take the same unique keys.
--- [PostgresqlJobInserter._queue_for_keys]
+-- [PostgresqlJobInserter._lock_keys]
 --   :stripes  JSON: numbers from 0 to 63 that stand for the unique keys, in order
 SELECT pg_advisory_xact_lock(710251473, s.stripe::int)
 FROM (
@@ -1521,7 +1521,7 @@ ORDER BY flask_jobs.seq
 FOR UPDATE;
 
 -- settle: notes jobs as acknowledged.
--- [SettlementWriter._note_ends]
+-- [SettlementWriter._record_ends]
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
@@ -1546,7 +1546,7 @@ WHERE flask_jobs.seq IN (:seq0::BIGINT, :seq1::BIGINT)
     AND flask_jobs.state + 0 = 2;
 
 -- settle: notes that a job was released.
--- [SettlementWriter._note_release]
+-- [SettlementWriter._record_release]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
@@ -1581,7 +1581,7 @@ WHERE flask_jobs.seq = :row_seq::BIGINT
     AND flask_jobs.state = 2;
 
 -- settle: notes that a job has failed.
--- [SettlementWriter._note_end]
+-- [SettlementWriter._record_end]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
@@ -1650,7 +1650,7 @@ VALUES (:id::VARCHAR, NULL, CAST(EXTRACT(epoch FROM statement_timestamp()) AS DO
 RETURNING flask_jobs_ended.seq;
 
 -- push, settle, clear, now and then: deletes the oldest notes if they are too old.
--- [EndedJobs._forget_at_once]
+-- [EndedJobs._delete_oldest]
 --   :limit  how many rows at most
 --   :keep   seconds for which notes are kept
 DELETE FROM flask_jobs_ended
@@ -1668,7 +1668,7 @@ WHERE flask_jobs_ended.seq <= (
     AND flask_jobs_ended.at < CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :keep;
 
 -- note_progress: stores the progress of a running job.
--- [SettlementWriter._note_progress]
+-- [SettlementWriter._update_progress]
 --   :progress_now  JSON: the progress
 --   :row_seq       number of the row
 --   :holder        token of the pop that reserved the job
@@ -2437,7 +2437,7 @@ WHERE flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.cause = :cause::VARCHAR;
 
 -- was_cancelled: asks whether the id is that of a cancelled or cleared job.
--- [_OperatorStatements.was_cancelled]
+-- [_QueueStatements.was_cancelled]
 --   :job_id  id of the job
 SELECT 1
 FROM flask_jobs_ended
@@ -2446,7 +2446,7 @@ WHERE flask_jobs_ended.id = :job_id::VARCHAR
     AND flask_jobs_ended.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- ended_at: tells when a job ended.
--- [_OperatorStatements.ended_at]
+-- [_QueueStatements.ended_at]
 --   :job_id  id of the job
 SELECT max(flask_jobs_ended.at) AS max_1
 FROM flask_jobs_ended
@@ -2454,7 +2454,7 @@ WHERE flask_jobs_ended.id = :job_id::VARCHAR
     AND flask_jobs_ended.until > 0;
 
 -- levels, jobs: counts the jobs of a queue to a bound, and finds the oldest due one.
--- [_OperatorStatements.levels]
+-- [_QueueStatements.levels]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT :queue::VARCHAR AS anon_1, CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_2, (
@@ -2553,7 +2553,7 @@ SELECT :queue::VARCHAR AS anon_1, CAST(EXTRACT(epoch FROM statement_timestamp())
 ) AS anon_16;
 
 -- levels_of: does the same for several queues.
--- [_OperatorStatements.levels_of]
+-- [_QueueStatements.levels_of]
 --   :queue0  name of the queue
 --   :queue1  name of the queue
 --   :limit   how many rows at most
@@ -3124,7 +3124,7 @@ SET hook=:hook_now::VARCHAR
 WHERE flask_jobs_failed.id = :job_id::VARCHAR;
 
 -- size: counts the jobs of a queue by their state.
--- [_OperatorStatements.sizes]
+-- [_QueueStatements.sizes]
 --   :queue  name of the queue
 SELECT (
     SELECT count(*) AS count_1
@@ -3163,7 +3163,7 @@ SELECT (
 ) AS anon_4;
 
 -- queues: gives the names of the queues that have a job or a pause.
--- [_OperatorStatements.queues]
+-- [_QueueStatements.queues]
 WITH RECURSIVE walk(state, queue) AS (
     SELECT 0 AS state, '' AS queue
     UNION ALL
@@ -3192,7 +3192,7 @@ WHERE flask_jobs_paused.queue > ''
         OR flask_jobs_paused.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION));
 
 -- all_jobs: reads a page of the jobs of all queues.
--- [_OperatorStatements.all_jobs]
+-- [_QueueStatements.all_jobs]
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
 SELECT CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_1, flask_jobs.seq,
@@ -3278,7 +3278,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -3295,7 +3295,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -3312,7 +3312,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -3331,7 +3331,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -3350,7 +3350,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -3369,7 +3369,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -3388,7 +3388,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -3407,7 +3407,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -3426,7 +3426,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -3443,7 +3443,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -3460,7 +3460,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- find: reads a job.
--- [_OperatorStatements.find]
+-- [_QueueStatements.find]
 --   :job_id  id of the job
 SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
     flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,
@@ -3470,7 +3470,7 @@ FROM flask_jobs
 WHERE flask_jobs.id = :job_id::VARCHAR;
 
 -- clear: locks jobs that wait for their partitions.
--- [_OperatorStatements.waiting]
+-- [_QueueStatements.waiting]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -3482,7 +3482,7 @@ OFFSET 0
 FOR UPDATE;
 
 -- cancel, cancel_within: locks a job that waits.
--- [_OperatorStatements.cancellable]
+-- [_QueueStatements.cancellable]
 --   :job_id  id of the job
 SELECT flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
@@ -3492,7 +3492,7 @@ WHERE flask_jobs.id = :job_id::VARCHAR
 FOR UPDATE;
 
 -- cancel, cancel_within: notes the end of a job that waits.
--- [_OperatorStatements.note_cancelled]
+-- [_QueueStatements.record_cancelled]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :job_id      id of the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -3506,7 +3506,7 @@ WHERE flask_jobs.id = :job_id::VARCHAR
 FOR UPDATE;
 
 -- cancel, cancel_within: removes a job that waits.
--- [_OperatorStatements.cancel]
+-- [_QueueStatements.cancel]
 --   :job_id  id of the job
 DELETE FROM flask_jobs
 WHERE flask_jobs.id = :job_id::VARCHAR
@@ -3514,7 +3514,7 @@ WHERE flask_jobs.id = :job_id::VARCHAR
         OR flask_jobs.at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION));
 
 -- clear: locks jobs that wait.
--- [_OperatorStatements.clearable]
+-- [_QueueStatements.clearable]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -3526,7 +3526,7 @@ OFFSET 0
 FOR UPDATE;
 
 -- clear: locks jobs whose lease is over.
--- [_OperatorStatements.abandoned]
+-- [_QueueStatements.abandoned]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -3539,7 +3539,7 @@ OFFSET 0
 FOR UPDATE;
 
 -- run_now: finds and locks a delayed job.
--- [_OperatorStatements.delayed]
+-- [_QueueStatements.delayed]
 --   :job_id  id of the job
 SELECT flask_jobs.queue
 FROM flask_jobs
@@ -3549,7 +3549,7 @@ WHERE flask_jobs.id = :job_id::VARCHAR
 FOR UPDATE;
 
 -- run_now: makes a delayed job due now.
--- [_OperatorStatements.promote]
+-- [_QueueStatements.promote]
 --   :job_id  id of the job
 UPDATE flask_jobs
 SET at=CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
@@ -3558,7 +3558,7 @@ WHERE flask_jobs.id = :job_id::VARCHAR
     AND flask_jobs.at > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- clear: notes the end of a job.
--- [_OperatorStatements.note_cleared]
+-- [_QueueStatements.record_cleared]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -3570,20 +3570,20 @@ WHERE flask_jobs.seq = :row_seq::BIGINT
 FOR UPDATE;
 
 -- clear: removes a job.
--- [_OperatorStatements.remove]
+-- [_QueueStatements.remove]
 --   :row_seq  number of the row
 DELETE FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- paused: reads the paused queues.
--- [_OperatorStatements.paused]
+-- [_QueueStatements.paused]
 SELECT flask_jobs_paused.queue, flask_jobs_paused.until
 FROM flask_jobs_paused
 WHERE flask_jobs_paused.until IS NULL
     OR flask_jobs_paused.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- resume: asks whether a queue is paused.
--- [_OperatorStatements.is_paused]
+-- [_QueueStatements.is_paused]
 --   :queue  name of the queue
 SELECT flask_jobs_paused.queue
 FROM flask_jobs_paused
@@ -3592,7 +3592,7 @@ WHERE flask_jobs_paused.queue = :queue::VARCHAR
         OR flask_jobs_paused.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION));
 
 -- pause: stores the pause of a queue.
--- [_OperatorStatements.pause]
+-- [_QueueStatements.pause]
 --   :queue    name of the queue
 --   :seconds  seconds from now
 INSERT INTO flask_jobs_paused (queue, until)
@@ -3784,7 +3784,7 @@ WHERE true
 ON CONFLICT (key) DO NOTHING;
 
 -- book: stores where the quota has room.
--- [RateLimits._keep_limit]
+-- [RateLimits._update_limit]
 --   :amount_now    how many starts the quota allows
 --   :frontier_now  number of the first slice that may have room
 --   :last_now      number of the last slice that is taken
@@ -4186,7 +4186,7 @@ WHERE flask_jobs_locks.key = :lock_key::VARCHAR
     )));
 
 -- acquire, now and then: notes when to look at a held place again.
--- [Locks._look_later]
+-- [Locks._postpone_check]
 --   :seconds     seconds from now
 --   :lock_key    key of the lock
 --   :lock_place  number of the place

@@ -462,7 +462,7 @@ WHERE flask_jobs.seq IN (:seq0, :seq1)
 ORDER BY flask_jobs.seq;
 
 -- settle: notes jobs as acknowledged.
--- [SettlementWriter._note_ends]
+-- [SettlementWriter._record_ends]
 --   :seq0    number of a row; as many as there are, the last one repeated up to a power of two
 --   :seq1    number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder  token of the pop that reserved the job
@@ -485,7 +485,7 @@ WHERE flask_jobs.seq IN (:seq0, :seq1)
     AND flask_jobs.state + 0 = 2;
 
 -- settle: notes that a job was released.
--- [SettlementWriter._note_release]
+-- [SettlementWriter._record_release]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
@@ -517,7 +517,7 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 2;
 
 -- settle: notes that a job has failed.
--- [SettlementWriter._note_end]
+-- [SettlementWriter._record_end]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 --   :holder      token of the pop that reserved the job
@@ -581,7 +581,7 @@ INSERT INTO flask_jobs_ended (id, settlement, at, until)
 VALUES (:id, NULL, ((julianday('now') - 2440587.5) * 86400.0), ((julianday('now') - 2440587.5) * 86400.0 + 3600.0));
 
 -- push, settle, clear, now and then: deletes the oldest notes if they are too old.
--- [EndedJobs._forget_at_once]
+-- [EndedJobs._delete_oldest]
 --   :limit  how many rows at most
 --   :keep   seconds for which notes are kept
 DELETE FROM flask_jobs_ended
@@ -599,7 +599,7 @@ WHERE flask_jobs_ended.seq <= (
     AND flask_jobs_ended.at < (julianday('now') - 2440587.5) * 86400.0 - :keep;
 
 -- note_progress: stores the progress of a running job.
--- [SettlementWriter._note_progress]
+-- [SettlementWriter._update_progress]
 --   :progress_now  JSON: the progress
 --   :row_seq       number of the row
 --   :holder        token of the pop that reserved the job
@@ -1336,7 +1336,7 @@ WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause;
 
 -- was_cancelled: asks whether the id is that of a cancelled or cleared job.
--- [_OperatorStatements.was_cancelled]
+-- [_QueueStatements.was_cancelled]
 --   :job_id  id of the job
 SELECT 1
 FROM flask_jobs_ended
@@ -1345,7 +1345,7 @@ WHERE flask_jobs_ended.id = :job_id
     AND flask_jobs_ended.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- ended_at: tells when a job ended.
--- [_OperatorStatements.ended_at]
+-- [_QueueStatements.ended_at]
 --   :job_id  id of the job
 SELECT max(flask_jobs_ended.at) AS max_1
 FROM flask_jobs_ended
@@ -1353,7 +1353,7 @@ WHERE flask_jobs_ended.id = :job_id
     AND flask_jobs_ended.until > 0;
 
 -- levels, jobs: counts the jobs of a queue to a bound, and finds the oldest due one.
--- [_OperatorStatements.levels]
+-- [_QueueStatements.levels]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT :queue AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2, (
@@ -1452,7 +1452,7 @@ SELECT :queue AS anon_1, (julianday('now') - 2440587.5) * 86400.0 AS anon_2, (
 ) AS anon_16;
 
 -- levels_of: does the same for several queues.
--- [_OperatorStatements.levels_of]
+-- [_QueueStatements.levels_of]
 --   :queue0  name of the queue
 --   :queue1  name of the queue
 --   :limit   how many rows at most
@@ -1989,7 +1989,7 @@ SET hook=:hook_now
 WHERE flask_jobs_failed.id = :job_id;
 
 -- size: counts the jobs of a queue by their state.
--- [_OperatorStatements.sizes]
+-- [_QueueStatements.sizes]
 --   :queue  name of the queue
 SELECT (
     SELECT count(*) AS count_1
@@ -2028,7 +2028,7 @@ SELECT (
 ) AS anon_4;
 
 -- queues: gives the names of the queues that have a job or a pause.
--- [_OperatorStatements.queues]
+-- [_QueueStatements.queues]
 WITH RECURSIVE walk(state, queue) AS (
     SELECT 0 AS state, '' AS queue
     UNION ALL
@@ -2056,7 +2056,7 @@ WHERE flask_jobs_paused.queue > ''
     AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0);
 
 -- all_jobs: reads a page of the jobs of all queues.
--- [_OperatorStatements.all_jobs]
+-- [_QueueStatements.all_jobs]
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
 SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, flask_jobs.seq, flask_jobs.state, flask_jobs.at,
@@ -2138,7 +2138,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2155,7 +2155,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2172,7 +2172,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2191,7 +2191,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2210,7 +2210,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2229,7 +2229,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2248,7 +2248,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2267,7 +2267,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :now    the time of the pop, in epoch seconds
@@ -2286,7 +2286,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2303,7 +2303,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- jobs: reads a page of the jobs of a queue.
--- [_OperatorStatements.pages]
+-- [_QueueStatements.pages]
 --   :queue  name of the queue
 --   :after  the last id or name of the page before, '' for the first page
 --   :limit  how many rows at most
@@ -2320,7 +2320,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- find: reads a job.
--- [_OperatorStatements.find]
+-- [_QueueStatements.find]
 --   :job_id  id of the job
 SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
     flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,
@@ -2330,7 +2330,7 @@ FROM flask_jobs
 WHERE flask_jobs.id = :job_id;
 
 -- clear: locks jobs that wait for their partitions.
--- [_OperatorStatements.waiting]
+-- [_QueueStatements.waiting]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -2341,7 +2341,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- cancel, cancel_within: locks a job that waits.
--- [_OperatorStatements.cancellable]
+-- [_QueueStatements.cancellable]
 --   :job_id  id of the job
 SELECT flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
 FROM flask_jobs
@@ -2349,7 +2349,7 @@ WHERE flask_jobs.id = :job_id
     AND (flask_jobs.state != 2 OR flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0);
 
 -- cancel, cancel_within: notes the end of a job that waits.
--- [_OperatorStatements.note_cancelled]
+-- [_QueueStatements.record_cancelled]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :job_id      id of the job
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -2360,14 +2360,14 @@ WHERE flask_jobs.id = :job_id
     AND (flask_jobs.state != 2 OR flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0);
 
 -- cancel, cancel_within: removes a job that waits.
--- [_OperatorStatements.cancel]
+-- [_QueueStatements.cancel]
 --   :job_id  id of the job
 DELETE FROM flask_jobs
 WHERE flask_jobs.id = :job_id
     AND (flask_jobs.state != 2 OR flask_jobs.at <= (julianday('now') - 2440587.5) * 86400.0);
 
 -- clear: locks jobs that wait.
--- [_OperatorStatements.clearable]
+-- [_QueueStatements.clearable]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -2378,7 +2378,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- clear: locks jobs whose lease is over.
--- [_OperatorStatements.abandoned]
+-- [_QueueStatements.abandoned]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties, flask_jobs.retried_from
@@ -2390,7 +2390,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- run_now: finds and locks a delayed job.
--- [_OperatorStatements.delayed]
+-- [_QueueStatements.delayed]
 --   :job_id  id of the job
 SELECT flask_jobs.queue
 FROM flask_jobs
@@ -2399,7 +2399,7 @@ WHERE flask_jobs.id = :job_id
     AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
 -- run_now: makes a delayed job due now.
--- [_OperatorStatements.promote]
+-- [_QueueStatements.promote]
 --   :job_id  id of the job
 UPDATE flask_jobs
 SET at=((julianday('now') - 2440587.5) * 86400.0)
@@ -2408,7 +2408,7 @@ WHERE flask_jobs.id = :job_id
     AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
 -- clear: notes the end of a job.
--- [_OperatorStatements.note_cleared]
+-- [_QueueStatements.record_cleared]
 --   :settlement  kind of the settlement and receipt of the reservation, NULL if the job was never reserved
 --   :row_seq     number of the row
 INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -2418,20 +2418,20 @@ FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq;
 
 -- clear: removes a job.
--- [_OperatorStatements.remove]
+-- [_QueueStatements.remove]
 --   :row_seq  number of the row
 DELETE FROM flask_jobs
 WHERE flask_jobs.seq = :row_seq;
 
 -- paused: reads the paused queues.
--- [_OperatorStatements.paused]
+-- [_QueueStatements.paused]
 SELECT flask_jobs_paused.queue, flask_jobs_paused.until
 FROM flask_jobs_paused
 WHERE flask_jobs_paused.until IS NULL
     OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- resume: asks whether a queue is paused.
--- [_OperatorStatements.is_paused]
+-- [_QueueStatements.is_paused]
 --   :queue  name of the queue
 SELECT flask_jobs_paused.queue
 FROM flask_jobs_paused
@@ -2439,13 +2439,13 @@ WHERE flask_jobs_paused.queue = :queue
     AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (julianday('now') - 2440587.5) * 86400.0);
 
 -- pause, resume: removes the pause of a queue.
--- [_OperatorStatements.resume]
+-- [_QueueStatements.resume]
 --   :queue  name of the queue
 DELETE FROM flask_jobs_paused
 WHERE flask_jobs_paused.queue = :queue;
 
 -- pause: stores the pause of a queue.
--- [_OperatorStatements.pause]
+-- [_QueueStatements.pause]
 --   :queue    name of the queue
 --   :seconds  seconds from now
 INSERT INTO flask_jobs_paused (queue, until)
@@ -2631,7 +2631,7 @@ WHERE 1 = 1
 ON CONFLICT ("key") DO NOTHING;
 
 -- book: stores where the quota has room.
--- [RateLimits._keep_limit]
+-- [RateLimits._update_limit]
 --   :amount_now    how many starts the quota allows
 --   :frontier_now  number of the first slice that may have room
 --   :last_now      number of the last slice that is taken
@@ -2916,7 +2916,7 @@ WHERE flask_jobs_locks."key" = :lock_key
     )));
 
 -- acquire, now and then: notes when to look at a held place again.
--- [Locks._look_later]
+-- [Locks._postpone_check]
 --   :seconds     seconds from now
 --   :lock_key    key of the lock
 --   :lock_place  number of the place

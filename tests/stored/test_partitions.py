@@ -45,7 +45,7 @@ def engines(request: pytest.FixtureRequest, databases: Databases, tmp_path: Path
 
 @pytest.fixture
 def driver(engines: tuple[sa.Engine, sa.Engine], monkeypatch: pytest.MonkeyPatch) -> Iterator[DatabaseDriver]:
-    monkeypatch.setattr(module, "CHECK_PARTITIONS_EVERY", 0.0)
+    monkeypatch.setattr(module, "PARTITION_SCAN_INTERVAL", 0.0)
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
     driver = DatabaseDriver(engines[1], app_engine=engines[0], owns_engine=False)
     driver.prepare()
@@ -100,7 +100,7 @@ def test_partitioned_jobs_run_if_the_producer_dies_right_after_its_commit(
 @pytest.fixture
 def redis_drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RedisDriver, RedisDriver]]:
     """A current driver, and one that runs the scripts of release 0.1 on the same store."""
-    monkeypatch.setattr(redis_module, "LOOK_AT_PARTITIONS_EVERY", 0.0)
+    monkeypatch.setattr(redis_module, "PARTITION_SCAN_INTERVAL", 0.0)
     url = required_redis()
     with own_prefix(url) as prefix:
         new, old = (RedisDriver(url, prefix=prefix, connection="redis") for _ in range(2))

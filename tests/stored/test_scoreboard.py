@@ -99,7 +99,7 @@ def test_the_numbers_on_a_scoreboard_keep_their_meaning() -> None:
         "EMPTY",
         "MAX_JOBS",
         "MAX_TIME",
-        "STORE_AWAY",
+        "STORE_UNAVAILABLE",
         "RESTART",
         "MEMORY",
         "RECYCLED",

@@ -13,7 +13,7 @@ from ...config import ConnectionSettings
 from ...driver import Driver
 from ...errors import ConfigurationError
 from .. import Surroundings, database, redis
-from .driver import Intake, through_broker
+from .driver import BrokerDriver, through_broker
 from .transport import Transport
 
 
@@ -55,7 +55,7 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
                 f"{where} names the connection {name!r} with the driver {other!r}. Jobs received from a broker can "
                 'only be stored by the drivers "database" and "redis".'
             )
-    assert isinstance(driver, Intake)
+    assert isinstance(driver, BrokerDriver)
     declared_queues = surroundings.queues  # a reference to all of `surroundings` would keep the app alive
     driver.use_broker(
         transport,

@@ -12,11 +12,11 @@ from amqp.exceptions import MessageNacked
 from ... import clock
 from .amqp_connection import ERRORS, AmqpConnection, Blocked
 from .amqp_frames import publishing
-from .transport import BrokerUnavailable, NotSent, Parcel, Unsure
+from .transport import BrokerMessage, BrokerUnavailable, NotSent, SendUnconfirmed
 
 T = TypeVar("T")
 
-RoutedMessage = tuple[str, Parcel]
+RoutedMessage = tuple[str, BrokerMessage]
 """The name of a RabbitMQ queue, and a message for it."""
 
 # How many messages are written together, and how many may be unconfirmed before writing more.
@@ -41,7 +41,9 @@ class _Dispatch:
         self.messages = messages
         self.began = clock.monotonic()
         self.is_done = False
-        self.error: BrokerUnavailable | None = Unsure("timed out while another thread was sending the messages")
+        self.error: BrokerUnavailable | None = SendUnconfirmed(
+            "timed out while another thread was sending the messages"
+        )
 
 
 class Publisher:
@@ -66,7 +68,7 @@ class Publisher:
         self._returned: set[str] = set()
 
     def send(self, messages: Sequence[RoutedMessage]) -> None:
-        """Block until the broker has confirmed all messages. Raises `NotSent` or `Unsure`."""
+        """Block until the broker has confirmed all messages. Raises `NotSent` or `SendUnconfirmed`."""
         own = _Dispatch(messages)
         with self._changed:
             self._waiting.append(own)
@@ -109,7 +111,7 @@ class Publisher:
         return dispatches
 
     def _send_together(self, dispatches: Sequence[_Dispatch]) -> None:
-        error: BrokerUnavailable | None = Unsure("the thread that sent the messages was interrupted")
+        error: BrokerUnavailable | None = SendUnconfirmed("the thread that sent the messages was interrupted")
         began = clock.monotonic()
         try:
             # Fail fast, or each thread in turn would wait for an unresponsive broker.
@@ -136,7 +138,7 @@ class Publisher:
                 self._publish_all(messages)
             except ERRORS as error:
                 self._failed_at = clock.monotonic()
-                return Unsure(reason(error))
+                return SendUnconfirmed(reason(error))
             return None
 
     def _publish_all(self, messages: Sequence[RoutedMessage]) -> None:

@@ -30,7 +30,7 @@ from .message import id_of, pack, unpack, unreadable
 from .outage import track_outages
 from .prefetch import MAX_CHUNK_SIZE, Prefetcher
 from .receiver import MIN_CHUNK_SIZE, Receiver
-from .transport import BrokerUnavailable, NotAccepted, NotSent, Parcel, Transport, Unsure
+from .transport import BrokerMessage, BrokerUnavailable, NotAccepted, NotSent, SendUnconfirmed, Transport
 
 if TYPE_CHECKING:
     # At runtime, any driver with these capabilities is next in the MRO. The type checker needs a concrete class.
@@ -41,7 +41,7 @@ else:
 logger = logging.getLogger(__name__)
 
 # How long a pop waits for the broker, in seconds: if the store may have jobs, and if it is empty.
-_PATIENCE, _PATIENCE_WHEN_EMPTY = 1.0, 5.0
+_FETCH_TIMEOUT, _IDLE_FETCH_TIMEOUT = 1.0, 5.0
 
 # An unconfirmed message is resent only if the first attempt failed within this many seconds.
 _RESEND_WINDOW = 5.0
@@ -62,7 +62,7 @@ SENT_AND_STORED = "sent-and-stored"
 """The kind of note that marks a job as stored directly while the broker may also have a copy."""
 
 
-class Intake(StoreDriver):
+class BrokerDriver(StoreDriver):
     """Sends plain jobs through a broker, and prefetches them into the store shortly before workers need them.
 
     Other jobs go directly to the store: those with a unique key, a caller-supplied id or `keep_result`, members of
@@ -113,10 +113,10 @@ class Intake(StoreDriver):
         except NotSent as error:
             self._sending.back_off(error)
             return super().push(pushes)
-        except Unsure as error:
+        except SendUnconfirmed as error:
             self._sending.back_off(error)
             return self._store_sent(pushes)
-        self._sending.note_answer()
+        self._sending.record_success()
         self._prefetcher.record_sent()
         return [Pushed(push.envelope.id) for push in pushes]
 
@@ -129,17 +129,17 @@ class Intake(StoreDriver):
         is_plain = is_due and push.envelope.ties is None and not push.front and not push.is_named
         return is_plain and self._consumer_of(push.envelope.queue) is None
 
-    def _send_messages(self, messages: Sequence[Parcel]) -> None:
+    def _send_messages(self, messages: Sequence[BrokerMessage]) -> None:
         began = clock.monotonic()
         try:
             self._transport.send(messages)
-        except Unsure:
+        except SendUnconfirmed:
             if clock.monotonic() - began > _RESEND_WINDOW:
                 raise
             try:
                 self._transport.send(messages)
             except NotSent as error:  # the first attempt may still have succeeded
-                raise Unsure(str(error)) from error
+                raise SendUnconfirmed(str(error)) from error
 
     def _store_sent(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store jobs that the broker may also have, and mark them as stored for the broker's retention period.
@@ -190,7 +190,7 @@ class Intake(StoreDriver):
         Returns the total number prefetched so far, and whether all of the broker's queues appeared empty.
         """
         to_poll, max_jobs = self._prefetcher.next_poll(queues, limit)
-        taken = self._take(to_poll, max_jobs, timeout=_PATIENCE) if to_poll else None
+        taken = self._take(to_poll, max_jobs, timeout=_FETCH_TIMEOUT) if to_poll else None
         return self._prefetcher.total, taken == 0 and to_poll is queues
 
     def _retry_if_empty(
@@ -200,9 +200,9 @@ class Intake(StoreDriver):
         if not popped.reservations:
             total, is_empty = seen
             max_jobs = max(self._prefetcher.chunk_size, room.limit)
-            is_empty = is_empty or self._take(queues, max_jobs, timeout=_PATIENCE_WHEN_EMPTY) == 0
+            is_empty = is_empty or self._take(queues, max_jobs, timeout=_IDLE_FETCH_TIMEOUT) == 0
             if is_empty and self._prefetcher.total == total:
-                self._receiver.recheck(queues, timeout=_PATIENCE_WHEN_EMPTY)
+                self._receiver.recheck(queues, timeout=_IDLE_FETCH_TIMEOUT)
             if self._prefetcher.total != total:
                 again = super().pop(queues, token, room)
                 popped = replace(again, reclaimed=popped.reclaimed + again.reclaimed)
@@ -238,10 +238,12 @@ class Intake(StoreDriver):
             self._probing.back_off(error)
             raise
         super().clear(_PROBE_QUEUE)  # includes probes left by killed processes
-        self._probing.note_answer()
+        self._probing.record_success()
         self._must_probe = False
 
-    def _store_messages(self, messages: Sequence[Parcel], is_full: bool, *, is_retry: bool = False) -> Sequence[Parcel]:
+    def _store_messages(
+        self, messages: Sequence[BrokerMessage], is_full: bool, *, is_retry: bool = False
+    ) -> Sequence[BrokerMessage]:
         """Store the jobs of these messages, and return the messages that were stored.
 
         Raises if the store is unavailable or full. Any other error affects only the message that caused it.
@@ -265,7 +267,7 @@ class Intake(StoreDriver):
             log.write(logger, logging.ERROR, template, self._transport.name, messages[0].id, messages[0].queue, error)
             return []
 
-    def _job_of(self, message: Parcel) -> tuple[Push, float]:
+    def _job_of(self, message: BrokerMessage) -> tuple[Push, float]:
         """Convert a message to a job. Also returns when it was sent."""
         build = self._consumer_of(message.queue)
         if build is None:
@@ -372,10 +374,10 @@ class Intake(StoreDriver):
         missing = min(limit, PORTION) - super().size(queue).ready
         while missing > 0:
             taken = self._receiver.take(
-                [queue], min(missing, MAX_CHUNK_SIZE), timeout=_PATIENCE_WHEN_EMPTY, include_paused=True
+                [queue], min(missing, MAX_CHUNK_SIZE), timeout=_IDLE_FETCH_TIMEOUT, include_paused=True
             )
             if taken == 0:
-                taken = self._receiver.recheck([queue], timeout=_PATIENCE_WHEN_EMPTY, include_paused=True)
+                taken = self._receiver.recheck([queue], timeout=_IDLE_FETCH_TIMEOUT, include_paused=True)
             if taken is None and self._probing.is_ongoing:
                 return self._clear_full_store(queue, limit)
             if taken is None:
@@ -407,7 +409,7 @@ class Intake(StoreDriver):
         short = [queue for queue in dict.fromkeys(queues) if size(queue).ready < MIN_CHUNK_SIZE and self._depth(queue)]
         if short:  # a message that is received but not stored would count against its delivery limit
             self._must_probe = True
-        timeout = _PATIENCE_WHEN_EMPTY
+        timeout = _IDLE_FETCH_TIMEOUT
         taken = [self._receiver.take([queue], MIN_CHUNK_SIZE, timeout=timeout, include_paused=True) for queue in short]
         return any(taken)
 
@@ -440,4 +442,4 @@ D = TypeVar("D", bound=Driver)
 
 def through_broker(driver_class: type[D]) -> type[D]:
     """Return a subclass of the store's driver class that sends jobs through a broker."""
-    return cast("type[D]", types.new_class(f"{driver_class.__name__}BehindBroker", (Intake, driver_class)))
+    return cast("type[D]", types.new_class(f"{driver_class.__name__}BehindBroker", (BrokerDriver, driver_class)))

@@ -12,7 +12,7 @@ from ... import clock
 from ..._internal.ids import new_id
 from ...driver.envelope import At, Envelope, instant
 from ...driver.pushes import Push
-from .transport import Parcel
+from .transport import BrokerMessage
 
 VERSION = 1
 
@@ -25,7 +25,7 @@ _REJECTED_CHARACTERS = re.compile("[\x00\ud800-\udfff\ufffe\uffff]")
 _NAMESPACE = uuid.UUID("5e1b6f0e-3c52-4b0f-9d0c-9f3f0f6a7c11")
 
 
-def pack(push: Push) -> Parcel:
+def pack(push: Push) -> BrokerMessage:
     """Return the message for a single job that is due now. The job's deadline is computed with this host's clock."""
     job, now = push.envelope, clock.now()
     text: dict[str, Any] = {"v": VERSION, "id": job.id, "name": job.name, "queue": job.queue, "sent": now}
@@ -36,14 +36,14 @@ def pack(push: Push) -> Parcel:
     if push.deferred:
         text["deferred"] = True
     text["body"] = job.body
-    return Parcel(
+    return BrokerMessage(
         job.queue,
         job.id,
         _REJECTED_CHARACTERS.sub(_escape, json.dumps(text, ensure_ascii=False, separators=(",", ":"))),
     )
 
 
-def unpack(message: Parcel) -> tuple[Push, float]:
+def unpack(message: BrokerMessage) -> tuple[Push, float]:
     """Return the job of a received message, and when it was sent. The job's queue is the one the message was in.
 
     An unreadable message becomes a job that fails, so that its text is preserved and it blocks no other message.
@@ -62,13 +62,13 @@ def unpack(message: Parcel) -> tuple[Push, float]:
         return unreadable(message), clock.now()
 
 
-def unreadable(message: Parcel) -> Push:
+def unreadable(message: BrokerMessage) -> Push:
     """Return a job that will fail, with the message text as its body (JSON-encoded if a store may reject it)."""
     body = json.dumps(message.text) if _REJECTED_CHARACTERS.search(message.text) else message.text
     return Push(Envelope(id_of(message), UNREADABLE, message.queue, body))
 
 
-def id_of(message: Parcel) -> str:
+def id_of(message: BrokerMessage) -> str:
     """Return the job id for an external message. Copies with the same message id get the same job id."""
     if not message.id:
         return message.local_id or new_id()

@@ -25,7 +25,7 @@ from . import create as create_through
 from .amqp_connection import DELIVERY_LIMIT, ERRORS, HEARTBEAT, Address, AmqpConnection, Blocked
 from .amqp_frames import Delivery
 from .amqp_publisher import Publisher, reason
-from .transport import BrokerUnavailable, Parcel, Transport, decode_losslessly
+from .transport import BrokerMessage, BrokerUnavailable, Transport, decode_losslessly
 
 # How long to wait for the next message from a non-empty queue, in seconds.
 _READ_TIMEOUT = 0.01
@@ -62,7 +62,7 @@ class RabbitMq(Transport):
         self._numbers = itertools.count()
         self._waker: socket.socket | None = None
 
-    def send(self, messages: Sequence[Parcel]) -> None:
+    def send(self, messages: Sequence[BrokerMessage]) -> None:
         """Publish persistent messages, and return when the broker has confirmed all."""
         self._publisher.send([(self._names.of(message.queue), message) for message in messages])
 
@@ -95,7 +95,7 @@ class RabbitMq(Transport):
                     warnings.append(f"Cannot use RabbitMQ queue {name!r}: {reason(error)}. Check the permissions.")
         return [*warnings, _policy_advice(limited, self._virtual_host)] if limited else warnings
 
-    def receive(self, queues: Sequence[str], limit: int) -> list[Parcel]:
+    def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
         """Subscribe for the available messages, and cancel the subscription once they have arrived."""
         with self._receiving():
             # Count first, so that a queue that breaks the connection does so before any message is delivered.
@@ -116,7 +116,7 @@ class RabbitMq(Transport):
                     self._cancel_subscriptions(nowait=len(self._received) >= expected)
             return self._take_received(queues)
 
-    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[Parcel]:
+    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
         """Subscribe to all queues until a message arrives. Heartbeats keep the connection alive meanwhile."""
         with self._receiving(), self._waking() as waker:
             # With one queue, prefetch one message: no other can then be in flight, so the cancel need not block.
@@ -146,7 +146,7 @@ class RabbitMq(Transport):
             with suppress(OSError):
                 waker.send(b"!")
 
-    def done(self, messages: Sequence[Parcel]) -> None:
+    def done(self, messages: Sequence[BrokerMessage]) -> None:
         """Acknowledge the messages, with a single frame per queue if none of its messages remain held."""
         with _translating(), self._receiver.closing_after_errors():
             for queue in {message.queue for message in messages}:
@@ -159,14 +159,14 @@ class RabbitMq(Transport):
                         channel.basic_ack(tag)
                 self._held[queue] -= tags
 
-    def give_back(self) -> None:
+    def requeue_held(self) -> None:
         """Close the receiving connection, so that RabbitMQ redelivers the unacknowledged messages."""
         self._held.clear()
         self._receiver.close()
 
     def close(self) -> None:
         """Close both connections."""
-        self.give_back()
+        self.requeue_held()
         self._publisher.close()
 
     def close_idle(self) -> None:
@@ -209,7 +209,7 @@ class RabbitMq(Transport):
                 self._names.of(queue), consumer_tag=subscription, on_cancel=lambda _: self._on_deleted(queue)
             )
             self._subscriptions[queue] = subscription
-            self.outages.of(queue).note_answer()
+            self.outages.of(queue).record_success()
             return
         # The error has closed the channel, so its delivery tags are no longer valid.
         self._held.pop(queue, None)
@@ -237,7 +237,7 @@ class RabbitMq(Transport):
         self._received.append(delivery)
         self._held[delivery.queue].add(delivery.tag)
 
-    def _take_received(self, queues: Sequence[str]) -> list[Parcel]:
+    def _take_received(self, queues: Sequence[str]) -> list[BrokerMessage]:
         """Return the received messages in queue order. Some may be late arrivals from an earlier subscription."""
         received, self._received = self._received, []
         messages = [_to_message(delivery) for delivery in received]
@@ -257,9 +257,9 @@ class RabbitMq(Transport):
                 self._waker = None
 
 
-def _to_message(delivery: Delivery) -> Parcel:
+def _to_message(delivery: Delivery) -> BrokerMessage:
     text, local_id = decode_losslessly(b"".join(delivery.parts)), "" if delivery.message_id else new_id()
-    return Parcel(delivery.queue, delivery.message_id, text, delivery.headers, delivery.tag, local_id)
+    return BrokerMessage(delivery.queue, delivery.message_id, text, delivery.headers, delivery.tag, local_id)
 
 
 def _policy_advice(queues: Sequence[str], virtual_host: str) -> str:

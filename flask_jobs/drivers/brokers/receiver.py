@@ -16,7 +16,7 @@ from ..._internal import log
 from ..._internal.threads import start_with_signals_blocked
 from ...errors import JobsError, StoreRefused
 from .outage import RECEIVE_BACKOFF, track_outages
-from .transport import BrokerUnavailable, Parcel, Transport
+from .transport import BrokerMessage, BrokerUnavailable, Transport
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +75,7 @@ class Receiver:
         transport: Transport,
         *,
         paused: Callable[[], Collection[str]],
-        store: Callable[[Sequence[Parcel], bool], Sequence[Parcel]],
+        store: Callable[[Sequence[BrokerMessage], bool], Sequence[BrokerMessage]],
     ) -> None:
         self._transport = transport
         self._paused = paused
@@ -230,20 +230,20 @@ class Receiver:
         messages = self._receive(request, queues)
         failing = [self._transport.outages.of(queue).is_ongoing for queue in queues]
         if not all(failing):
-            self._outage.note_answer()
+            self._outage.record_success()
         # An operator must not mistake an unavailable queue for an empty one.
         if request.include_paused and any(failing) and not messages:
             return None
         return self._settle(request, messages)
 
-    def _receive(self, request: _Request, queues: Sequence[str]) -> list[Parcel]:
+    def _receive(self, request: _Request, queues: Sequence[str]) -> list[BrokerMessage]:
         if request.mode is _Mode.LISTEN:
             return self._transport.listen(queues, request.limit, self._must_stop_listening)
         if request.mode is _Mode.RECHECK:
             return self._transport.recheck(queues)
         return self._transport.receive(queues, request.limit)
 
-    def _settle(self, request: _Request, messages: Sequence[Parcel]) -> int:
+    def _settle(self, request: _Request, messages: Sequence[BrokerMessage]) -> int:
         """Store and acknowledge the messages. Those that the store rejects are held, so they do not block others."""
         if messages:
             stored = self._store_with_retries(request, messages)
@@ -252,7 +252,7 @@ class Receiver:
                 self._requeue_at = min(self._requeue_at, clock.monotonic() + _HOLD)
         return len(messages)
 
-    def _store_with_retries(self, request: _Request, messages: Sequence[Parcel]) -> Sequence[Parcel]:
+    def _store_with_retries(self, request: _Request, messages: Sequence[BrokerMessage]) -> Sequence[BrokerMessage]:
         began = clock.monotonic()
         try:
             while True:
@@ -266,7 +266,7 @@ class Receiver:
                         raise
                     self._transport.keep_alive()
                 else:
-                    self._storing.note_answer()
+                    self._storing.record_success()
                     return stored
         finally:
             self._storing.reset()
@@ -278,7 +278,7 @@ class Receiver:
 
     def _requeue_held(self) -> None:
         self._requeue_at = math.inf
-        self._transport.give_back()
+        self._transport.requeue_held()
 
     def _must_stop_listening(self) -> bool:
         return bool(self._is_closing or self._requests or not self._listeners)

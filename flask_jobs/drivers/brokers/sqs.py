@@ -23,7 +23,7 @@ from .. import Surroundings
 from . import QueueNames, queue_names
 from . import create as create_through
 from .sqs_client import BATCH_SIZE, ERRORS, SqsClient
-from .transport import BrokerUnavailable, Parcel, Transport, decode_losslessly
+from .transport import BrokerMessage, BrokerUnavailable, Transport, decode_losslessly
 
 logger = logging.getLogger(__name__)
 
@@ -34,10 +34,10 @@ MAX_POLL_SECONDS = 20
 _VISIBILITY_TIMEOUT = 30
 
 # How long `receive` waits for a long poll in progress, in seconds. That poll gets new messages immediately.
-_PATIENCE = 0.1
+_FETCH_TIMEOUT = 0.1
 
 # The shortest long poll, in seconds. A short poll samples only some SQS servers.
-_SHORTEST_POLL = 1
+_MIN_POLL_SECONDS = 1
 
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
@@ -88,11 +88,11 @@ class Sqs(Transport):
         self._changed = threading.Condition()
         # For each queue with a poll in progress: the time after which no response means that the queue is empty.
         self._polls: dict[str, float] = {}
-        self._arrived: list[Parcel] = []
+        self._arrived: list[BrokerMessage] = []
         self._is_closed = False
-        self._held: list[Parcel] = []
+        self._held: list[BrokerMessage] = []
 
-    def send(self, messages: Sequence[Parcel]) -> None:
+    def send(self, messages: Sequence[BrokerMessage]) -> None:
         """Send the messages in batches."""
         self._client.send(messages)
 
@@ -108,10 +108,10 @@ class Sqs(Transport):
         """Report missing queues. They may be meant for another connection."""
         return self._client.check_queues(queues)
 
-    def receive(self, queues: Sequence[str], limit: int) -> list[Parcel]:
+    def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
         """Request ten messages at a time, until the queue is empty or the first ones are due to be stored."""
         self._is_closed = False
-        found: list[Parcel] = []
+        found: list[BrokerMessage] = []
         ends = clock.monotonic() + _VISIBILITY_TIMEOUT / 3
         for queue in self.outages.due(queues):
             try:
@@ -126,13 +126,15 @@ class Sqs(Transport):
                 if not found and not isinstance(error, ClientError):
                     raise BrokerUnavailable(str(error)) from error
         with self._changed:
-            self._changed.wait_for(lambda: found or self._arrived or self._polls.keys().isdisjoint(queues), _PATIENCE)
+            self._changed.wait_for(
+                lambda: found or self._arrived or self._polls.keys().isdisjoint(queues), _FETCH_TIMEOUT
+            )
         self._held += found
         return _by_priority(queues, found + self.collect())
 
-    def recheck(self, queues: Sequence[str]) -> list[Parcel]:
+    def recheck(self, queues: Sequence[str]) -> list[BrokerMessage]:
         """Wait until a long poll on each queue has found nothing for a second, or one has found messages."""
-        self._start_polls(queues, _SHORTEST_POLL, conclusive_at=math.inf)
+        self._start_polls(queues, _MIN_POLL_SECONDS, conclusive_at=math.inf)
         with self._changed:
             while not self._arrived:
                 left = max(self._polls.get(queue, -math.inf) for queue in queues) - clock.monotonic()
@@ -141,9 +143,9 @@ class Sqs(Transport):
                 self._changed.wait(min(left, MAX_POLL_SECONDS))
         return _by_priority(queues, self.collect())
 
-    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[Parcel]:
+    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
         """Long-poll each queue, until one of the polls returns or a backoff expires."""
-        polled = self._start_polls(queues, self._poll, conclusive_at=clock.monotonic() + _SHORTEST_POLL)
+        polled = self._start_polls(queues, self._poll, conclusive_at=clock.monotonic() + _MIN_POLL_SECONDS)
         backoffs = [left for queue in queues if (left := self.outages.of(queue).seconds_left)]
         with self._changed:
             self._changed.wait_for(
@@ -152,7 +154,7 @@ class Sqs(Transport):
             )
         return _by_priority(queues, self.collect())
 
-    def collect(self) -> list[Parcel]:
+    def collect(self) -> list[BrokerMessage]:
         """Return what long polls have received."""
         with self._changed:
             found, self._arrived = self._arrived, []
@@ -168,7 +170,7 @@ class Sqs(Transport):
         with self._changed:
             self._changed.notify_all()
 
-    def done(self, messages: Sequence[Parcel]) -> None:
+    def done(self, messages: Sequence[BrokerMessage]) -> None:
         """Delete the messages. One that cannot be deleted is redelivered, and then recognized as a duplicate."""
         for url, entries in _receipts(messages):
             try:
@@ -179,7 +181,7 @@ class Sqs(Transport):
         done = {message.receipt for message in messages}
         self._held = [message for message in self._held if message.receipt not in done]
 
-    def give_back(self) -> None:
+    def requeue_held(self) -> None:
         """Make the held messages visible again."""
         held, self._held = self._held, []
         self._set_visibility(held, 0)
@@ -189,14 +191,14 @@ class Sqs(Transport):
         with self._changed:
             self._is_closed = True
         self.collect()
-        self.give_back()
+        self.requeue_held()
         self.close_idle()
 
     def close_idle(self) -> None:
         """Close idle HTTP connections. Running requests continue."""
         self._client.api.close()
 
-    def _request(self, queue: str, limit: int, *, seconds: int) -> list[Parcel]:
+    def _request(self, queue: str, limit: int, *, seconds: int) -> list[BrokerMessage]:
         found = self._client.find(queue)
         if found is None:
             return []
@@ -207,7 +209,7 @@ class Sqs(Transport):
             VisibilityTimeout=_VISIBILITY_TIMEOUT,
             MessageAttributeNames=["All"],
         )
-        self.outages.of(queue).note_answer()
+        self.outages.of(queue).record_success()
         return [_to_message(queue, found.url, raw) for raw in response.get("Messages", ())]
 
     def _start_polls(self, queues: Sequence[str], seconds: int, *, conclusive_at: float) -> set[str]:
@@ -225,7 +227,7 @@ class Sqs(Transport):
             return self._polls.keys() & queues
 
     def _run_poll(self, queue: str, seconds: int) -> None:
-        found: list[Parcel] = []
+        found: list[BrokerMessage] = []
         try:
             found = self._request(queue, BATCH_SIZE, seconds=seconds)
         except Exception as error:  # back off after any error, to avoid a busy loop
@@ -240,7 +242,7 @@ class Sqs(Transport):
         elif found and (notify := self.on_late_arrival) is not None:
             notify()
 
-    def _set_visibility(self, messages: Sequence[Parcel], seconds: int) -> None:
+    def _set_visibility(self, messages: Sequence[BrokerMessage], seconds: int) -> None:
         with suppress(BotoCoreError):  # the visibility timeout expires anyway
             for url, receipts in _receipts(messages):
                 entries = [{**receipt, "VisibilityTimeout": seconds} for receipt in receipts]
@@ -248,11 +250,11 @@ class Sqs(Transport):
                     self._client.api.change_message_visibility_batch(QueueUrl=url, Entries=entries)
 
 
-def _by_priority(queues: Sequence[str], messages: Sequence[Parcel]) -> list[Parcel]:
+def _by_priority(queues: Sequence[str], messages: Sequence[BrokerMessage]) -> list[BrokerMessage]:
     return sorted(messages, key=lambda message: queues.index(message.queue) if message.queue in queues else len(queues))
 
 
-def _receipts(messages: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
+def _receipts(messages: Sequence[BrokerMessage]) -> Iterator[tuple[str, list[dict[str, str]]]]:
     """Yield the queue URL and the entries of each batch request needed for these messages."""
     by_url: dict[str, list[dict[str, str]]] = {}
     for number, message in enumerate(messages):
@@ -263,9 +265,9 @@ def _receipts(messages: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, 
             yield url, entries[start : start + BATCH_SIZE]
 
 
-def _to_message(queue: str, url: str, raw: Any) -> Parcel:
+def _to_message(queue: str, url: str, raw: Any) -> BrokerMessage:
     attributes = {
         name: value.get("StringValue") or decode_losslessly(value.get("BinaryValue", b""))
         for name, value in raw.get("MessageAttributes", {}).items()
     }
-    return Parcel(queue, raw["MessageId"], raw["Body"], attributes, (url, raw["ReceiptHandle"]))
+    return BrokerMessage(queue, raw["MessageId"], raw["Body"], attributes, (url, raw["ReceiptHandle"]))

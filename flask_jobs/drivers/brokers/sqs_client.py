@@ -27,7 +27,7 @@ from ... import clock
 from ..._internal import log
 from ...errors import ConfigurationError, InvalidArgument
 from . import QueueNames
-from .transport import BrokerUnavailable, NotAccepted, NotSent, Parcel, Unsure
+from .transport import BrokerMessage, BrokerUnavailable, NotAccepted, NotSent, SendUnconfirmed
 
 logger = logging.getLogger(__name__)
 
@@ -74,7 +74,7 @@ class SqsClient:
         self._queues: dict[str, _Queue] = {}
         self._missing: dict[str, float] = {}
 
-    def send(self, messages: Sequence[Parcel]) -> None:
+    def send(self, messages: Sequence[BrokerMessage]) -> None:
         """Send in batches, in order. In a FIFO queue, the job id is the deduplication id and the queue is the group."""
         batches = [
             batch
@@ -86,23 +86,23 @@ class SqsClient:
                 self.call_batch(self.api.send_message_batch, url, entries)
             except NotSent as error:
                 if number:
-                    raise Unsure(str(error)) from error
+                    raise SendUnconfirmed(str(error)) from error
                 raise
 
     def call_batch(self, action: Callable[..., Any], url: str, entries: Sequence[dict[str, str]]) -> None:
         """Run a batch action, and retry entries that were throttled or failed in SQS.
 
-        Raises `NotSent` if no entry can have taken effect, and `Unsure` after any other failure.
+        Raises `NotSent` if no entry can have taken effect, and `SendUnconfirmed` after any other failure.
         """
         for attempt, pause in enumerate((*_RETRY_PAUSES, None)):
             try:
                 failed = _retry_throttled(partial(action, QueueUrl=url, Entries=entries)).get("Failed")
             except ERRORS as error:
-                raise (Unsure if attempt or _may_have_run(error) else NotSent)(str(error)) from error
+                raise (SendUnconfirmed if attempt or _may_have_run(error) else NotSent)(str(error)) from error
             if not failed:
                 return
             if pause is None or all(each.get("SenderFault") and not _is_throttling(each["Code"]) for each in failed):
-                raise Unsure(failed[0].get("Message") or failed[0]["Code"])
+                raise SendUnconfirmed(failed[0].get("Message") or failed[0]["Code"])
             entries = [entry for entry in entries if any(each["Id"] == entry["Id"] for each in failed)]
             _back_off(pause)
 
@@ -148,7 +148,7 @@ class SqsClient:
         """Whether this is a FIFO queue."""
         return self._names.of(queue).endswith(".fifo")
 
-    def _batches(self, queue: str, messages: Sequence[Parcel]) -> Iterator[tuple[str, list[dict[str, str]]]]:
+    def _batches(self, queue: str, messages: Sequence[BrokerMessage]) -> Iterator[tuple[str, list[dict[str, str]]]]:
         """Yield the queue's messages in batches that fit the limits of SQS."""
         if not _NAME.fullmatch(self._names.of(queue)):
             raise InvalidArgument(

@@ -22,12 +22,12 @@ class NotAccepted(NotSent):
     """The broker is available, but rejected these messages: they are too large, or their queue does not exist."""
 
 
-class Unsure(BrokerUnavailable):
+class SendUnconfirmed(BrokerUnavailable):
     """The connection dropped before all messages were confirmed. Some may have been accepted."""
 
 
 @dataclass(frozen=True, slots=True)
-class Parcel:
+class BrokerMessage:
     """One message. `queue` is the name that jobs and workers use, which may differ from the broker's name.
 
     `id` is the message id, or empty. `attributes` are headers added by other programs. `receipt` is private to the
@@ -69,25 +69,25 @@ class Transport(ABC):
         self.on_late_arrival: Callable[[], object] | None = None
 
     @abstractmethod
-    def send(self, messages: Sequence[Parcel]) -> None:
-        """Block until the broker has persisted all messages. Raises `NotAccepted`, `NotSent` or `Unsure`."""
+    def send(self, messages: Sequence[BrokerMessage]) -> None:
+        """Block until the broker has persisted all messages. Raises `NotAccepted`, `NotSent` or `SendUnconfirmed`."""
 
     @abstractmethod
-    def receive(self, queues: Sequence[str], limit: int) -> list[Parcel]:
+    def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
         """Return up to `limit` messages that are available now, ordered by `queues` and then by arrival."""
 
     @abstractmethod
-    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[Parcel]:
+    def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
         """Wait for messages, and return them as `receive` does.
 
         May time out and return an empty list, and does so soon after `stopping()` becomes true.
         """
 
-    def recheck(self, queues: Sequence[str]) -> list[Parcel]:
+    def recheck(self, queues: Sequence[str]) -> list[BrokerMessage]:
         """Return messages that `receive` has missed. Slower, but an empty result is reliable."""
         return []
 
-    def collect(self) -> list[Parcel]:
+    def collect(self) -> list[BrokerMessage]:
         """Return the messages that arrived after the call that requested them had returned."""
         return []
 
@@ -99,11 +99,11 @@ class Transport(ABC):
         """Make `listen` check `stopping` now. Called from other threads, even if nothing listens. Never raises."""
 
     @abstractmethod
-    def done(self, messages: Sequence[Parcel]) -> None:
+    def done(self, messages: Sequence[BrokerMessage]) -> None:
         """Acknowledge received messages, so that the broker deletes them. An acknowledgement may be lost."""
 
     @abstractmethod
-    def give_back(self) -> None:
+    def requeue_held(self) -> None:
         """Return all unacknowledged messages to the broker for redelivery. Never raises."""
 
     @abstractmethod

@@ -77,7 +77,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
 
     def was_cancelled(self, job_id: str) -> bool:
         """Whether the id is remembered as belonging to a cancelled or cleared job."""
-        return bool(self.read_alone(self._queue_statements.was_cancelled, {"job_id": job_id}))
+        return bool(self.read_autocommit(self._queue_statements.was_cancelled, {"job_id": job_id}))
 
     def queues(self) -> list[str]:
         """Return the sorted names of all queues that have jobs or are paused, skipping invalid names."""
@@ -122,7 +122,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             rows = transaction.rows(self._queue_statements.find, {"job_id": job_id})
             if not rows:
                 return None
-            job = job_row(rows[0]).stored_job(self.present(transaction))
+            job = job_row(rows[0]).stored_job(self.current_time(transaction))
             return replace(job, line=self.partitions.line(transaction, job_id)) if job.state is State.WAITING else job
 
     @retry_on_conflict
@@ -138,7 +138,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         for job_id in sorted(set(job_ids)):
             row = {"job_id": job_id, "settlement": None}
             found = transaction.rows(self._queue_statements.cancellable, row)
-            if found and transaction.run(self._queue_statements.note_cancelled, row):
+            if found and transaction.run(self._queue_statements.record_cancelled, row):
                 self.bookings.release(transaction, job_id)
                 transaction.run(self._queue_statements.cancel, row)
                 deleted[job_id] = found[0]
@@ -168,7 +168,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             if not found:
                 return 0
             rows = [{"row_seq": seq, "settlement": None} for seq, *_ in found]
-            transaction.run_many(self._queue_statements.note_cleared, rows)
+            transaction.run_many(self._queue_statements.record_cleared, rows)
             self.bookings.release(transaction, *[job_id for _, job_id, *_ in found])
             self.ended_jobs.prune(transaction, len(rows))
             cleared = transaction.run_many(self._queue_statements.remove, rows)
@@ -200,11 +200,11 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             return dict(transaction.rows(self._queue_statements.paused, {}))
 
     @cached_property
-    def _queue_statements(self) -> _OperatorStatements:
-        return _OperatorStatements(self.compile, self.ended_jobs)
+    def _queue_statements(self) -> _QueueStatements:
+        return _QueueStatements(self.compile, self.ended_jobs)
 
 
-class _OperatorStatements:
+class _QueueStatements:
     def __init__(self, compile_: Compiler, ended_jobs: EndedJobs) -> None:
         for_update = compile_.dialect.for_update
         is_active = sa.or_(paused.c.until.is_(None), paused.c.until > compile_.now)
@@ -234,7 +234,7 @@ class _OperatorStatements:
             for is_small in (True, False)
         }
         self.find = compile_(sa.select(*JOB_COLUMNS).where(jobs.c.id == _ID))
-        self.note_cancelled = ended_jobs.insert_end(*is_waiting)
+        self.record_cancelled = ended_jobs.insert_end(*is_waiting)
         self.cancel = compile_(sa.delete(jobs).where(*is_waiting))
         is_delayed = (jobs.c.id == _ID, jobs.c.state == constant(DELAYED), jobs.c.at > compile_.now)
         self.delayed = compile_(for_update(sa.select(jobs.c.queue).where(*is_delayed)))
@@ -243,7 +243,7 @@ class _OperatorStatements:
         self.clearable = compile_(for_update(limited(of_queue.where(is_in_queue))))
         has_expired = (_OF_QUEUE, jobs.c.state == constant(RESERVED), is_due)
         self.abandoned = compile_(for_update(limited(sa.select(jobs.c.seq, *ties).where(*has_expired))))
-        self.note_cleared = ended_jobs.insert_end(_ROW)
+        self.record_cleared = ended_jobs.insert_end(_ROW)
         self.remove = compile_(sa.delete(jobs).where(_ROW))
         self.paused = compile_(sa.select(paused.c.queue, paused.c.until).where(is_active))
         self.is_paused = compile_(sa.select(paused.c.queue).where(paused.c.queue == _QUEUE, is_active))

@@ -194,14 +194,14 @@ class DatabaseBase(Driver):
         return RateLimits(self.compile)
 
     @contextmanager
-    def writing(self, *, lasting: bool = True) -> Iterator[OwnTransaction]:
+    def writing(self, *, durable: bool = True) -> Iterator[OwnTransaction]:
         """Open a read-write transaction. Commit on success, roll back on error.
 
-        Unless `lasting` is set, the commit may skip the disk flush, and be lost in a power failure.
+        Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
-        with self.translating() as translation, self.lending() as connection:
+        with self.translating() as translation, self.checkout() as connection:
             try:
-                self.dialect.begin(connection, lasting=lasting)
+                self.dialect.begin(connection, durable=durable)
                 transaction = self._transaction(connection)
                 try:
                     yield transaction
@@ -222,7 +222,7 @@ class DatabaseBase(Driver):
         A worker that misses the notification finds the jobs on its next poll.
         """
         if queues_due := self.notifier.queues_to_notify(queues):
-            with suppress(JobsError), self.translating(), self.lending() as connection:
+            with suppress(JobsError), self.translating(), self.checkout() as connection:
                 self._send_notification(connection, queues_due)
 
     def _wake(self, connection: PoolProxiedConnection, queues: Collection[str]) -> None:
@@ -231,17 +231,17 @@ class DatabaseBase(Driver):
 
     def _send_notification(self, connection: PoolProxiedConnection, queues: Collection[str]) -> None:
         statement, parameters = self.notifier.notification(queues)
-        single = SingleStatement(statement, statement.bind(parameters, clocks.now()), (), lasting=True)
+        single = SingleStatement(statement, statement.bind(parameters, clocks.now()), (), durable=True)
         module = self.engine.dialect.loaded_dbapi
         with suppress(module.Error):  # a failed notification does not undo the preceding commit
             self.dialect.run_without_waiting(connection, single, module)
 
-    def run_alone(
+    def run_autocommit(
         self,
         statement: Statement,
         parameters: Parameters,
         *,
-        lasting: bool,
+        durable: bool,
         before: Sequence[Statement] = (),
         wakes: Collection[str] = (),
     ) -> Sequence[Row]:
@@ -249,58 +249,58 @@ class DatabaseBase(Driver):
 
         After the commit, wake the workers waiting on the queues in `wakes`.
         """
-        with self.translating() as translation, self.lending() as connection:
+        with self.translating() as translation, self.checkout() as connection:
             translation.stored = Stored.UNKNOWN
-            rows = self._run_alone(connection, statement, parameters, lasting=lasting, before=before).rows
+            rows = self._run_autocommit(connection, statement, parameters, durable=durable, before=before).rows
             self._wake(connection, wakes)
             return rows
 
     def read_each(self, steps: Sequence[tuple[Statement, Parameters]]) -> list[Sequence[Row]]:
         """Run read-only statements in as few round trips as possible, and return the rows of each."""
         now, module = clocks.now(), self.engine.dialect.loaded_dbapi
-        reads = [SingleStatement(statement, statement.bind(row, now), (), lasting=True) for statement, row in steps]
-        with self.translating(), self.lending() as connection:
+        reads = [SingleStatement(statement, statement.bind(row, now), (), durable=True) for statement, row in steps]
+        with self.translating(), self.checkout() as connection:
             return self.dialect.read_each(connection, reads, module)
 
-    def read_alone(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
+    def read_autocommit(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
         """Run one read-only statement, and return its rows."""
         return self.read_each([(statement, parameters)])[0]
 
-    def change_alone(
-        self, statement: Statement, parameters: Parameters, *, lasting: bool, before: Sequence[Statement] = ()
+    def write_autocommit(
+        self, statement: Statement, parameters: Parameters, *, durable: bool, before: Sequence[Statement] = ()
     ) -> int:
-        """Like `run_alone`, but return the number of affected rows."""
-        with self.translating() as translation, self.lending() as connection:
+        """Like `run_autocommit`, but return the number of affected rows."""
+        with self.translating() as translation, self.checkout() as connection:
             translation.stored = Stored.UNKNOWN
-            return self._run_alone(connection, statement, parameters, lasting=lasting, before=before).row_count
+            return self._run_autocommit(connection, statement, parameters, durable=durable, before=before).row_count
 
     def _transaction(self, connection: PoolProxiedConnection) -> OwnTransaction:
         if (send := self.dialect.pipeline(connection)) is not None:
             return PipelinedTransaction(connection, self.dialect, send)
         return OwnTransaction(connection, self.dialect)
 
-    def _run_alone(
+    def _run_autocommit(
         self,
         connection: PoolProxiedConnection,
         statement: Statement,
         parameters: Parameters,
         *,
-        lasting: bool,
+        durable: bool,
         before: Sequence[Statement],
     ) -> StatementResult:
         bound = statement.bind(parameters, clocks.now())
-        single = SingleStatement(statement, bound, before, lasting=lasting)
-        return self.dialect.run_alone(connection, single, self.engine.dialect.loaded_dbapi)
+        single = SingleStatement(statement, bound, before, durable=durable)
+        return self.dialect.run_autocommit(connection, single, self.engine.dialect.loaded_dbapi)
 
     @contextmanager
     def reading(self) -> Iterator[OwnTransaction]:
         """Check out a connection for reading, without taking a write lock."""
-        with self.translating(), self.lending() as connection, self.dialect.reading(connection):
+        with self.translating(), self.checkout() as connection, self.dialect.reading(connection):
             yield OwnTransaction(connection, self.dialect)
             self.dialect.end_reading(connection)
 
     @contextmanager
-    def lending(self) -> Iterator[PoolProxiedConnection]:
+    def checkout(self) -> Iterator[PoolProxiedConnection]:
         """Check out a connection once the tables are known to exist. A broken one is not returned to the pool."""
         self._ensure_ready()
         connection = self._connection_cache.check_out()
@@ -316,7 +316,7 @@ class DatabaseBase(Driver):
 
     @contextmanager
     def _connecting(self) -> Iterator[sa.Connection]:
-        """Connect for reading, with the same timeouts as `lending`, but without requiring the tables."""
+        """Connect for reading, with the same timeouts as `checkout`, but without requiring the tables."""
         with self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             yield connection
 
@@ -392,7 +392,7 @@ class DatabaseBase(Driver):
             with self._connecting() as connection:
                 return self._tables_exist(connection)
 
-    def present(self, transaction: OwnTransaction) -> float:
+    def current_time(self, transaction: OwnTransaction) -> float:
         """Return the server's current time, or this process's with `clock="local"`."""
         return float(transaction.rows(self._select_now, {})[0][0])
 

@@ -31,7 +31,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
         ids, states = list(job_ids), dict[str, JobState]()
         for start in range(0, len(ids), _ID_CHUNK_SIZE):
             params = padded("job_id", ids[start : start + _ID_CHUNK_SIZE])
-            rows = self.read_alone(self._diagnostic_statements.states(len(params)), params)
+            rows = self.read_autocommit(self._diagnostic_statements.states(len(params)), params)
             states |= {job_id: _STATES[state] for job_id, state in rows}
         return states
 
@@ -46,7 +46,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
         if (partition := envelope.partition) is None:
             return 0
         params = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}
-        return int(self.read_alone(self._diagnostic_statements.behind, params)[0][0])
+        return int(self.read_autocommit(self._diagnostic_statements.behind, params)[0][0])
 
     @cached_property
     def _diagnostic_statements(self) -> _DiagnosticStatements:

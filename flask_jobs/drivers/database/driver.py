@@ -50,13 +50,13 @@ from .statements import PARAMETER_STYLES, parameter
 from .store import DatabaseStore
 from .workflows import WorkflowOperations, Workflows, partitions_of
 
-CHECK_PARTITIONS_EVERY = 5.0
+PARTITION_SCAN_INTERVAL = 5.0
 """Seconds between scans for stalled partitions."""
 
 PARTITION_CHUNK_INTERVAL = 0.5
 """Seconds before a scan continues with the next chunk of partitions."""
 
-CHECK_WRITABLE_EVERY = 10.0
+WRITABLE_CHECK_INTERVAL = 10.0
 """Seconds between an idle worker's checks that the server is still the primary."""
 
 PAUSE_FACTOR = 50
@@ -125,8 +125,8 @@ class TableDriver(
         self._notify = notify
         self._app_engine = app_engine
         self._was_empty = True
-        self._check_partitions_at = clocks.monotonic() + CHECK_PARTITIONS_EVERY
-        self._check_writable_at = clocks.monotonic() + CHECK_WRITABLE_EVERY
+        self._check_partitions_at = clocks.monotonic() + PARTITION_SCAN_INTERVAL
+        self._check_writable_at = clocks.monotonic() + WRITABLE_CHECK_INTERVAL
         self._write_nothing = self.compile(sa.delete(paused).where(paused.c.queue == parameter("queue", sa.String)))
         self._watch_lock = threading.Lock()
         self._watch: Watch | None = None
@@ -191,7 +191,7 @@ class TableDriver(
     def held(self, token: str) -> list[Reservation]:
         """Return the jobs that this pop still holds, in the order they were popped or last renewed."""
         with self.reading() as transaction:
-            return self._leases.held(transaction, token, self.present(transaction))
+            return self._leases.held(transaction, token, self.current_time(transaction))
 
     @retry_on_conflict
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
@@ -246,7 +246,7 @@ class TableDriver(
             if popped is not None:
                 return settled, popped if popped.reservations else self._summarize(queues).popped()
             settlements = ()
-        with self.writing(lasting=bool(settlements)) as transaction:
+        with self.writing(durable=bool(settlements)) as transaction:
             settle = self.settlement_writer.settle(transaction, settlements) if settlements else lambda: settled
             if transaction.partitions:
                 self.partitions.advance(transaction)
@@ -263,7 +263,7 @@ class TableDriver(
         now = clocks.monotonic()
         # A scan can be slow on a large or busy database, so back off in proportion.
         self._check_partitions_at = now + max(
-            PARTITION_CHUNK_INTERVAL if has_more else CHECK_PARTITIONS_EVERY, PAUSE_FACTOR * (now - began)
+            PARTITION_CHUNK_INTERVAL if has_more else PARTITION_SCAN_INTERVAL, PAUSE_FACTOR * (now - began)
         )
         if stopped:
             self._advance(stopped)
@@ -284,9 +284,9 @@ class TableDriver(
         """Try an empty write periodically: an idle worker only reads, which a demoted primary still allows."""
         if self.has_one_writer or clocks.monotonic() < self._check_writable_at:
             return
-        self._check_writable_at = clocks.monotonic() + CHECK_WRITABLE_EVERY
+        self._check_writable_at = clocks.monotonic() + WRITABLE_CHECK_INTERVAL
         with suppress(StoreRefused):  # if the server is read-only, the error has already closed its connections
-            self.change_alone(self._write_nothing, {"queue": ""}, lasting=True)
+            self.write_autocommit(self._write_nothing, {"queue": ""}, durable=True)
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen = self._current_watch(), None
@@ -309,7 +309,7 @@ class TableDriver(
                 self._watch.close()
                 self._watch = None
             if self._watch is None:
-                with self.lending() as connection:
+                with self.checkout() as connection:
                     # Behind a pooler, LISTEN would stay on a server connection that other clients use.
                     listens = self._notify and not self.dialect.is_pooled(connection)
                     self._watch = self.dialect.watch(self.engine, notify=listens)

@@ -102,7 +102,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     def _set_causes(self, numbers: Mapping[str, Sequence[int]]) -> None:
         # Sorted, because a retry locks the same rows in that order, and any other order could deadlock.
         rows = sorted((seq, cause) for cause, of_cause in numbers.items() for seq in of_cause)
-        with self.writing(lasting=False) as transaction:
+        with self.writing(durable=False) as transaction:
             transaction.run_many(
                 self._failed_statements.set_cause, [{"row_seq": seq, "cause_now": cause} for seq, cause in rows]
             )
@@ -223,7 +223,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         """
         if not found:
             return [], None
-        now = self.present(transaction)
+        now = self.current_time(transaction)
         rows = [job.as_parameters(new_id(), now) for job in found]
         if spread is not None:
             delay, every = spread

@@ -49,14 +49,14 @@ class Locks:
         self._old = compile_(skip_locked(limited(_old(compile_))))
         self._is_live = compile_(sa.select(locks.c.place).where(*_ROW, _is_live(compile_)))
         self._remove = compile_(sa.delete(locks).where(*_ROW))
-        self._look_later = compile_(sa.update(locks).where(*_ROW).values(until=_in_seconds(compile_)))
+        self._postpone_check = compile_(sa.update(locks).where(*_ROW).values(until=_in_seconds(compile_)))
         self._calls = _SWEEP_THRESHOLD
 
     @retry_on_conflict
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
         """Acquire one of the key's slots, or return the holder whose slot expires first."""
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
                 result = self._try_acquire(transaction, holder.id, row)
                 if result is not None:
@@ -70,7 +70,7 @@ class Locks:
     def extend(self, key: str, holder: Holder, seconds: float) -> bool:
         """Extend a slot. Return False if the holder has lost it."""
         row = {"lock_key": key, "lock_holder": holder.id, "seconds": seconds}
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             if holder.delivery is not None:
                 # A job holds its slot as long as its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
@@ -79,7 +79,7 @@ class Locks:
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
         """Release the holder's slot. Return False if it holds none."""
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             return transaction.run(self._release, {"lock_key": key, "lock_holder": holder_id}) > 0
 
     def page(self, after: tuple[str, int], limit: int) -> list[Hold]:
@@ -96,11 +96,11 @@ class Locks:
         if self._calls < _SWEEP_THRESHOLD:
             return
         self._calls = 0
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             for key, place in transaction.rows(self._old, {"limit": _SWEEP_LIMIT}):
                 row = {"lock_key": key, "lock_place": place}
                 if transaction.rows(self._is_live, row):
-                    transaction.run(self._look_later, {**row, "seconds": self._retry_after})
+                    transaction.run(self._postpone_check, {**row, "seconds": self._retry_after})
                 else:
                     transaction.run(self._remove, row)
 

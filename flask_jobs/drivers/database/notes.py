@@ -93,7 +93,7 @@ class Notes(DatabaseBase, KeepsSchedules):
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
         """Delete the notes with these keys, and return how many there were."""
         self.require_table(table)
-        with self.writing(lasting=False) as transaction:
+        with self.writing(durable=False) as transaction:
             return sum(
                 transaction.run(self._note_statements.delete(len(values)), {"note_kind": kind, **values})
                 for values in (padded("note_key", chunk) for chunk in chunked(sorted(keys)))
@@ -103,9 +103,9 @@ class Notes(DatabaseBase, KeepsSchedules):
     def _write_notes(self, notes: Sequence[Note]) -> float:
         if not notes:
             with self.reading() as transaction:
-                return self.present(transaction)
-        with self.writing(lasting=False) as transaction:
-            now = self.present(transaction)
+                return self.current_time(transaction)
+        with self.writing(durable=False) as transaction:
+            now = self.current_time(transaction)
             # Sorted, because two transactions that write the same notes in different orders would deadlock.
             rows = {(note.kind, note.key): _note_parameters(note, now) for note in notes}
             transaction.run_many(self._note_statements.write, [rows[name] for name in sorted(rows)])
@@ -115,7 +115,7 @@ class Notes(DatabaseBase, KeepsSchedules):
     def _delete_old(self, kinds: Collection[str], keep: int, limit: int) -> None:
         """Delete expired notes, and all but the newest `keep` of each kind."""
         statements = self._note_statements
-        with self.writing(lasting=False) as transaction:
+        with self.writing(durable=False) as transaction:
             old = {*transaction.rows(statements.ended, {"limit": limit})}
             for kind in kinds:
                 old |= {*transaction.rows(statements.surplus, {"note_kind": kind, "keep": keep, "limit": limit})}
@@ -130,7 +130,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         self.require_table(table)
         results: dict[int, Pushed | bool] = {}
         with self.writing() as transaction:
-            now = self.present(transaction)
+            now = self.current_time(transaction)
             for indexes in _rounds(steps):
                 written = {index: self._write_step(transaction, steps[index], now) for index in indexes}
                 taken = [index for index, row_count in written.items() if row_count() > 0]

@@ -11,7 +11,7 @@ from .servers.dialect import Parameters, Statement
 from .servers.postgresql.dialect import CHANNEL, Postgresql, text_statement
 from .statements import Compiler, OwnTransaction, Transaction
 
-AWAKE = 0.003
+NOTIFY_INTERVAL = 0.003
 """Minimum seconds between notifications for a queue. A woken worker polls again after this interval."""
 
 
@@ -34,14 +34,14 @@ class QueueNotifier:
             transaction.queues_to_wake.update(queues)
 
     def queues_to_notify(self, queues: Collection[str]) -> list[str]:
-        """Return the queues that have not been notified in the last `AWAKE` seconds.
+        """Return the queues that have not been notified in the last `NOTIFY_INTERVAL` seconds.
 
         Workers on the other queues will poll again anyway.
         """
         if not (self.is_active and queues):
             return []
         now = clock.monotonic()
-        queues_due = [queue for queue in queues if now - self._woken_at.get(queue, -inf) > AWAKE]
+        queues_due = [queue for queue in queues if now - self._woken_at.get(queue, -inf) > NOTIFY_INTERVAL]
         self._woken_at.update(dict.fromkeys(queues_due, now))
         return queues_due
 

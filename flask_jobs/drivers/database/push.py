@@ -62,7 +62,7 @@ class JobInserter:
         if len(pushes) > 1 or pushes[0].front or pushes[0].envelope.ties is not None:
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
-        stored = self._database.change_alone(self._insert, push_row(pushes[0], "", {}), lasting=True)
+        stored = self._database.write_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
         return [Pushed(pushes[0].envelope.id, stored=bool(stored))]
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
@@ -70,7 +70,7 @@ class JobInserter:
         # Write first. On SQLite, a transaction that reads first fails if another one writes before it does.
         self._prune(transaction, pushes)
         if isinstance(transaction, OwnTransaction):
-            self.queue_for_keys(transaction, pushes)
+            self.lock_keys(transaction, pushes)
         pushed: list[Pushed] = []
         for start in range(0, len(pushes), PORTION):
             pushed += self.store_chunk(transaction, pushes[start : start + PORTION])
@@ -106,7 +106,7 @@ class JobInserter:
             found |= {row[0] for row in transaction.rows(self._find_used_ids(len(rows)), rows)}
         return found
 
-    def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
+    def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait for other transactions that acquire any of the same unique keys, to avoid a deadlock.
 
         Unnecessary on SQLite, which has a single writer.
@@ -118,7 +118,7 @@ class JobInserter:
         digests = [key.digest for key in keys if key.seconds is not None]
         if not digests:
             return
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             rows = padded("digest", digests)
             for (job_id,) in transaction.rows(self._expired_keys(len(rows)), rows):
                 self.keys.free_expired(transaction, job_id)
@@ -179,7 +179,9 @@ class JobInserter:
         Jobs pushed to the front together share one position, which preserves their order.
         """
         queues = {push.envelope.queue for push in pushes if push.front}
-        read = self._database.read_alone if self._database.can_use_own_connection(transaction) else transaction.rows
+        read = (
+            self._database.read_autocommit if self._database.can_use_own_connection(transaction) else transaction.rows
+        )
         return {queue: read(self._head, {"queue": queue})[0][0] for queue in queues}
 
     def _results(self, transaction: Transaction, pushes: Sequence[Push], push_token: str) -> list[Pushed]:

@@ -57,7 +57,7 @@ class RateLimits:
         self.select_now = compile_(sa.select(compile_.now))
         self._limit = compile_(dialect.for_update(limit))
         self._add_limit = compile_(_add_limit(compile_))
-        self._keep_limit = compile_(_keep_limit())
+        self._update_limit = compile_(_update_limit())
         self._reopen = compile_(_reopen())
         self._taken = compile_(_taken())
         self._take = compile_(sa.update(slices).where(*_SLICE).values(taken=slices.c.taken + constant(1)))
@@ -177,7 +177,7 @@ class RateLimits:
                 "last_now": line.last,
                 "until_now": max(now, quota.end(line.last)),
             }
-            transaction.run(self._keep_limit, row)
+            transaction.run(self._update_limit, row)
         for place in sorted(places, key=lambda place: place.quota.key):
             row = {"quota_key": place.quota.key, "slice_number": place.number}
             if not transaction.run(self._take, row):
@@ -248,7 +248,7 @@ def _add_limit(compile_: Compiler) -> sa.Insert:
     return compile_.dialect.insert_new(limits, list(values), row, unique=limits.c.key)
 
 
-def _keep_limit() -> sa.Update:
+def _update_limit() -> sa.Update:
     return (
         sa.update(limits)
         .where(limits.c.key == _QUOTA)

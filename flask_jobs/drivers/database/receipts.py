@@ -103,7 +103,7 @@ class EndedJobs:
         self._compile = compile_
         self._expired = compile_(_expired(compile_))
         self._forget = cache(lambda size: compile_(_forget(compile_, size)))
-        self._forget_at_once = compile_(_forget_at_once(compile_))
+        self._delete_oldest = compile_(_delete_oldest(compile_))
         self._find = compile_(
             sa.select(ended.c.settlement).where(
                 ended.c.id == parameter("id", sa.String), ended.c.settlement == _SETTLEMENT
@@ -135,9 +135,9 @@ class EndedJobs:
         if (chunk := self._prune_limit(added, always=False)) is None:
             return
         if self._compile.dialect.knows_subquery_bounds:
-            database.change_alone(self._forget_at_once, {"keep": self._keep, "limit": chunk}, lasting=False)
+            database.write_autocommit(self._delete_oldest, {"keep": self._keep, "limit": chunk}, durable=False)
             return
-        with database.writing(lasting=False) as transaction:
+        with database.writing(durable=False) as transaction:
             self._forget_oldest(transaction, chunk)
 
     def prune(self, transaction: Transaction, added: int, *, always: bool = False) -> None:
@@ -147,7 +147,7 @@ class EndedJobs:
             return
         # The delete is bounded by the nth oldest row, so that it never reads more rows than it may delete.
         if self._compile.dialect.knows_subquery_bounds:
-            transaction.run(self._forget_at_once, {"keep": self._keep, "limit": chunk})
+            transaction.run(self._delete_oldest, {"keep": self._keep, "limit": chunk})
             return
         self._forget_oldest(transaction, chunk)
 
@@ -198,6 +198,6 @@ def _forget(compile_: Compiler, size: int) -> sa.Delete:
     return compile_.dialect.delete_by_primary_key(ended).where(is_listed, _is_expired(compile_, ended))
 
 
-def _forget_at_once(compile_: Compiler) -> sa.Delete:
+def _delete_oldest(compile_: Compiler) -> sa.Delete:
     end = sa.select(sa.func.max(_oldest(ended.c.seq).c.seq)).scalar_subquery()
     return sa.delete(ended).where(ended.c.seq <= end, _is_expired(compile_, ended))

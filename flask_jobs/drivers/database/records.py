@@ -53,7 +53,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         new = StoredRecord.new(envelope, new_stamp())
         row = {"record_id": new.job_id, "new_stamp": new.stamp}
         # No flush needed: the first durable commit that depends on the claim also flushes it.
-        with suppress(_StaleClaim), self.writing(lasting=False) as transaction:
+        with suppress(_StaleClaim), self.writing(durable=False) as transaction:
             if envelope.retried_from is not None:
                 self.move_records(transaction, {envelope.retried_from: envelope.id})
             if create:
@@ -87,7 +87,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         if not self.has_records_table():
             return None
         statements, row = self._record_statements, {"record_id": job_id}
-        found = self.read_alone(statements.by_id, row) or self.read_alone(statements.by_first_id, row)
+        found = self.read_autocommit(statements.by_id, row) or self.read_autocommit(statements.by_first_id, row)
         return StoredRecord(*max(found)) if found else None
 
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
@@ -95,7 +95,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         if not self.has_records_table():
             return []
         page = {"owner_id": owner, "after": after or "", "limit": min(limit, PORTION)}
-        return [StoredRecord(*row) for row in self.read_alone(self._record_statements.page, page)]
+        return [StoredRecord(*row) for row in self.read_autocommit(self._record_statements.page, page)]
 
     @retry_on_conflict
     def move_record(self, old_id: str, new_id: str) -> None:
@@ -110,9 +110,9 @@ class Records(DatabaseBase, WritesRecordsWithin):
         if not self.has_records_table():
             return 0
         statements = self._record_statements
-        due = self.read_alone(statements.due, {"limit": min(limit, PORTION)})
+        due = self.read_autocommit(statements.due, {"limit": min(limit, PORTION)})
         if due:
-            with self.writing(lasting=False) as transaction:
+            with self.writing(durable=False) as transaction:
                 for job_id, stamp, is_needed in sorted(due):  # one lock order for concurrent calls
                     row = {"record_id": job_id, "old_stamp": stamp, "seconds": POSTPONE_RECORD}
                     transaction.run_later(statements.postpone if is_needed else statements.delete, row)
@@ -122,7 +122,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         """Whether the table exists and this database user may use it. Must be called outside a transaction."""
         if table.name not in self._required and self.has_tables():
             with suppress(SchemaMissing, NotAllowed):
-                self.read_alone(self._record_statements.by_id, {"record_id": ""})
+                self.read_autocommit(self._record_statements.by_id, {"record_id": ""})
                 self._required.add(table.name)
         return table.name in self._required
 

@@ -38,16 +38,16 @@ class SettlementWriter:
         self._ended_jobs = ended_jobs
         self._row_locks = RowLocks(compile_)
         self._charsets = Charsets(compile_)
-        self._note_end = ended_jobs.insert_end(*IS_LIVE)
-        self._note_ends = cache(lambda size: ended_jobs.insert_ends(size, _ack_settlement(compile_)))
+        self._record_end = ended_jobs.insert_end(*IS_LIVE)
+        self._record_ends = cache(lambda size: ended_jobs.insert_ends(size, _ack_settlement(compile_)))
         self._remove_all = cache(
             lambda size: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(size)))
         )
-        self._note_release = ended_jobs.insert_release(*IS_LIVE)
+        self._record_release = ended_jobs.insert_release(*IS_LIVE)
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
         self._put_back = compile_(_put_back(compile_))
         self._record = compile_(_record(compile_))
-        self._note_progress = compile_(
+        self._update_progress = compile_(
             sa.update(jobs).where(*IS_LIVE).values(progress=parameter("progress_now", sa.Text))
         )
         self._give_back_key = compile_(
@@ -104,7 +104,7 @@ class SettlementWriter:
     def note_progress(self, transaction: OwnTransaction, reservation: Reservation, progress: Progress) -> bool:
         """Store the progress of the job. Return False if the reservation is stale."""
         parameters = {**receipt_parameters(reservation), "progress_now": dump_progress(progress)}
-        return transaction.run(self._note_progress, parameters) == 1
+        return transaction.run(self._update_progress, parameters) == 1
 
     def give_back_key(self, transaction: OwnTransaction, reservation: Reservation) -> bool:
         """Release the unique key of the running job. Return False if the reservation is stale."""
@@ -116,7 +116,7 @@ class SettlementWriter:
         for holder, numbers in rows.items():
             for chunk in chunked(sorted(numbers)):
                 parameters = {"holder": holder, **padded("seq", chunk)}
-                counts.append(transaction.run_later(self._note_ends(len(parameters) - 1), parameters))
+                counts.append(transaction.run_later(self._record_ends(len(parameters) - 1), parameters))
                 transaction.run_later(self._remove_all(len(parameters) - 1), parameters)
         return counts
 
@@ -140,7 +140,7 @@ class SettlementWriter:
             **{f"{name}_then": value for name, value in counter_parameters(release.counters).items()},
             "past": history_after(release.reservation, release.entry),
         }
-        if not transaction.run(self._note_release, row):
+        if not transaction.run(self._record_release, row):
             return self._was_applied(transaction, release)
         transaction.run_later(self._put_back, row)
         return True
@@ -155,7 +155,7 @@ class SettlementWriter:
             # The key from the original push: a retry reacquires it even if the job has released it.
             "key_again": digest_of(fail.reservation.envelope.ties),
         }
-        if not transaction.run(self._note_end, row):
+        if not transaction.run(self._record_end, row):
             return False
         transaction.run_later(self._record, row)
         transaction.run_later(self._remove, row)

@@ -171,7 +171,7 @@ class Transaction(Protocol):
 
 
 # The response timeout restarts after this many rows.
-_ROWS_AT_ONCE = 100
+_ROW_CHUNK_SIZE = 100
 
 
 class OwnTransaction:
@@ -203,9 +203,11 @@ class OwnTransaction:
     def run_many(self, statement: Statement, rows: Sequence[Parameters]) -> int:
         row_count = 0
         # Some clients send the rows one by one, and a thousand round trips may exceed the response timeout.
-        for start in range(0, len(rows), _ROWS_AT_ONCE):
+        for start in range(0, len(rows), _ROW_CHUNK_SIZE):
             self._restart_timeout()
-            self._cursor.executemany(statement.text, statement.bind_all(rows[start : start + _ROWS_AT_ONCE], self._now))
+            self._cursor.executemany(
+                statement.text, statement.bind_all(rows[start : start + _ROW_CHUNK_SIZE], self._now)
+            )
             row_count += self._cursor.rowcount
         return row_count
 

@@ -76,7 +76,7 @@ class DatabaseStore(InspectableStore):
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
         """Cancel the owner's bookings, and refund the unused starts in `places`."""
         stored_places = [Place(_with_stored_key(place.quota), place.number) for place in places]
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             was_booked = owner is not None and self._bookings.release(transaction, owner)
             self._bookings.return_places(transaction, stored_places)
             return was_booked
@@ -111,12 +111,12 @@ class DatabaseStore(InspectableStore):
 
     @retry_on_conflict
     def _book(self, quotas: Sequence[Quota], owner: str, name: str, ahead: bool) -> Granted | Turn:
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             return self._bookings.book(transaction, quotas, owner=owner, name=name, ahead=ahead)
 
     @retry_on_conflict
     def _sweep_bookings(self) -> None:
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             self._bookings.sweep(transaction)
 
 
@@ -157,7 +157,7 @@ class Counts:
     @retry_on_conflict
     def read(self, key: str) -> Tally:
         """Return the counter without changing it."""
-        now, count, until = self._database.read_alone(self._read, {"tally_key": key})[0]
+        now, count, until = self._database.read_autocommit(self._read, {"tally_key": key})[0]
         return Tally(0, now, 0.0) if until is None or until <= now else Tally(count, until, until - now)
 
     @retry_on_conflict
@@ -174,7 +174,7 @@ class Counts:
     def add(self, key: str, add: int, seconds: float) -> Tally:
         """Add to the counter. The first addition sets its expiry."""
         self._sweep()
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
                 for before, until in transaction.rows(self._lock, {"tally_key": key}):
                     now = self._now(transaction)
@@ -190,7 +190,7 @@ class Counts:
     @retry_on_conflict
     def clear(self, key: str) -> bool:
         """Delete the counter. Return whether it existed."""
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             now = self._now(transaction)
             found = transaction.rows(self._find, {"tally_key": key})
             gone = transaction.run(self._remove, {"tally_key": key}) if found else 0
@@ -201,7 +201,7 @@ class Counts:
         if self._calls < _SWEEP_THRESHOLD:
             return
         self._calls = 0
-        with self._database.writing(lasting=False) as transaction:
+        with self._database.writing(durable=False) as transaction:
             for (key,) in transaction.rows(self._old, {"limit": _SWEEP_LIMIT}):
                 transaction.run(self._remove, {"tally_key": key})
 

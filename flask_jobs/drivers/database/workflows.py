@@ -31,7 +31,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         """Return the id of the job that holds the unique key, or None."""
         if not self.has_tables():
             return None
-        return self.keys.holder(self.read_alone, digest)
+        return self.keys.holder(self.read_autocommit, digest)
 
     @retry_on_conflict
     def push_chain(self, chain: ChainPush) -> Pushed:
@@ -118,7 +118,7 @@ class Workflows:
 
     def push(self, transaction: Transaction, packages: Sequence[Package]) -> list[Pushed]:
         """Store the packages in order, and return the results for `Transactional.push_within`."""
-        self._inserter.queue_for_keys(transaction, _pushed_now(packages))
+        self._inserter.lock_keys(transaction, _pushed_now(packages))
         results: list[Pushed] = []
         for group in _grouped(packages):
             match group:

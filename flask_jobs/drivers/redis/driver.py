@@ -26,7 +26,7 @@ from .notes import RedisNotes
 from .records import RedisRecords
 from .scripts import SEPARATOR, Argument, KeyNames, Scripts, member
 from .store import RedisStore
-from .topology import with_limit
+from .topology import with_timeout
 from .values import (
     decoded,
     followed,
@@ -46,11 +46,11 @@ logger = logging.getLogger(__name__)
 WORK = b"work"
 """The notify list element that signals work. Any other element signals that the next due time has changed."""
 
-LOOK_EVERY = 1.0
+POLL_INTERVAL = 1.0
 """How often an idle worker polls for work in case it missed a notification, in seconds."""
 
 
-LOOK_AT_PARTITIONS_EVERY = 5.0
+PARTITION_SCAN_INTERVAL = 5.0
 """The interval between scans for stalled partitions, in seconds."""
 
 PARTITION_SCAN_CHUNK_DELAY = 0.1
@@ -84,7 +84,7 @@ class RedisDriver(
         self._server = Server.at(client, key=key) if isinstance(client, str) else Server.of(client, key=key)
         self._scripts = Scripts(self._server, key, remember_ids=remember_ids, retry_after=retry_after, clock=clock)
         self._store = RedisStore(self._scripts)
-        self._next_partition_scan_at = time.monotonic() + LOOK_AT_PARTITIONS_EVERY
+        self._next_partition_scan_at = time.monotonic() + PARTITION_SCAN_INTERVAL
         self._partitions_cursor = "0"
 
     @property
@@ -167,16 +167,16 @@ class RedisDriver(
         return bool(self._scripts.run("note_progress", job.queue, name, job.id, progress_text(progress)))
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Block on the notify lists of all queues until one has work, for at most `LOOK_EVERY` seconds at a time."""
+        """Block on the notify lists of all queues until one has work, for at most `POLL_INTERVAL` seconds at a time."""
         lists = [self._keys.queue_key("notify", queue) for queue in queues]
         end = time.monotonic() + timeout
         while not stopping() and (left := end - time.monotonic()) > 0:
             seconds = self._scripts.run("peek", len(queues), *queues)
-            until_due = float(seconds) if seconds else LOOK_EVERY
+            until_due = float(seconds) if seconds else POLL_INTERVAL
             if until_due <= 0:
                 return
             # Redis treats a timeout of 0 as infinite.
-            limit = max(0.001, min(LOOK_EVERY, left, until_due))
+            limit = max(0.001, min(POLL_INTERVAL, left, until_due))
             element = self._server.run_blocking("BLPOP", *lists, f"{limit:.3f}", seconds=limit, stopping=stopping)
             if element and element[1] == WORK:
                 return
@@ -215,7 +215,7 @@ class RedisDriver(
         self._partitions_cursor = decoded(self._scripts.run("advance_partitions", self._partitions_cursor))
         is_last = self._partitions_cursor == "0"
         self._next_partition_scan_at = time.monotonic() + (
-            LOOK_AT_PARTITIONS_EVERY if is_last else PARTITION_SCAN_CHUNK_DELAY
+            PARTITION_SCAN_INTERVAL if is_last else PARTITION_SCAN_CHUNK_DELAY
         )
 
     def _send(self, chunk: list[Argument], is_last: bool) -> PushResults:
@@ -275,7 +275,7 @@ def open_driver(
         raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}]['client'] is a URL; put it under 'url'.")
     if client is None:
         url = _text(settings, "url", DEFAULT_URL)
-        client = url if answer_within is None else with_limit(url, answer_within)
+        client = url if answer_within is None else with_timeout(url, answer_within)
     return driver_class(
         client,
         prefix=_text(settings, "prefix", DEFAULT_PREFIX),

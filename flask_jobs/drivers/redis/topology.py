@@ -20,10 +20,10 @@ from redis.sentinel import MasterNotFoundError, Sentinel
 
 from ...config.urls import ENCODE_PASSWORD, has_unescaped_password
 
-CONNECT_LIMIT = 2.0
+CONNECT_TIMEOUT = 2.0
 """The default connect timeout in seconds. The URL can override it (``?socket_connect_timeout=``)."""
 
-COMMAND_LIMIT = 5.0
+COMMAND_TIMEOUT = 5.0
 """The default reply timeout in seconds. The URL can override it (``?socket_timeout=``)."""
 
 _SENTINEL_PREFIX = "sentinel_"
@@ -177,7 +177,7 @@ def _cluster_topology(url: str, key: str) -> ClusterTopology:
     return ClusterTopology(connect, key, is_owned=True)
 
 
-def with_limit(url: str, seconds: float) -> str:
+def with_timeout(url: str, seconds: float) -> str:
     """Return the URL with its connect and reply timeouts replaced by `seconds`."""
     if has_unescaped_password(url):  # re-encoding the query would hide that from `find_topology`
         return url
@@ -200,8 +200,8 @@ def _is_ready(connection: Any) -> bool:
 
 def _default_options() -> dict[str, Any]:
     return {
-        "socket_connect_timeout": CONNECT_LIMIT,
-        "socket_timeout": COMMAND_LIMIT,
+        "socket_connect_timeout": CONNECT_TIMEOUT,
+        "socket_timeout": COMMAND_TIMEOUT,
         "retry": Retry(NoBackoff(), 0),
         "protocol": 2,
     }

@@ -14,7 +14,7 @@ from ... import clock
 from ...app_state import BoundConnection
 from ...registry.options import read_or_default
 from ..notes.kinds import NoteStore
-from ..notes.stats import HOUR, MOST_JOBS, Stats, prefetch_limits, read_stats, sum_stats
+from ..notes.stats import HOUR, MAX_JOBS, Stats, prefetch_limits, read_stats, sum_stats
 from .checks import check_server
 from .status import STATUS_NOTES, StoreStatus, read_status
 
@@ -22,7 +22,7 @@ _DAY = 24 * HOUR
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ProbeResponse:
     """The HTTP response of a probe or metrics endpoint."""
 
     text: str
@@ -30,7 +30,7 @@ class Answer:
     content_type: str = "text/plain; charset=utf-8"
 
     @property
-    def is_good(self) -> bool:
+    def is_ok(self) -> bool:
         """Whether the probe succeeded."""
         return self.status is HTTPStatus.OK
 
@@ -41,7 +41,7 @@ def metrics(
     status: StoreStatus | None = None,
     *,
     expected: Sequence[tuple[str, str]] = (),
-) -> Answer:
+) -> ProbeResponse:
     """Render the metrics for Prometheus. `processes` is the target number of processes per pool.
 
     The series of the `expected` pairs of queue and job name start at 0, so that their first increase is visible.
@@ -52,11 +52,11 @@ def metrics(
         if error.name is None or not error.name.startswith("prometheus_client"):
             raise
         message = 'Metrics need the extra "metrics" of flask_jobs: pip install "prometheus-client>=0.20"'
-        return Answer(message, HTTPStatus.NOT_IMPLEMENTED)
-    return Answer(exposition(stats, processes, status, expected=expected), content_type=CONTENT_TYPE)
+        return ProbeResponse(message, HTTPStatus.NOT_IMPLEMENTED)
+    return ProbeResponse(exposition(stats, processes, status, expected=expected), content_type=CONTENT_TYPE)
 
 
-def metrics_of_all_hosts(bound: BoundConnection) -> Answer:
+def metrics_of_all_hosts(bound: BoundConnection) -> ProbeResponse:
     """Render the metrics of all hosts. Counters reset at midnight UTC, which Prometheus treats as a restart."""
     today = clock.now() // _DAY * _DAY
     store_findings = check_server(bound.name, bound.driver)
@@ -77,7 +77,7 @@ def expected_series(bound: BoundConnection, queues: Collection[str] | None = Non
         for name, cls in bound.state.registry.jobs().items()
         if (read_or_default(cls, "connection") or bound.state.config.default) == bound.name
     ]
-    return [pair for pair in pairs if queues is None or pair[0] in queues][:MOST_JOBS]
+    return [pair for pair in pairs if queues is None or pair[0] in queues][:MAX_JOBS]
 
 
 def pool_name(name: str | None, queues: tuple[str, ...]) -> str:

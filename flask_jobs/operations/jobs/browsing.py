@@ -184,10 +184,10 @@ class Page:
     read: int
 
 
-def first_wanted(
+def first_matches(
     rows: Iterable[dict[str, Any]], *, limit: int, scan: int | None = None, seconds: float | None = None
 ) -> Page:
-    """Return up to `limit` rows whose "is_wanted" is true. Stops after `SEARCHED_JOBS` rows, and a search after 150 ms.
+    """Return up to `limit` rows whose "is_match" is true. Stops after `SEARCHED_JOBS` rows, and a search after 150 ms.
 
     `scan` and `seconds` replace these limits. The first row may take longer, because some drivers need a page of every
     queue.
@@ -200,7 +200,7 @@ def first_wanted(
         if not read:
             deadline = clock.monotonic() + (seconds or _SEARCH_SECONDS)
         read, last = read + 1, row
-        if row["is_wanted"]:
+        if row["is_match"]:
             matches.append(row)
         if read == (scan or SEARCHED_JOBS):
             return Page(matches, last, read)

@@ -41,7 +41,7 @@ ShouldContinue = Callable[[int], bool]
 """Called after each chunk with the number of jobs processed so far. Returns whether to continue."""
 
 
-def for_a_second() -> ShouldContinue:
+def one_second_budget() -> ShouldContinue:
     """Return a callback that continues for one second, the time budget of a dashboard request."""
     deadline = clock.monotonic() + 1.0
     return lambda done: clock.monotonic() < deadline
@@ -180,7 +180,7 @@ def promote_selected(
             after=after or None,
         ):
             read += 1
-            if row["is_wanted"] and row["retry"].failed_at <= current.asked_at:
+            if row["is_match"] and row["retry"].failed_at <= current.asked_at:
                 ids.append(row["id"])
             else:
                 after = row["after"]  # a promoted job moves, so it cannot serve as the cursor
@@ -203,7 +203,7 @@ def _run(
     """Process chunks until none remain or the callback stops it. Progress is reported even after an error."""
     if selection.search.problem:  # a partly parsed query would match unintended jobs
         raise InvalidArgument(selection.search.problem)
-    proceed, current = should_continue or for_a_second(), selection
+    proceed, current = should_continue or one_second_budget(), selection
     try:
         while not current.is_over:
             current = step(current)

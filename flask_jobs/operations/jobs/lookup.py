@@ -110,13 +110,13 @@ def first_newer(driver: Inspectable, old_id: str, predicate: Callable[[AnyJob], 
     """Return the id of the first matching job created after `old_id`. Ids sort by creation time."""
 
     def summary(job: AnyJob) -> dict[str, Any]:
-        return {"id": job.envelope.id, "is_wanted": predicate(job)}
+        return {"id": job.envelope.id, "is_match": predicate(job)}
 
     newer = stored_jobs(driver, driver.queues(), state=None, after=old_id, limit=_SEARCHED_JOBS, convert=summary)
     failed: Iterator[dict[str, Any]] = iter(())
     if isinstance(driver, StoresFailedJobs):
         failed = failed_jobs(driver, queue=None, name=None, before=None, limit=_SEARCHED_JOBS, convert=summary)
-    return next((job["id"] for jobs in (newer, failed) for job in jobs if job["is_wanted"]), None)
+    return next((job["id"] for jobs in (newer, failed) for job in jobs if job["is_match"]), None)
 
 
 def _recorded_retry(driver: Inspectable, old_id: str) -> str | None:

@@ -97,7 +97,7 @@ def scan_retries(
     cause: str | None = None,
     after: str | None = None,
 ) -> Iterator[dict[str, Any]]:
-    """Scan up to `limit` delayed jobs, and yield a row for each, as `first_wanted` expects.
+    """Scan up to `limit` delayed jobs, and yield a row for each, as `first_matches` expects.
 
     Matching rows have a "retry" and an "envelope". `cause` may be a prefix. No store has an index of retries, because
     maintaining one would slow down every failed attempt.
@@ -105,12 +105,12 @@ def scan_retries(
 
     def row(job: StoredJob) -> dict[str, Any]:
         retry = Retry.of(job) if name in (None, job.name) else None
-        is_wanted = (
+        is_match = (
             retry is not None
             and retry.cause.startswith(cause or "")
             and search.matches(job.envelope, error_text(retry.error), at=retry.failed_at, read_fields=read_fields)
         )
-        return {"id": job.envelope.id, "is_wanted": is_wanted, "retry": retry, "envelope": job.envelope}
+        return {"id": job.envelope.id, "is_match": is_match, "retry": retry, "envelope": job.envelope}
 
     return listed_jobs(driver, queue=search.queue, state=State.DELAYED, after=after, limit=limit, convert=row)
 

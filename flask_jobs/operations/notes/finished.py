@@ -62,7 +62,7 @@ class EndedJob:
 class FinishedNotes:
     """Samples one supervisor's finished jobs and packs them into notes.
 
-    A token bucket holds `most / 2` jobs and refills over `keep` seconds, so no more than `most` are ever stored.
+    A token bucket holds `max_jobs / 2` jobs and refills over `keep` seconds, so at most `max_jobs` are ever stored.
     """
 
     def __init__(self, source: str, *, host: str, keep: float, keep_fields: bool = False) -> None:
@@ -75,8 +75,8 @@ class FinishedNotes:
         self._parts: list[str] = []
         self._size = 0
         self._first = self._last = 0.0
-        self.most = MAX_FINISHED
-        self._tokens = self.most / 2
+        self.max_jobs = MAX_FINISHED
+        self._tokens = self.max_jobs / 2
         self._refilled_at = clock.monotonic()
         # Jobs per name in the current note.
         self._names: Counter[str] = Counter()
@@ -84,8 +84,8 @@ class FinishedNotes:
     def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
         """Return the notes to write for those attempts that finished their jobs."""
         now = clock.monotonic()
-        refill = (now - self._refilled_at) * self.most / 2 / self._keep
-        self._tokens, self._refilled_at = min(self._tokens + refill, self.most / 2), now
+        refill = (now - self._refilled_at) * self.max_jobs / 2 / self._keep
+        self._tokens, self._refilled_at = min(self._tokens + refill, self.max_jobs / 2), now
         if self._tokens < 1:
             return []
         finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]

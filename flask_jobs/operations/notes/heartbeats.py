@@ -34,7 +34,7 @@ LONG_RUN = 60.0
 
 
 # Seconds between heartbeats, and between checks for changed workers.
-_REPORT_EVERY, _POLL_INTERVAL = 10.0, 1.0
+_REPORT_INTERVAL, _POLL_INTERVAL = 10.0, 1.0
 
 
 READ_REPORTS = 1_000
@@ -151,7 +151,7 @@ class SupervisorHeartbeat(RunsPeriodically):
         # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
         changing = (report.is_paused, len(report.deaths), states, long)
-        if changing == self._written and now - self._written_at < _REPORT_EVERY:
+        if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
         # A failed write is retried at the normal interval, because an outage may last.
         self._written, self._written_at = changing, now

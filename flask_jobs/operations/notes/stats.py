@@ -28,9 +28,9 @@ BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 6
 """Upper bounds of the histogram buckets, in seconds. A final bucket holds the overflow."""
 
 OTHERS = "others"
-"""The queue and name of jobs beyond the first `MOST_JOBS` pairs of queue and name."""
+"""The queue and name of jobs beyond the first `MAX_JOBS` pairs of queue and name."""
 
-MOST_JOBS = 200
+MAX_JOBS = 200
 
 _MAX_CAUSES = 200
 
@@ -194,8 +194,8 @@ class Stats:
     def _at(self, queue: str, name: str) -> JobStats:
         found = self._jobs.get((queue, name))
         if found is None:
-            if len(self._jobs) >= MOST_JOBS:
-                queue, name = (queue if len(self._jobs) < 2 * MOST_JOBS else OTHERS), OTHERS
+            if len(self._jobs) >= MAX_JOBS:
+                queue, name = (queue if len(self._jobs) < 2 * MAX_JOBS else OTHERS), OTHERS
             found = self._jobs.setdefault((queue, name), JobStats())
         return found
 

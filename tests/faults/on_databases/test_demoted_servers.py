@@ -34,7 +34,7 @@ IDLE = {
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_a_read_only_connection_is_replaced(engine, driver, write):
     driver.push([job()])
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         connection.cursor().execute(READ_ONLY[engine.dialect.name])
 
     write(driver)
@@ -42,15 +42,15 @@ def test_a_read_only_connection_is_replaced(engine, driver, write):
 
 @pytest.mark.parametrize("idle", IDLE.values(), ids=IDLE)
 def test_an_idle_worker_disconnects_from_a_read_only_server(engine, open_driver, monkeypatch, idle):
-    monkeypatch.setattr(driver_module, "CHECK_WRITABLE_EVERY", 0.0)
+    monkeypatch.setattr(driver_module, "WRITABLE_CHECK_INTERVAL", 0.0)
     driver = open_driver()
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         connection.cursor().execute(READ_ONLY[engine.dialect.name])
         demoted = connection.driver_connection
 
     idle(driver)
 
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         assert connection.driver_connection is not demoted
 
 
@@ -76,7 +76,7 @@ def test_the_health_check_reports_a_read_only_server(engine, driver):
 
 @pytest.mark.slow
 def test_an_idle_worker_reconnects_when_the_address_moves_to_another_server(engine, driver, open_driver, monkeypatch):
-    monkeypatch.setattr(connection_cache, "KEPT_SECONDS", 0.5)
+    monkeypatch.setattr(connection_cache, "MAX_CONNECTION_AGE", 0.5)
     with own_server(engine.dialect.name) as old, proxy_to(old.url.port, is_redis=False) as proxy:
         old_driver = open_driver(make_database(old.url, engine.url.database))
         old_driver.prepare()

@@ -224,7 +224,7 @@ def plan(server, connection, text):
             raw.execute("SET explain_json_format_version = 1")
         raw.execute(f"EXPLAIN FORMAT=JSON {text}")
         return list(_mariadb_accesses(json.loads(raw.fetchone()[0]), text))
-    raw.execute(f"{transaction_settings(None, lasting=True)}EXPLAIN (FORMAT JSON) {text}")
+    raw.execute(f"{transaction_settings(None, durable=True)}EXPLAIN (FORMAT JSON) {text}")
     return list(_postgresql_accesses(raw.fetchone()[0][0]["Plan"], text))
 
 

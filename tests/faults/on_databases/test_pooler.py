@@ -180,9 +180,9 @@ def test_a_dispatch_that_finds_the_pool_exhausted_names_the_pooler_and_the_setti
     shop = open_app()
     if is_warm:
         shop.jobs.dispatch(shop.mail())
-        monkeypatch.setattr(shop.jobs.driver().dialect, "_answer_timeout", dialect.AnswerTimeout(0.1))
+        monkeypatch.setattr(shop.jobs.driver().dialect, "_response_timeout", dialect.ResponseTimeout(0.1))
     else:
-        monkeypatch.setattr(engines, "ANSWER_TIMEOUT", 1)
+        monkeypatch.setattr(engines, "RESPONSE_TIMEOUT", 1)
     shop.orders()
 
     with pytest.raises(ConnectionLost, match=r"PgBouncer.*`direct_url`"):
@@ -190,7 +190,7 @@ def test_a_dispatch_that_finds_the_pool_exhausted_names_the_pooler_and_the_setti
 
 
 def test_a_listener_of_the_app_does_not_wait_indefinitely_for_the_pool(open_app, monkeypatch):
-    monkeypatch.setattr(engines, "ANSWER_TIMEOUT", 1)
+    monkeypatch.setattr(engines, "RESPONSE_TIMEOUT", 1)
     shop = open_app()
     sa.event.listen(shop.db.engine, "connect", lambda raw, _: raw.execute("SELECT 1"))
     shop.orders()

@@ -116,7 +116,7 @@ def test_an_idle_worker_reads_a_thousand_queues_in_one_round_trip(recorded, sent
 
 def reads(driver, counter):
     """Read an index counter of the jobs table. Closing the session first makes it flush its statistics."""
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         pid = connection.driver_connection.info.backend_pid
     driver.close()
     with driver.engine.connect() as connection:

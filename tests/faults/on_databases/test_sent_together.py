@@ -52,7 +52,7 @@ def failing_on(engine, change):
 
 @pytest.mark.parametrize("max_size", [0, 1_000])
 def test_statements_too_large_for_one_message_are_split(driver, monkeypatch, max_size):
-    monkeypatch.setattr(dialect, "_MOST", max_size)
+    monkeypatch.setattr(dialect, "_MAX_MESSAGE_SIZE", max_size)
     driver.push([job() for _ in range(4)])
     done, released, failed = driver.pop(["default"], new_id(), Room(3, 1.0, {"shop.send-invoice": 0.01})).reservations
     settlements = [

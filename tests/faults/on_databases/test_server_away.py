@@ -23,7 +23,7 @@ from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import free_port
 
-DEFAULT_TIMEOUT = engines.ANSWER_TIMEOUT
+DEFAULT_TIMEOUT = engines.RESPONSE_TIMEOUT
 
 STEPS = {
     "push": lambda driver: driver.push([job()]),
@@ -55,7 +55,7 @@ def test_a_refused_connection_raises_immediately(engine, open_driver, step):
 
 def test_connecting_to_an_unresponsive_server_times_out(engine, open_driver, monkeypatch):
     monkeypatch.setattr(engines, "CONNECT_TIMEOUT", 2)
-    monkeypatch.setattr(engines, "ANSWER_TIMEOUT", 2)
+    monkeypatch.setattr(engines, "RESPONSE_TIMEOUT", 2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         driver = open_driver(engine.url.set(host="127.0.0.1", port=silent.getsockname()[1]))
 
@@ -66,7 +66,7 @@ def test_connecting_to_an_unresponsive_server_times_out(engine, open_driver, mon
 
 
 def test_a_call_times_out_when_the_server_stops_responding(engine, open_driver, monkeypatch):
-    monkeypatch.setattr(engines, "ANSWER_TIMEOUT", 2)
+    monkeypatch.setattr(engines, "RESPONSE_TIMEOUT", 2)
     monkeypatch.setattr(dialect, "STATEMENT_SECONDS", 0)
     port = engine.url.port or (5432 if engine.dialect.name == "postgresql" else 3306)
     with proxy_to(port, is_redis=False) as proxy:

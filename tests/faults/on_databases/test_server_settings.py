@@ -65,7 +65,7 @@ def test_queries_run_without_jit(engine, open_either_driver, client):
 
     with driver.reading() as transaction:
         assert transaction.rows(show, {"name": "jit"}) == [("off",)]
-    assert driver.read_alone(show, {"name": "jit"}) == [("off",)]
+    assert driver.read_autocommit(show, {"name": "jit"}) == [("off",)]
 
 
 @with_each_client

@@ -13,7 +13,7 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import PORTION
 from flask_jobs.driver.envelope import Ack, Counters, ErrorRecord, Fail, Room
 from flask_jobs.drivers.database import statements
-from flask_jobs.drivers.database.servers.connection_cache import AT_MOST
+from flask_jobs.drivers.database.servers.connection_cache import MAX_CONNECTIONS
 from flask_jobs.drivers.database.servers.postgresql import sessions
 from flask_jobs.errors import StoreRefused
 from tests.faults.support import job
@@ -73,7 +73,7 @@ def test_a_dedicated_session_is_configured_at_session_level(engine, open_driver,
     done = work(driver)
 
     assert done == 3
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         assert settings(connection) == ("read committed", "10s", "off")
 
 
@@ -90,7 +90,7 @@ def test_the_settings_of_a_pooled_session_are_left_unchanged(engine, app_engine,
         done = [work(driver) for _ in range(2)]
 
     assert done == [3, 3]
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         assert settings(connection) == ("serializable", *others)
 
 
@@ -144,14 +144,14 @@ def work(driver):
 
 
 def backend_pid_of(driver):
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         return connection.driver_connection.info.backend_pid
 
 
 def before_each_use(driver, *statements):
     """Run one of the statements on each connection checkout, in order. The last one is repeated."""
     remaining = list(statements)
-    original = driver.lending
+    original = driver.checkout
 
     @contextmanager
     def patched():
@@ -159,11 +159,11 @@ def before_each_use(driver, *statements):
             connection.cursor().execute(remaining.pop(0) if len(remaining) > 1 else remaining[0])
             yield connection
 
-    driver.lending = patched
+    driver.checkout = patched
 
 
 def prepared(driver):
-    with driver.lending() as connection:
+    with driver.checkout() as connection:
         cursor = connection.cursor()
         cursor.execute("SELECT count(*) FROM pg_prepared_statements")
         return cursor.fetchone()[0]
@@ -210,7 +210,7 @@ def inserting_takes(seconds, engine, *, each):
 
 @on_postgresql
 def test_a_long_transaction_is_not_mistaken_for_an_unresponsive_server(engine, open_driver, monkeypatch):
-    monkeypatch.setattr(sessions, "_CHECK_EVERY", 0.02)
+    monkeypatch.setattr(sessions, "_CHECK_INTERVAL", 0.02)
     driver = open_driver(engine.url)
     driver.push([job(queue="other")])
     with inserting_takes(0.7 * sessions.STATEMENT_SECONDS, driver.engine, each="STATEMENT"):
@@ -222,8 +222,8 @@ def test_a_long_transaction_is_not_mistaken_for_an_unresponsive_server(engine, o
 @on_postgresql
 @with_each_client
 def test_a_long_multi_row_write_is_not_mistaken_for_an_unresponsive_server(engine, open_driver, monkeypatch, client):
-    monkeypatch.setattr(statements, "_ROWS_AT_ONCE", 5)
-    monkeypatch.setattr(sessions, "_CHECK_EVERY", 0.02)
+    monkeypatch.setattr(statements, "_ROW_CHUNK_SIZE", 5)
+    monkeypatch.setattr(sessions, "_CHECK_INTERVAL", 0.02)
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     room = Room(PORTION, 60.0, {"shop.send-invoice": 0.001})
     driver.push([job() for _ in range(30)])
@@ -240,12 +240,12 @@ def test_a_long_multi_row_write_is_not_mistaken_for_an_unresponsive_server(engin
 
 def test_a_caller_waiting_for_a_connection_gets_the_next_one_returned(driver):
     with ExitStack() as checked_out, ThreadPoolExecutor(1) as pool:
-        all_but_one = [checked_out.enter_context(driver.lending()) for _ in range(AT_MOST - 1)]
-        with driver.lending():
+        all_but_one = [checked_out.enter_context(driver.checkout()) for _ in range(MAX_CONNECTIONS - 1)]
+        with driver.checkout():
             waiting = pool.submit(driver.push, [job()])
             time.sleep(0.3)  # give it time to block; if it has not by then, it will not block later
 
         (pushed,) = waiting.result(timeout=30)
 
     assert pushed.stored
-    assert len(all_but_one) == AT_MOST - 1
+    assert len(all_but_one) == MAX_CONNECTIONS - 1

@@ -249,7 +249,7 @@ class TestListening:
         return POSTGRESQL
 
     def test_a_listener_reconnects_after_its_session_is_terminated(self, engine, open_driver, monkeypatch):
-        monkeypatch.setattr(watch, "_LOOKING", 3_600.0)
+        monkeypatch.setattr(watch, "_POLL_INTERVAL", 3_600.0)
         producer, worker = open_driver(), open_driver()
         assert wake_latency(producer, worker) < WOKEN
         with engine.connect() as connection:
@@ -265,7 +265,7 @@ class TestListening:
         assert listeners(engine) == 1
 
     def test_an_app_commit_wakes_a_worker_without_polling(self, engine, open_driver, monkeypatch, tmp_path):
-        monkeypatch.setattr(watch, "_LOOKING", 60.0)
+        monkeypatch.setattr(watch, "_POLL_INTERVAL", 60.0)
         app = create_app(str(tmp_path), {"SQLALCHEMY_DATABASE_URI": engine.url.render_as_string(hide_password=False)})
         waiting = IdleWorker(open_driver())
 
@@ -283,9 +283,9 @@ class TestListening:
         assert waiting.ended() - committed < WOKEN
 
     def test_a_job_just_after_a_notification_is_found_without_another_one(self, open_driver, monkeypatch):
-        monkeypatch.setattr(watch, "_LOOKING", 60.0)
-        monkeypatch.setattr(notifier, "AWAKE", 1.0)
-        monkeypatch.setattr(watch, "_AGAIN", 1.5)
+        monkeypatch.setattr(watch, "_POLL_INTERVAL", 60.0)
+        monkeypatch.setattr(notifier, "NOTIFY_INTERVAL", 1.0)
+        monkeypatch.setattr(watch, "_RECHECK_DELAY", 1.5)
         producer, worker = open_driver(), open_driver()
         assert wake_latency(producer, worker) < WOKEN
 
@@ -320,7 +320,7 @@ class TestListening:
 
     def test_a_signal_interrupts_a_wait_in_the_main_thread(self, driver, monkeypatch):
         driver.wait(["default"], timeout=0.1, stopping=lambda: False)  # the first poll takes longer
-        monkeypatch.setattr(interruptible_wait, "WOKEN", LIMIT)
+        monkeypatch.setattr(interruptible_wait, "MAX_INTERRUPTIBLE_WAIT", LIMIT)
         signalled = []
         previous = signal.signal(signal.SIGALRM, lambda session_id, frame: signalled.append(clock.monotonic()))
         signal.setitimer(signal.ITIMER_REAL, 0.15)

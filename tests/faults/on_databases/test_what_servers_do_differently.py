@@ -351,7 +351,7 @@ class TestPostgresqlOnly:
     def test_prepared_statement_names_have_the_flask_jobs_prefix(self, driver):
         driver.push([job()])
         driver.exchange([], ["default"], new_id(), Room())
-        with driver.lending() as connection:
+        with driver.checkout() as connection:
             cursor = connection.cursor()
             cursor.execute("SELECT name FROM pg_prepared_statements")
             prepared = cursor.fetchall()

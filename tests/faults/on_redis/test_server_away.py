@@ -30,18 +30,18 @@ def time_failure(call):
 
 @pytest.fixture
 def short_timeouts(monkeypatch):
-    monkeypatch.setattr(topology, "CONNECT_LIMIT", 1.0)
-    monkeypatch.setattr(topology, "COMMAND_LIMIT", 1.0)
+    monkeypatch.setattr(topology, "CONNECT_TIMEOUT", 1.0)
+    monkeypatch.setattr(topology, "COMMAND_TIMEOUT", 1.0)
 
 
 @pytest.fixture
 def long_timeouts(monkeypatch):
-    monkeypatch.setattr(topology, "CONNECT_LIMIT", 2 * HANG)
-    monkeypatch.setattr(topology, "COMMAND_LIMIT", 2 * HANG)
+    monkeypatch.setattr(topology, "CONNECT_TIMEOUT", 2 * HANG)
+    monkeypatch.setattr(topology, "COMMAND_TIMEOUT", 2 * HANG)
 
 
 def test_the_default_timeouts_are_a_few_seconds():
-    assert topology.CONNECT_LIMIT + topology.COMMAND_LIMIT < 10
+    assert topology.CONNECT_TIMEOUT + topology.COMMAND_TIMEOUT < 10
 
 
 def test_a_refused_connection_raises_immediately_and_stores_nothing(open_driver, long_timeouts):

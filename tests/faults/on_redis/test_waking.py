@@ -63,7 +63,7 @@ def idle(open_driver, client, prefix):
 @pytest.fixture
 def no_polling(monkeypatch):
     """Effectively disable polling, so that only a notification can wake a worker."""
-    monkeypatch.setattr(redis_driver, "LOOK_EVERY", NEVER)
+    monkeypatch.setattr(redis_driver, "POLL_INTERVAL", NEVER)
 
 
 def blocked(client):

@@ -38,7 +38,8 @@ from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 
 import numpy.random
-from flask_jobs import Jobs, ids
+from flask_jobs import Jobs
+from flask_jobs._internal import ids
 from texts import TEXT
 
 jobs, db = Jobs(), SQLAlchemy()

@@ -147,7 +147,7 @@ def test_standalone_dashboard_requires_the_key_from_its_url(ops: InProcessShop) 
 
 
 def test_retry_all_runs_in_chunks(ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
+    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.one_second_budget", lambda: once)
     failures = browser.open("failures?by=job")
     ops.jobs.dispatch(Burst("three"))  # fails after the page was rendered
     ops.work()

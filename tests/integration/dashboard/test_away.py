@@ -25,7 +25,7 @@ def locked(shop: InProcessShop) -> Iterator[None]:
     """Lock the file from another connection, blocking readers as well as writers."""
     shop.state.connections.close()  # SQLite grants an exclusive lock only if no other connection is open
     with closing(sqlite3.connect(shop.file, isolation_level=None)) as other, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(connections, "READING_SECONDS", 0.3)
+        patch.setattr(connections, "READ_TIMEOUT", 0.3)
         other.execute("PRAGMA locking_mode = EXCLUSIVE")
         other.execute("BEGIN EXCLUSIVE")
         yield

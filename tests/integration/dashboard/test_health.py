@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.dashboard import counted
+from benchmarks.dashboard import count_queries
 from flask_jobs import clock
 from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
@@ -172,7 +172,7 @@ def test_schedules_page_loads_runs_in_a_bounded_number_of_queries(ops: InProcess
         run(ops, "schedules", "run", f"report-{number}")
     browser.open("schedules")
 
-    with counted() as queries:
+    with count_queries() as queries:
         page = browser.open("schedules")
 
     assert page.text.count("waiting") == 20

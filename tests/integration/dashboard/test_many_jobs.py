@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from benchmarks.app import create_app, jobs, nothing
-from benchmarks.dashboard import Amounts, addresses, counted, fill
+from benchmarks.dashboard import Amounts, count_queries, fill, page_urls
 from flask_jobs import Access, clock
 from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
@@ -91,9 +91,9 @@ def test_pages_stay_within_the_query_budget_with_many_queues_and_jobs(harness: H
         pass
     QueueSizeRecorder(harness.driver)()
     browser, queries_by_page = harness.browser(), {}
-    for name, address in addresses(harness.driver, harness.amounts.names[-1]).items():
+    for name, address in page_urls(harness.driver, harness.amounts.names[-1]).items():
         browser.open(address)  # the first request also checks that the tables exist
-        with counted() as queries:
+        with count_queries() as queries:
             assert browser.open(address).status == 200
         queries_by_page[name] = queries
 
@@ -124,7 +124,7 @@ def test_pages_stay_within_the_query_budget_with_new_failures_and_a_pause(harnes
         browser.open(first)
     harness.fail(10)
 
-    with counted() as queries:
+    with count_queries() as queries:
         page = browser.open(address)
 
     assert "has failed 10 times" in page.text or 'findings{kind="rising-failure"} 1.0' in page.html
@@ -137,7 +137,7 @@ def test_retry_all_continued_in_another_browser_retries_each_job_once(
 ) -> None:
     first, total = harness.browser(), harness.amounts.failed
     if total < 10_000:
-        monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
+        monkeypatch.setattr("flask_jobs.operations.jobs.bulk.one_second_budget", lambda: once)
     page = first.press(first.open("failures?by=job"), f"Retry all {total:,}")
     remaining = harness.driver.count_failed()
 
@@ -157,7 +157,7 @@ def test_retry_all_continued_in_another_browser_retries_each_job_once(
 def test_run_all_now_finds_every_retry_among_other_delayed_jobs(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.for_a_second", lambda: once)
+    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.one_second_budget", lambda: once)
     queues, browser = harness.amounts.names, harness.browser()
     error = Entry(Event.ERROR, clock.now() - 60, 1, "ConnectionError: refused")
     while popped := harness.driver.pop(queues, new_id(), Room(1_000, 1e9, {harness.job.name: 1e-6})).reservations:

@@ -7,7 +7,7 @@ from flask import Flask
 
 from flask_jobs import Jobs
 from flask_jobs.drivers.brokers.amqp_connection import Address
-from flask_jobs.drivers.brokers.driver import Intake
+from flask_jobs.drivers.brokers.driver import BrokerDriver
 from flask_jobs.errors import ConfigurationError
 
 DAY = 86_400.0
@@ -97,6 +97,6 @@ def test_broker_driver_does_not_shadow_private_names_of_the_store_driver(store):
     names = {*dir(driver), *vars(driver)}
     behind_broker = open_connection("rabbit", rabbit={"driver": "rabbitmq", "store": store})
 
-    added = {*vars(Intake), *vars(behind_broker)}.difference(vars(driver))
+    added = {*vars(BrokerDriver), *vars(behind_broker)}.difference(vars(driver))
 
     assert {name for name in added & names if name.startswith("_") and not name.startswith(("__", "_abc"))} == set()

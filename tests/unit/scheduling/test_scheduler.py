@@ -17,7 +17,7 @@ from flask_jobs.scheduling.scheduler import Scheduler
 def test_outdated_schema_is_logged_once_until_it_is_upgraded(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(scheduler, "LOOK_EVERY", 0.01)
+    monkeypatch.setattr(scheduler, "POLL_INTERVAL", 0.01)
     schema_checks = iter([False] * 5)
     fired = threading.Event()
 

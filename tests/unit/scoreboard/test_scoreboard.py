@@ -182,14 +182,14 @@ def test_renewal_applies_only_to_the_pop_it_was_made_for() -> None:
     writer.fetching("a")
     writer.fetched("a", reservations_for("a"))
     before = scoreboard.view(0)
-    scoreboard.note_renewal(before, 12.5)
+    scoreboard.record_renewal(before, 12.5)
     of_a = writer.supervisor_renewed_at
     writer.fetching("b")
     writer.fetched("b", reservations_for("b"))
 
     assert of_a == 12.5
     assert writer.supervisor_renewed_at == float("-inf")
-    scoreboard.note_renewal(before, 13.5)
+    scoreboard.record_renewal(before, 13.5)
     assert writer.supervisor_renewed_at == float("-inf")
 
 

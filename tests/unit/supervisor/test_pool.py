@@ -21,7 +21,7 @@ from flask_jobs.errors import ConnectionLost
 from flask_jobs.operations.notes.heartbeats import SupervisorReport, WorkerReport
 from flask_jobs.scoreboard.layout import ControlFlag, HeldEntry, JobStage, ThreadView
 from flask_jobs.supervisor import autoscaler as pool_module
-from flask_jobs.supervisor.autoscaler import ENOUGH_FOR, Pool
+from flask_jobs.supervisor.autoscaler import SCALE_DOWN_AFTER, Autoscaler
 from flask_jobs.supervisor.slots import ProcessSlot
 from flask_jobs.worker.settings import PoolRules, WorkerSettings, WorkSettings
 
@@ -88,9 +88,9 @@ class Host:
     def __init__(self, time: Time, rules: PoolRules, driver: CountingDriver, key: str = "web-1:7") -> None:
         self.time = time
         self.driver = driver
-        self.slots = [ProcessSlot(number) for number in range(1, rules.most + 1)]
-        settings = WorkSettings(WorkerSettings(("default",), sleep=0.01), processes=rules.most, pool=rules)
-        self.pool = Pool(settings, rules, self.driver, self.slots, key=key)
+        self.slots = [ProcessSlot(number) for number in range(1, rules.max_processes + 1)]
+        settings = WorkSettings(WorkerSettings(("default",), sleep=0.01), processes=rules.max_processes, pool=rules)
+        self.pool = Autoscaler(settings, rules, self.driver, self.slots, key=key)
         self.pool.start()
 
     def push(self, count: int) -> None:
@@ -109,7 +109,7 @@ class Host:
         for slot in self.slots:
             if slot.process is not None and slot.process.exits_at <= self.time.now:  # type: ignore[attr-defined]
                 slot.process = None
-            if slot.process is None and not slot.is_resting:
+            if slot.process is None and not slot.is_inactive:
                 slot.process = Process(self.job_seconds)  # type: ignore[assignment]
         return len(self.processes)
 
@@ -153,7 +153,7 @@ def test_burst_after_an_idle_period_starts_all_workers_in_the_next_round(
     monkeypatch.setattr(pool_module, "CallThread", CallNow)
     node = Host(Time(monkeypatch), PoolRules(1, 20, clear_in=30), CountingDriver())
     node.run_round()
-    node.pool.note_attempts(marshal.dumps((0, [("1", "shop.quick", "default", "done", 1, 0.0, 0.0, 0.001)])))
+    node.pool.record_attempts(marshal.dumps((0, [("1", "shop.quick", "default", "done", 1, 0.0, 0.0, 0.001)])))
     node.run_round(rest, busy=0)
     assert node.run_round(busy=1) == 1  # a single job happens to run just before the burst
 
@@ -212,7 +212,7 @@ def test_idle_workers_stop_after_a_minute_youngest_first(host: Callable[[PoolRul
     node.until(lambda: len(node.processes) == 3)
     oldest, second, youngest = sorted(node.processes, key=lambda process: process.started_at)
 
-    for _ in range(ENOUGH_FOR - 2):
+    for _ in range(SCALE_DOWN_AFTER - 2):
         assert node.run_round(1.0, busy=2) == 3
     node.until(lambda: len(node.processes) == 2, busy=2)
 
@@ -226,7 +226,7 @@ def test_busy_worker_is_never_scaled_down(host: Callable[[PoolRules], Host]) -> 
     node.until(lambda: len(node.processes) == 3)
     node.driver.clear("default")
 
-    for _ in range(3 * ENOUGH_FOR):
+    for _ in range(3 * SCALE_DOWN_AFTER):
         assert node.run_round(1.0) == 3
 
 
@@ -261,7 +261,7 @@ class Cluster:
     def write(self, name: str) -> None:
         host = self.hosts[name]
         workers = tuple(WorkerReport(number, 100 + number) for number, _ in enumerate(host.processes))
-        report = SupervisorReport(name, 1, ("default",), 0.0, workers=workers, most_workers=self.rules.most)
+        report = SupervisorReport(name, 1, ("default",), 0.0, workers=workers, most_workers=self.rules.max_processes)
         self.reports[name] = self.time.now, report
 
     def run_second(self) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.supervisor.scaling import Backlog, BusyThread, MeanRunTimes, enough_jobs, share, wanted_processes
+from flask_jobs.supervisor.scaling import Backlog, BusyThread, MeanRunTimes, desired_processes, saturating_jobs, share
 from flask_jobs.worker.settings import PoolRules
 
 BY_TIME = PoolRules(1, 20, clear_in=30)
@@ -51,17 +51,17 @@ BY_NUMBER = PoolRules(0, 4, jobs_each=5)
 def test_pool_size_matches_the_workload(
     rules: PoolRules, backlogs: list[Backlog], busy: list[BusyThread], threads: int, expected: int
 ) -> None:
-    assert wanted_processes(rules, backlogs, busy, threads=threads) == expected
+    assert desired_processes(rules, backlogs, busy, threads=threads) == expected
 
 
 @pytest.mark.parametrize("rules", [BY_TIME, BY_NUMBER, PoolRules(1, 7, clear_in=7)])
 @pytest.mark.parametrize("seconds", [0.001, 0.3, 7.0, 3_600.0])
 @pytest.mark.parametrize("threads", [1, 3])
 def test_enough_jobs_saturates_the_pool(rules: PoolRules, seconds: float, threads: int) -> None:
-    enough = enough_jobs(rules, seconds, threads=threads)
+    enough = saturating_jobs(rules, seconds, threads=threads)
 
     for jobs in (enough, 10 * enough):
-        assert wanted_processes(rules, [Backlog(jobs, seconds)], threads=threads) == rules.most
+        assert desired_processes(rules, [Backlog(jobs, seconds)], threads=threads) == rules.max_processes
 
 
 def test_run_time_estimate_starts_at_one_second_and_follows_measurements() -> None:

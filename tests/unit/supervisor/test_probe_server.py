@@ -9,19 +9,22 @@ from http import HTTPStatus
 
 import pytest
 
-from flask_jobs.operations.health.metrics import Answer
+from flask_jobs.operations.health.metrics import ProbeResponse
 from flask_jobs.supervisor import probe_server
 from flask_jobs.supervisor.probe_server import ProbeServer
 
 
-def broken() -> Answer:
+def broken() -> ProbeResponse:
     raise ValueError("broken")
 
 
 @pytest.fixture
 def port() -> Iterator[int]:
     listener = socket.create_server(("127.0.0.1", 0))
-    pages = {"/good": lambda: Answer("Fine."), "/bad": lambda: Answer("No.", HTTPStatus.SERVICE_UNAVAILABLE)}
+    pages = {
+        "/good": lambda: ProbeResponse("Fine."),
+        "/bad": lambda: ProbeResponse("No.", HTTPStatus.SERVICE_UNAVAILABLE),
+    }
     with ProbeServer(listener, {**pages, "/broken": broken}):
         yield int(listener.getsockname()[1])
 
@@ -54,7 +57,7 @@ def test_handler_error_is_logged_and_does_not_affect_other_requests(
 def test_silent_or_flooding_client_is_disconnected_without_blocking_others(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(probe_server, "_PATIENCE", 0.5)
+    monkeypatch.setattr(probe_server, "_TIMEOUT", 0.5)
     with (
         socket.create_connection(("127.0.0.1", port), timeout=10) as silent,
         socket.create_connection(("127.0.0.1", port), timeout=10) as chatty,

@@ -52,7 +52,7 @@ class FakeSupervisor:
 
     def run_round(self, seconds: float = 1.0, *, is_stopping: bool = False) -> FakeSupervisor:
         self.now += seconds
-        self.probes.note_round([self.slot], RULES, is_stopping=is_stopping)
+        self.probes.record_round([self.slot], RULES, is_stopping=is_stopping)
         return self
 
 
@@ -63,31 +63,31 @@ def supervisor(monkeypatch: pytest.MonkeyPatch) -> FakeSupervisor:
 
 def test_supervisor_is_live_while_its_loop_runs(supervisor: FakeSupervisor) -> None:
     probes = supervisor.probes
-    assert probes.live().is_good, "it waits for the store before its first round"
+    assert probes.live().is_ok, "it waits for the store before its first round"
     supervisor.run_round()
 
     supervisor.now += 10
-    assert probes.live().is_good
+    assert probes.live().is_ok
     supervisor.now += 1
     assert (probes.live().status, probes.live().text) == (503, "The supervisor has been unresponsive for 11 s.")
 
 
 def test_supervisor_is_ready_once_a_worker_has_started_and_the_store_responds(supervisor: FakeSupervisor) -> None:
-    supervisor.probes.store_answered()
+    supervisor.probes.record_store_response()
     assert supervisor.run_round().probes.ready().text == "No worker has started yet."
     supervisor.worker.fetch()
-    assert supervisor.run_round().probes.ready().is_good
+    assert supervisor.run_round().probes.ready().is_ok
 
     assert supervisor.run_round(30).probes.ready().text == "The store has not responded for 31 s."
-    supervisor.probes.store_answered()
-    assert supervisor.probes.ready().is_good
+    supervisor.probes.record_store_response()
+    assert supervisor.probes.ready().is_ok
 
 
 def test_an_idle_worker_is_healthy_while_it_fetches(supervisor: FakeSupervisor) -> None:
     assert supervisor.run_round().probes.popping().text == "No worker has started yet."
     supervisor.worker.fetch()
 
-    assert supervisor.run_round(13).probes.popping().is_good
+    assert supervisor.run_round(13).probes.popping().is_ok
     assert (
         supervisor.run_round(1).probes.popping().text
         == "Worker 1 has fetched no jobs for 14 s, and is not running a job within its time limit."
@@ -96,10 +96,10 @@ def test_an_idle_worker_is_healthy_while_it_fetches(supervisor: FakeSupervisor) 
 
 def test_a_worker_is_healthy_while_its_job_runs_within_its_limit(supervisor: FakeSupervisor) -> None:
     supervisor.worker.begin(limit=600.0)
-    assert supervisor.run_round(599).probes.popping().is_good
+    assert supervisor.run_round(599).probes.popping().is_ok
 
-    assert supervisor.run_round(5).probes.popping().is_good, "it may still fetch the next job in time"
-    assert not supervisor.run_round(10).probes.popping().is_good
+    assert supervisor.run_round(5).probes.popping().is_ok, "it may still fetch the next job in time"
+    assert not supervisor.run_round(10).probes.popping().is_ok
 
 
 def test_suspended_worker_is_unhealthy_even_during_a_job(supervisor: FakeSupervisor) -> None:
@@ -107,7 +107,7 @@ def test_suspended_worker_is_unhealthy_even_during_a_job(supervisor: FakeSupervi
     supervisor.run_round()
     supervisor.worker.is_suspended = True
 
-    assert not supervisor.run_round(14).probes.popping().is_good
+    assert not supervisor.run_round(14).probes.popping().is_ok
 
 
 def test_paused_worker_is_healthy_while_it_keeps_reporting(supervisor: FakeSupervisor) -> None:
@@ -116,16 +116,16 @@ def test_paused_worker_is_healthy_while_it_keeps_reporting(supervisor: FakeSuper
     supervisor.worker.writer.not_fetching()
 
     response = supervisor.run_round(13).probes.popping()
-    assert response.is_good
+    assert response.is_ok
     assert response.text.startswith("Worker 1 fetches no jobs for now")
-    assert not supervisor.run_round(1).probes.popping().is_good
+    assert not supervisor.run_round(1).probes.popping().is_ok
 
 
 def test_store_outage_is_unhealthy_even_while_jobs_run(supervisor: FakeSupervisor) -> None:
-    supervisor.probes.store_answered()
+    supervisor.probes.record_store_response()
     supervisor.worker.begin(limit=0.0)
 
-    assert supervisor.run_round(13).probes.popping().is_good
+    assert supervisor.run_round(13).probes.popping().is_ok
     assert supervisor.run_round(1).probes.popping().text == "The store has not responded for 14 s."
 
 
@@ -133,10 +133,10 @@ def test_replacing_a_worker_does_not_reset_its_health_timeout(supervisor: FakeSu
     supervisor.worker.fetch()
     supervisor.run_round()
     supervisor.slot.process = None
-    assert supervisor.run_round(10).probes.popping().is_good
+    assert supervisor.run_round(10).probes.popping().is_ok
 
     supervisor.slot.process = FakeWorker()
-    assert not supervisor.run_round(5).probes.popping().is_good
+    assert not supervisor.run_round(5).probes.popping().is_ok
 
 
 def test_a_worker_that_never_starts_is_not_healthy(supervisor: FakeSupervisor) -> None:
@@ -148,19 +148,19 @@ def test_a_worker_that_never_starts_is_not_healthy(supervisor: FakeSupervisor) -
     for _ in range(3):
         supervisor.now += 7
         supervisor.worker.fetch()
-        supervisor.probes.note_round([supervisor.slot, second], RULES, is_stopping=False)
+        supervisor.probes.record_round([supervisor.slot, second], RULES, is_stopping=False)
         second.process = FakeWorker()  # type: ignore[assignment]  # the previous one died
-        results.append(supervisor.probes.popping().is_good)
+        results.append(supervisor.probes.popping().is_ok)
 
     assert results == [True, True, False]
     assert supervisor.probes.popping().text.startswith("Worker 2 has fetched no jobs for 14 s")
 
 
 def test_supervisor_scaled_to_zero_is_healthy(supervisor: FakeSupervisor) -> None:
-    supervisor.slot.process, supervisor.slot.is_resting = None, True
+    supervisor.slot.process, supervisor.slot.is_inactive = None, True
 
     assert supervisor.run_round().probes.popping().text == "No worker is needed for now."
-    assert supervisor.probes.wanted_processes == 0
+    assert supervisor.probes.desired_processes == 0
 
 
 def test_stopping_supervisor_is_healthy(supervisor: FakeSupervisor) -> None:

@@ -17,8 +17,8 @@ from flask_jobs.worker.stopping import StopReason
 @pytest.mark.parametrize(
     ("was_ready", "lived", "had_work", "expected"),
     [
-        (True, 60.0, False, Restart.AT_ONCE),
-        (True, 0.1, True, Restart.AT_ONCE),
+        (True, 60.0, False, Restart.IMMEDIATELY),
+        (True, 0.1, True, Restart.IMMEDIATELY),
         (True, 0.1, False, Restart.LATER),
         (False, 0.1, False, Restart.LATER),
         (False, 60.0, False, Restart.LATER),
@@ -44,7 +44,7 @@ def test_stop_reason_determines_whether_a_worker_is_replaced(stop: StopReason) -
 
     restart = next_restart(stop_reason=stop, was_ready=True, lived=0.1, had_work=False)
 
-    assert restart is (Restart.AT_ONCE if stop in replaced_after else Restart.NEVER)
+    assert restart is (Restart.IMMEDIATELY if stop in replaced_after else Restart.NEVER)
 
 
 def test_restart_delay_grows_to_30_seconds_and_resets_after_a_healthy_run() -> None:
@@ -53,7 +53,7 @@ def test_restart_delay_grows_to_30_seconds_and_resets_after_a_healthy_run() -> N
     for _ in range(12):
         slot.schedule(Restart.LATER, 100.0)
         pauses.append(slot.not_before - 100.0)
-    slot.schedule(Restart.AT_ONCE, 200.0)
+    slot.schedule(Restart.IMMEDIATELY, 200.0)
     at_once = slot.not_before
     slot.schedule(Restart.LATER, 300.0)
 
@@ -74,7 +74,7 @@ def test_failed_start_in_reload_mode_is_retried_after_30_seconds() -> None:
     slot, settings = ProcessSlot(1), WorkSettings(WorkerSettings(("default",)), reload=True)
     hooks, shutdown = create_autospec(HookQueue), create_autospec(Shutdown)
     starter = WorkerStarter([slot], [], settings, fork_server=None, hook_queue=hooks, shutdown=shutdown)
-    starter.note_ready()
+    starter.record_ready()
 
     starter.count_failed_start(create_autospec(WorkerProcess, started_at=100.0), has_exited=True)
     slot.schedule(Restart.LATER, now=101.0)

@@ -77,7 +77,7 @@ def test_unsettled_jobs_delay_exit_only_for_a_limited_time(
 
 @pytest.mark.timeout(60)
 def test_supervisor_does_not_wait_for_a_store_that_its_worker_gave_up_on(caplog: pytest.LogCaptureFixture) -> None:
-    code, seconds = run_until_exit(UnavailableDriver(), StopReason.STORE_AWAY)
+    code, seconds = run_until_exit(UnavailableDriver(), StopReason.STORE_UNAVAILABLE)
 
     assert code == 3
     assert seconds < module.RESCUE_SECONDS
@@ -166,7 +166,7 @@ def note(what):
 @pytest.fixture
 def notes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The file that the workers write to. Also makes the supervisor poll its stop reason frequently."""
-    monkeypatch.setattr(module, "ASK_EVERY", 0.05)
+    monkeypatch.setattr(module, "STORE_POLL_INTERVAL", 0.05)
     file = tmp_path / "notes"
     file.touch()
     return file
@@ -325,7 +325,7 @@ time.sleep(60)
 
 @pytest.mark.timeout(60)
 def test_a_supervisor_reports_its_workers_their_jobs_and_their_deaths(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ASK_EVERY", 0.05)
+    monkeypatch.setattr(module, "STORE_POLL_INTERVAL", 0.05)
     seen: list[SupervisorReport] = []
 
     def poll() -> StopReason | None:

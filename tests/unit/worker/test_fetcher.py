@@ -79,7 +79,7 @@ def store() -> Gate:
 @pytest.fixture
 def fetcher(store: Gate) -> Fetcher:
     instance = Fetcher(store, QUEUES)
-    instance.run_times.note([("demo", 10.0)])
+    instance.run_times.record([("demo", 10.0)])
     return instance
 
 
@@ -185,7 +185,7 @@ def test_empty_result_reports_when_other_threads_took_all_jobs(store: Gate, fetc
 
 
 def test_short_jobs_are_distributed_evenly_and_never_behind_a_long_job(store: Gate, fetcher: Fetcher) -> None:
-    fetcher.run_times.note([("short", 0.004)])
+    fetcher.run_times.record([("short", 0.004)])
     first, *others = queue_requests(fetcher, store, [], [])
     for one in others:
         one.request.limit = 50
@@ -215,7 +215,7 @@ def test_stopping_worker_returns_only_its_own_job_from_a_shared_pop(harness: Wor
 
     harness.register("demo", wait)
     fetcher = Fetcher(gate, QUEUES)
-    fetcher.run_times.note([("demo", 10.0)])
+    fetcher.run_times.record([("demo", 10.0)])
     board = Scoreboard(bytearray(HEADER_SIZE + 2 * SECTION_SIZE), 2)
     (first,) = queue_requests(fetcher, gate)
     workers = [

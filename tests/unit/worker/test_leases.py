@@ -38,7 +38,7 @@ class LosesLeases(MemoryDriver):
 def test_settled_lease_is_not_reported_as_lost(caplog: pytest.LogCaptureFixture):
     caplog.set_level(logging.INFO, "flask_jobs")
     driver = LosesLeases()
-    with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:
+    with LeaseRenewer(driver, is_enabled=True, retry_after=90) as renewal:
         lease = renewal.hold([reservation()], sent=clock.monotonic())[0]
         assert driver.renew_called.wait(5)
         lease.is_held = False
@@ -51,7 +51,7 @@ def test_lost_lease_is_logged_at_info_level_with_its_job(caplog: pytest.LogCaptu
     caplog.set_level(logging.INFO, "flask_jobs")
     driver = LosesLeases()
     driver.may_reply.set()
-    with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:
+    with LeaseRenewer(driver, is_enabled=True, retry_after=90) as renewal:
         renewal.hold([reservation()], sent=clock.monotonic())[0]
         assert driver.renew_called.wait(5)
 
@@ -63,7 +63,7 @@ def test_lost_lease_is_logged_at_info_level_with_its_job(caplog: pytest.LogCaptu
 
 def test_lease_is_measured_from_when_the_request_was_sent():
     driver = MemoryDriver(retry_after=50)
-    lease = LeaseRenewer(driver, is_wanted=False, retry_after=90).hold([reservation()], sent=clock.monotonic() - 51)[0]
+    lease = LeaseRenewer(driver, is_enabled=False, retry_after=90).hold([reservation()], sent=clock.monotonic() - 51)[0]
 
     assert lease.has_expired
     assert not HeldJob(reservation(), clock.monotonic() + 1).has_expired
@@ -73,7 +73,7 @@ def test_a_renewed_lease_lasts_longer():
     driver = MemoryDriver(retry_after=0.3, now=lambda: NOW)
     driver.push([Push(envelope())])
     (held,) = driver.pop(["default"], "token", Room()).reservations
-    with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:
+    with LeaseRenewer(driver, is_enabled=True, retry_after=90) as renewal:
         lease = renewal.hold([held], sent=clock.monotonic())[0]
         first_expiry = lease.lease_ends
 
@@ -102,7 +102,7 @@ def test_renewal_continues_when_logging_a_failed_renewal_raises():
     logger = logging.getLogger("flask_jobs._internal.threads")
     logger.addFilter(broken_filter)
     try:
-        with LeaseRenewer(driver, is_wanted=True, retry_after=90) as renewal:
+        with LeaseRenewer(driver, is_enabled=True, retry_after=90) as renewal:
             lease = renewal.hold([held], sent=clock.monotonic())[0]
             first_expiry = lease.lease_ends
 

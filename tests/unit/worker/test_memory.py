@@ -17,7 +17,7 @@ from flask_jobs.worker.stopping import StopReason
 def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Fake cgroup files for a group whose memory is nearly exhausted by this process alone."""
     monkeypatch.setattr(memory, "CONTROL_GROUPS", tmp_path)
-    monkeypatch.setattr(memory, "_KEPT_FOR", 0.0)
+    monkeypatch.setattr(memory, "_MIN_LIFETIME", 0.0)
     used = memory_used()
     (tmp_path / "memory.max").write_text(f"{used}\n")
     (tmp_path / "memory.current").write_text(f"{used}\n")
@@ -78,6 +78,6 @@ print(memory_used() - memory_share())
 
 
 def test_a_worker_is_not_replaced_within_its_first_minute(group: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "_KEPT_FOR", 60.0)
+    monkeypatch.setattr(memory, "_MIN_LIFETIME", 60.0)
 
     assert over_fair_share(processes=1)() is None

@@ -74,11 +74,11 @@ def test_worker_exits_with_code_3_when_an_outage_exceeds_the_limit(
     began = time.monotonic()
     reason = harness.work(give_up_after=0.5)
 
-    assert reason is StopReason.STORE_AWAY
+    assert reason is StopReason.STORE_UNAVAILABLE
     assert reason.exit_code == 3
     assert time.monotonic() - began >= 0.5
     assert [record.getMessage()[:9] for record in caplog.records if record.levelno == logging.ERROR] == ["Giving up"]
-    assert dict(harness.received[-1][1])["reason"] == StopReason.STORE_AWAY.value
+    assert dict(harness.received[-1][1])["reason"] == StopReason.STORE_UNAVAILABLE.value
 
 
 def test_outages_that_are_shorter_than_the_limit_do_not_add_up(harness: WorkerHarness) -> None:
@@ -101,7 +101,7 @@ def test_a_finished_job_is_settled_when_the_store_comes_back_after_the_limit(har
 
     reason = harness.work(give_up_after=0.2)
 
-    assert reason is StopReason.STORE_AWAY
+    assert reason is StopReason.STORE_UNAVAILABLE
     assert harness.signals() == ["job-processing", "job-processed"]
     assert harness.store.size("default") == Sizes()
 

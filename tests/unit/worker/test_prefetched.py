@@ -43,14 +43,14 @@ WorkerFactory = Callable[..., Worker]
 @pytest.fixture
 def short_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat every job as short once one of its name has run, however busy the machine is."""
-    note = RunTimes.note
-    monkeypatch.setattr(RunTimes, "note", lambda self, spans: note(self, [(name, 0.0001) for name, _ in spans]))
+    note = RunTimes.record
+    monkeypatch.setattr(RunTimes, "record", lambda self, spans: note(self, [(name, 0.0001) for name, _ in spans]))
 
 
 @pytest.fixture
 def no_prefetch_timeout(short_jobs: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Never return prefetched jobs because the current job is slow."""
-    monkeypatch.setattr("flask_jobs.worker.prefetched._PATIENCE", 60.0)
+    monkeypatch.setattr("flask_jobs.worker.prefetched._RETURN_AFTER", 60.0)
 
 
 class Script:
@@ -373,7 +373,7 @@ def test_prefetch_limit_follows_the_mean_run_time() -> None:
     means = RunTimes()
     rooms = []
     for seconds in (0.001, 0.5, 0.001, *[0.001] * 20):
-        means.note([("demo", seconds)])
+        means.record([("demo", seconds)])
         rooms.append(means.room(10).limit)
 
     assert rooms[0] == 10

@@ -30,7 +30,7 @@ def test_worker_without_limits_keeps_running() -> None:
         ({"max_jobs": 3}, {"jobs": 2}, {"jobs": 3}, StopReason.MAX_JOBS),
         ({"recycle_after": 3}, {"jobs": 2}, {"jobs": 3}, StopReason.RECYCLED),
         ({"max_time": 10}, {"age": 9.9}, {"age": 10}, StopReason.MAX_TIME),
-        ({"give_up_after": 5}, {"outage": 4.9}, {"outage": 5}, StopReason.STORE_AWAY),
+        ({"give_up_after": 5}, {"outage": 4.9}, {"outage": 5}, StopReason.STORE_UNAVAILABLE),
         ({"once": True}, {"is_idle": True}, {"has_fetched": True}, StopReason.ONCE),
         ({"stop_when_empty": True}, {"has_fetched": True}, {"is_idle": True}, StopReason.EMPTY),
         ({}, {"jobs": 1}, {"needs_new_process": True}, StopReason.TIMED_OUT),

@@ -11,10 +11,10 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolProxiedConnection, Qu
 
 from .... import clock
 
-POOL_SIZE, AT_MOST = 5, 15
+POOL_SIZE, MAX_CONNECTIONS = 5, 15
 """Connections per process and server: the number kept open, and the maximum."""
 
-KEPT_SECONDS = 300.0
+MAX_CONNECTION_AGE = 300.0
 """Maximum connection age in seconds. After a failover, the address may point to another server."""
 
 IsUsable = Callable[[], bool]
@@ -33,7 +33,7 @@ class ConnectionOrigin:
 
     def is_outdated(self) -> bool:
         """Whether a new connection might reach another server: this one is old, or the engine was disposed."""
-        return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > KEPT_SECONDS
+        return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > MAX_CONNECTION_AGE
 
 
 def check_on_checkout(engine: sa.Engine, create_check: Callable[[Any, ConnectionPoolEntry], IsUsable]) -> None:
@@ -82,7 +82,7 @@ class ConnectionCache:
         """Whether another thread may be waiting for a pooled connection."""
         pool = self._engine.pool
         # Pools for SQLite files have no limit.
-        return isinstance(pool, QueuePool) and pool.size() > 0 and pool.checkedout() >= AT_MOST
+        return isinstance(pool, QueuePool) and pool.size() > 0 and pool.checkedout() >= MAX_CONNECTIONS
 
     def _take_cached(self) -> tuple[PoolProxiedConnection, IsUsable, Pool] | None:
         try:

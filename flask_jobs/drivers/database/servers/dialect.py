@@ -101,10 +101,10 @@ class Dialect(ABC):
         """Raise `ConfigurationError` if the server lacks a feature that the driver needs."""
 
     @abstractmethod
-    def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
+    def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
         """Begin a read-write transaction that is protected from writes between its reads and its writes.
 
-        Unless `lasting` is set, the commit may skip the disk flush, and be lost in a power failure.
+        Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
 
     @abstractmethod
@@ -116,12 +116,14 @@ class Dialect(ABC):
         """Roll back the transaction."""
 
     @abstractmethod
-    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+    def run_autocommit(
+        self, connection: PoolProxiedConnection, single: SingleStatement, module: Any
+    ) -> StatementResult:
         """Run the statement and commit, or roll back on error. `module` is the DBAPI module."""
 
     def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
         """Run the statement and commit, without waiting for the response if possible."""
-        self.run_alone(connection, single, module)
+        self.run_autocommit(connection, single, module)
 
     def pipeline(
         self, connection: PoolProxiedConnection
@@ -336,14 +338,14 @@ class Statement:
 class SingleStatement:
     """A bound statement that runs in its own transaction, after the statements in `before`.
 
-    Only its result is returned. Unless `lasting` is set, the commit may skip the disk flush, and be lost in a power
+    Only its result is returned. Unless `durable` is set, the commit may skip the disk flush, and be lost in a power
     failure.
     """
 
     statement: Statement
     parameters: Any
     before: Sequence[Statement]
-    lasting: bool
+    durable: bool
 
 
 @fast_dataclass

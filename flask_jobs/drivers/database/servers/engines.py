@@ -18,11 +18,11 @@ from ....config.urls import mask_password
 from ....errors import ConfigurationError
 from . import connection_cache
 from .app_connections import AppConnections, Arguments, Context, Limit, connect_options
-from .connection_cache import AT_MOST, POOL_SIZE, IsUsable, check_on_checkout
+from .connection_cache import MAX_CONNECTIONS, POOL_SIZE, IsUsable, check_on_checkout
 from .dialect import Dialect
 from .mysql.dialect import CONFIGURED, Mysql
 from .postgresql.dialect import Postgresql
-from .postgresql.sessions import AnswerTimeout, Session, register_session
+from .postgresql.sessions import ResponseTimeout, Session, register_session
 from .sqlite import FileWithDeadline, OpenFile, Sqlite, use_explicit_transactions
 
 BUSY_TIMEOUT = 5.0
@@ -117,7 +117,7 @@ class _SqliteSettings:
 CONNECT_TIMEOUT = 3
 """Connection timeout in seconds."""
 
-ANSWER_TIMEOUT = 10
+RESPONSE_TIMEOUT = 10
 """Seconds to wait for a response from the server."""
 
 # Seconds to wait beyond the statement timeout, so that the server can report the timeout itself.
@@ -132,9 +132,9 @@ _FOUND_ROWS, _MULTI_STATEMENTS = 1 << 1, 1 << 16
 # LIFO, so that surplus connections stay idle until the server closes them.
 _POOL: Mapping[str, Any] = {
     "pool_size": POOL_SIZE,
-    "max_overflow": AT_MOST - POOL_SIZE,
+    "max_overflow": MAX_CONNECTIONS - POOL_SIZE,
     "pool_use_lifo": True,
-    "pool_timeout": ANSWER_TIMEOUT,
+    "pool_timeout": RESPONSE_TIMEOUT,
     "pool_reset_on_return": None,
 }
 
@@ -171,10 +171,10 @@ def _open_postgresql(
     url = _with_driver(url, _POSTGRESQL)
     arguments: dict[str, Any] = {
         "connect_timeout": CONNECT_TIMEOUT,
-        "keepalives_idle": ANSWER_TIMEOUT,
+        "keepalives_idle": RESPONSE_TIMEOUT,
         "keepalives_interval": 3,
         "keepalives_count": 3,
-        "tcp_user_timeout": ANSWER_TIMEOUT * 1_000,
+        "tcp_user_timeout": RESPONSE_TIMEOUT * 1_000,
         "application_name": "flask_jobs",
     }
     if url.get_driver_name() == "psycopg":
@@ -185,7 +185,7 @@ def _open_postgresql(
         overrides["connect_timeout"] = math.ceil(answer_within)
     # A pooler accepts a connection immediately, but its first statement waits for a free server connection. psycopg2's
     # hstore lookup would run without this timeout.
-    limit = partial(AnswerTimeout(ANSWER_TIMEOUT).enforce, session=Session(answer_within))
+    limit = partial(ResponseTimeout(RESPONSE_TIMEOUT).enforce, session=Session(answer_within))
     connecting = connect_options(url, app, lambda from_app: {**from_app, **overrides}, limit)
     engine = sa.create_engine(url, isolation_level="AUTOCOMMIT", use_native_hstore=False, **connecting, **_POOL)
     _limit_initialization(engine.dialect, limit)
@@ -225,8 +225,8 @@ def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within
     url = _with_driver(url, _MYSQL)
     arguments: dict[str, Any] = {
         "connect_timeout": CONNECT_TIMEOUT,
-        "read_timeout": ANSWER_TIMEOUT,
-        "write_timeout": ANSWER_TIMEOUT,
+        "read_timeout": RESPONSE_TIMEOUT,
+        "write_timeout": RESPONSE_TIMEOUT,
         "charset": "utf8mb4",
     }
     overrides = _not_in_url(url, arguments)
@@ -249,9 +249,9 @@ def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within
 
 _MYSQL_SETTINGS = {
     "sql_mode": "'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'",
-    "innodb_lock_wait_timeout": ANSWER_TIMEOUT // 2,
+    "innodb_lock_wait_timeout": RESPONSE_TIMEOUT // 2,
     # For DDL, which waits for every transaction that has used the table, and blocks all others meanwhile.
-    "lock_wait_timeout": ANSWER_TIMEOUT // 2,
+    "lock_wait_timeout": RESPONSE_TIMEOUT // 2,
 }
 
 _MYSQL_SESSION = (
@@ -265,7 +265,7 @@ def _prepare_session(connection: Any, entry: ConnectionPoolEntry) -> None:
     connection.autocommit(False)
     for limit in ("_read_timeout", "_write_timeout"):
         if getattr(connection, limit, 0) is None:
-            setattr(connection, limit, ANSWER_TIMEOUT)
+            setattr(connection, limit, RESPONSE_TIMEOUT)
     cursor = connection.cursor()
     for statement in _MYSQL_SESSION:
         cursor.execute(statement)
@@ -296,7 +296,7 @@ class _MysqlSession:
 
     def is_usable(self) -> bool:
         now = clock.monotonic()
-        if now - self._opened_at > connection_cache.KEPT_SECONDS or not _has_no_input(self._connection._sock):
+        if now - self._opened_at > connection_cache.MAX_CONNECTION_AGE or not _has_no_input(self._connection._sock):
             return False
         if now - self._checked_at >= _PING_AFTER:
             if not self._should_ping:

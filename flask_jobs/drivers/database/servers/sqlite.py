@@ -74,7 +74,7 @@ class Sqlite(OnConflictDialect):
         if disk.total and not disk.free:
             raise StoreRefused(f"The disk of {file} is full, so jobs cannot be dispatched. Free some space.")
 
-    def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
+    def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
         # A transaction that reads first fails at its first write if another process wrote in between.
         connection.cursor().execute("BEGIN IMMEDIATE")
 
@@ -84,7 +84,9 @@ class Sqlite(OnConflictDialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.rollback()
 
-    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+    def run_autocommit(
+        self, connection: PoolProxiedConnection, single: SingleStatement, module: Any
+    ) -> StatementResult:
         # A single write statement waits for the write lock like BEGIN IMMEDIATE. On an app connection, the sqlite3
         # module implicitly begins a transaction first.
         raw = connection.driver_connection

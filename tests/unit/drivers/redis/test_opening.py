@@ -10,7 +10,7 @@ import redis
 from flask_jobs import config
 from flask_jobs.drivers import BUILT_IN, Surroundings, factory
 from flask_jobs.drivers.redis.driver import RedisDriver
-from flask_jobs.drivers.redis.topology import find_topology, with_limit
+from flask_jobs.drivers.redis.topology import find_topology, with_timeout
 from flask_jobs.errors import ConfigurationError
 
 
@@ -42,7 +42,7 @@ def test_client_takes_precedence_over_url_and_is_left_open(tmp_path):
 
 @pytest.mark.parametrize("url", ["redis://h:1/0", "redis+sentinel://:secret@h:1,i:2/primary/3"])
 def test_dashboard_timeout_overrides_the_url_timeout(url):
-    pool = find_topology(with_limit(f"{url}?socket_timeout=30&client_name=a%20shop", 2.0), "key").pool()
+    pool = find_topology(with_timeout(f"{url}?socket_timeout=30&client_name=a%20shop", 2.0), "key").pool()
 
     limits = [pool.connection_kwargs[name] for name in ("socket_timeout", "socket_connect_timeout", "client_name")]
     assert limits == [2.0, 2.0, "a shop"]

@@ -99,7 +99,7 @@ def test_baseline_is_computed_from_stats() -> None:
 def test_findings_open_and_close_once_even_across_supervisors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leader, "_TIMES_ITS_COST", 0.0)
+    monkeypatch.setattr(leader, "_BACKOFF_FACTOR", 0.0)
     app, received, driver = SimpleNamespace(), list[tuple[str, Any]](), MemoryDriver()
     late, silent = (Finding(kind, f"{kind}!", "Act.", "mail") for kind in ("late-queue", "silent-host"))
 

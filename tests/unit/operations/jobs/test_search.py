@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 
 from flask_jobs.driver.validation import is_queue_name
-from flask_jobs.operations.jobs.browsing import first_wanted
+from flask_jobs.operations.jobs.browsing import first_matches
 from flask_jobs.operations.jobs.search import Search
 from tests.support.searches import any_search
 from tests.unit.support.values import envelope
@@ -115,10 +115,10 @@ def test_displayed_search_hides_field_values() -> None:
 
 
 def test_search_resumes_after_the_last_job_read() -> None:
-    rows = [{"id": n, "is_wanted": n % 2 == 0} for n in range(10)]
+    rows = [{"id": n, "is_match": n % 2 == 0} for n in range(10)]
 
-    first = first_wanted(iter(rows), limit=2)
-    rest = first_wanted(iter(rows[3:]), limit=9)
+    first = first_matches(iter(rows), limit=2)
+    rest = first_matches(iter(rows[3:]), limit=9)
 
     assert ([row["id"] for row in first.rows], first.last, first.read) == ([0, 2], rows[2], 3)
     assert ([row["id"] for row in rest.rows], rest.last) == ([4, 6, 8], None)

@@ -10,7 +10,7 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.notes.stats import (
     HOUR,
-    MOST_JOBS,
+    MAX_JOBS,
     OTHERS,
     Histogram,
     Stats,
@@ -73,9 +73,9 @@ def test_stats_are_summed_by_queue_by_name_and_overall() -> None:
 
 
 def test_names_beyond_the_limit_are_counted_as_others() -> None:
-    stats = make_stats(*(attempt(name=f"job-{number}") for number in range(MOST_JOBS + 50)))
+    stats = make_stats(*(attempt(name=f"job-{number}") for number in range(MAX_JOBS + 50)))
 
-    assert stats.total().outcomes["done"] == MOST_JOBS + 50
+    assert stats.total().outcomes["done"] == MAX_JOBS + 50
     assert stats.total(name=OTHERS).outcomes["done"] == 50
 
 
@@ -121,12 +121,12 @@ def test_rows_are_not_counted_twice_after_a_failed_delete() -> None:
 
 def test_stats_of_any_size_fit_in_a_note() -> None:
     driver, minute = MemoryDriver(), driver_minute()
-    stats = make_stats(*(attempt(name=f"{'x' * 110}-{number}", queue="q" * 80) for number in range(MOST_JOBS)))
+    stats = make_stats(*(attempt(name=f"{'x' * 110}-{number}", queue="q" * 80) for number in range(MAX_JOBS)))
 
     driver.write_notes([raw_note("a:1", minute, stats)])
 
     assert len(stats.text()) <= LONGEST_NOTE
-    assert read_stats(driver, since=minute)[minute].total().outcomes == {"done": MOST_JOBS}
+    assert read_stats(driver, since=minute)[minute].total().outcomes == {"done": MAX_JOBS}
 
 
 def driver_minute() -> float:

@@ -79,7 +79,7 @@ class Mysql(Dialect):
                 "LOCKED on InnoDB tables. Upgrade to at least MySQL 8.0.1 or MariaDB 10.6."
             ) from error
 
-    def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
+    def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
         # The first statement implicitly begins a transaction.
         if CONFIGURED not in connection.info:
             connection.cursor().execute(READ_COMMITTED)
@@ -90,13 +90,15 @@ class Mysql(Dialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.rollback()
 
-    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+    def run_autocommit(
+        self, connection: PoolProxiedConnection, single: SingleStatement, module: Any
+    ) -> StatementResult:
         texts = [each.text for each in (*single.before, single.statement)]
         cursor: Any = connection.cursor()
         try:
             if (send := self.pipeline(connection)) is not None:
                 return list(send([("; ".join([*texts, "COMMIT"]), single.parameters)]))[-2]
-            self.begin(connection, lasting=single.lasting)
+            self.begin(connection, durable=single.durable)
             for text in texts:
                 cursor.execute(text, single.parameters)
             connection.commit()
@@ -280,7 +282,7 @@ def _message(cause: BaseException) -> str:
 
 
 # Maximum characters per message. A server's `max_allowed_packet` may be barely larger than a job.
-_MOST = 100_000
+_MAX_MESSAGE_SIZE = 100_000
 
 
 def _send_pipelined(connection: PoolProxiedConnection, steps: Sequence[BoundStatement]) -> Iterator[StatementResult]:
@@ -304,7 +306,7 @@ def _messages(texts: Sequence[str]) -> Iterator[str]:
     together: list[str] = []
     size = 0
     for text in texts:
-        if together and size + len(text) > _MOST:
+        if together and size + len(text) > _MAX_MESSAGE_SIZE:
             yield "; ".join(together)
             together, size = [], 0
         together.append(text)

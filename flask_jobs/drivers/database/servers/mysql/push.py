@@ -65,7 +65,7 @@ class MysqlJobInserter(JobInserter):
     def _store_autocommit(self, row: Parameters) -> bool:
         try:
             before = [self._insert_row[False]]
-            return not self._database.change_alone(self._remove_if_used, row, lasting=True, before=before)
+            return not self._database.write_autocommit(self._remove_if_used, row, durable=True, before=before)
         except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
                 raise
@@ -87,7 +87,7 @@ class MysqlJobInserter(JobInserter):
         used_ids = self._remove_used(transaction, [push.envelope.id for push in pushes], push_token)
         return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in results]
 
-    def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
+    def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait until no other transaction is about to take several unique keys."""
         # InnoDB waits at the key itself, so two transactions with the same keys in different orders would deadlock. It
         # has no named lock that a commit releases. So the transaction locks a row that always exists and never changes.

@@ -23,7 +23,7 @@ from .protocol import PreparedStatements
 from .sessions import (
     QUERY_SETTINGS,
     STATEMENT_SECONDS,
-    AnswerTimeout,
+    ResponseTimeout,
     configure_session,
     session_of,
     transaction_settings,
@@ -106,7 +106,7 @@ class Postgresql(OnConflictDialect):
     insert = postgresql.Insert
 
     def __init__(self) -> None:
-        self._answer_timeout = AnswerTimeout(STATEMENT_SECONDS + 2)
+        self._response_timeout = ResponseTimeout(STATEMENT_SECONDS + 2)
         self._prepared = PreparedStatements()
 
     def check_engine(self, engine: sa.Engine) -> None:
@@ -116,9 +116,9 @@ class Postgresql(OnConflictDialect):
         # A bare number would have type numeric.
         return sa.cast(timestamp, sa.Double)
 
-    def begin(self, connection: PoolProxiedConnection, *, lasting: bool = True) -> None:
+    def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
         session = self._prepared.session(connection)
-        connection.cursor().execute(f"BEGIN; {transaction_settings(session, lasting=lasting)}")
+        connection.cursor().execute(f"BEGIN; {transaction_settings(session, durable=durable)}")
 
     def commit(self, connection: PoolProxiedConnection) -> None:
         connection.cursor().execute("COMMIT")
@@ -126,14 +126,16 @@ class Postgresql(OnConflictDialect):
     def rollback(self, connection: PoolProxiedConnection) -> None:
         connection.cursor().execute("ROLLBACK")
 
-    def run_alone(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
+    def run_autocommit(
+        self, connection: PoolProxiedConnection, single: SingleStatement, module: Any
+    ) -> StatementResult:
         return self._prepared.run(connection, single, module)
 
     def read_each(
         self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
     ) -> list[Sequence[tuple[Any, ...]]]:
         # Prepared statements, because planning takes far longer than running them.
-        return [self.run_alone(connection, read, module).rows for read in reads]
+        return [self.run_autocommit(connection, read, module).rows for read in reads]
 
     def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
         self._prepared.send(connection, single, module)
@@ -142,13 +144,13 @@ class Postgresql(OnConflictDialect):
     def on_checkout(self, connection: PoolProxiedConnection) -> Iterator[None]:
         raw: Any = connection.driver_connection
         session = session_of(connection)
-        with self._answer_timeout.enforce(raw, session), NO_OP if raw.autocommit else _autocommit(raw):
+        with self._response_timeout.enforce(raw, session), NO_OP if raw.autocommit else _autocommit(raw):
             configure_session(connection, session)
             yield
 
     @contextmanager
     def reading(self, connection: PoolProxiedConnection) -> Iterator[None]:
-        if not transaction_settings(self._prepared.session(connection), lasting=True):
+        if not transaction_settings(self._prepared.session(connection), durable=True):
             yield
             return
         # The session may be shared, so the settings must be scoped to a transaction.
@@ -163,7 +165,7 @@ class Postgresql(OnConflictDialect):
 
     def restart_timeout(self, connection: PoolProxiedConnection) -> None:
         raw: Any = connection.driver_connection
-        self._answer_timeout.renew(raw.fileno())
+        self._response_timeout.renew(raw.fileno())
 
     @contextmanager
     def creating_tables(self, engine: sa.Engine) -> Iterator[sa.Connection]:
@@ -215,7 +217,7 @@ class Postgresql(OnConflictDialect):
         # A lock distinguishes a database from its replicas and restored copies, which have the same name and ids.
         try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
         with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
-            with self._answer_timeout.enforce(own.connection.driver_connection, session_of(own.connection)):
+            with self._response_timeout.enforce(own.connection.driver_connection, session_of(own.connection)):
                 own.exec_driver_sql(try_lock).close()
             return not _query(connection, try_lock)[0][0]
 

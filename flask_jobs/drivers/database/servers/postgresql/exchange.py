@@ -54,7 +54,7 @@ class SingleRoundTrip:
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Acknowledge the jobs, and return the stale settlements."""
         acks = cast("Sequence[Ack]", settlements)
-        ack_count = self._database.run_alone(self._ack, self._ack_parameters(acks), lasting=True)[0][0]
+        ack_count = self._database.run_autocommit(self._ack, self._ack_parameters(acks), durable=True)[0][0]
         return self._settled(acks, ack_count)
 
     def exchange(
@@ -77,7 +77,7 @@ class SingleRoundTrip:
         many = len(queues) >= MANY_QUEUES
         if self.can_settle(acks):
             statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
-            rows = self._database.run_alone(statement, parameters, lasting=True)
+            rows = self._database.run_autocommit(statement, parameters, durable=True)
         else:
             rows = self._exchange_tied(acks, self._exchange[True, many], parameters)
         now, has_expired, ack_count, _, nth = rows[0][:5]
@@ -96,7 +96,9 @@ class SingleRoundTrip:
         """
         partitions = self._partitions
         params = partitions.prepare_advance(changed)
-        rows = self._database.run_alone(partitions.advance_all, params, lasting=False, before=[partitions.lock_all])
+        rows = self._database.run_autocommit(
+            partitions.advance_all, params, durable=False, before=[partitions.lock_all]
+        )
         self._database.wake({queue for (queue,) in rows})
 
     def _exchange_tied(self, acks: Sequence[Ack], pop: Statement, parameters: Parameters) -> Sequence[Row]:
@@ -108,7 +110,7 @@ class SingleRoundTrip:
         if changed := {one.number: one.queue for one in partitions if one is not None}:
             params |= self._partitions.prepare_advance(changed)
             before += [self._partitions.lock_all, self._partitions.advance_all]
-        return self._database.run_alone(pop, params, lasting=True, before=before, wakes=set(changed.values()))
+        return self._database.run_autocommit(pop, params, durable=True, before=before, wakes=set(changed.values()))
 
     def _queue_parameters(self, queues: Sequence[str]) -> dict[str, object]:
         due_first = self._reserver.due_first

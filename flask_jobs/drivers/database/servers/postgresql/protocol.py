@@ -237,7 +237,7 @@ class PreparedStatements:
     def run(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
         """Run the statement and those before it in one round trip, and prepare them first if needed."""
         session = self.session(connection)
-        settings = transaction_settings(session, lasting=single.lasting)
+        settings = transaction_settings(session, durable=single.durable)
         texts = [each.text for each in (*single.before, single.statement)]
         if session is None:
             return _send_text(connection, settings + "; ".join(texts), single.parameters, module)

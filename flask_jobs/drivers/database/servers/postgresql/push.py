@@ -26,7 +26,7 @@ class PostgresqlJobInserter(JobInserter):
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
         local_clock = database.compile.local_clock
-        self._queue_for_keys = text_statement(sql.QUEUE_FOR_KEYS, local_clock=local_clock)
+        self._lock_keys = text_statement(sql.LOCK_KEYS, local_clock=local_clock)
         self._free_keys = text_statement(sql.FREE_KEYS, local_clock=local_clock)
         self._store = _for_each_target(sql.STORE, local_clock=local_clock)
         self._store_one = _for_each_target(sql.STORE_ONE, local_clock=local_clock)
@@ -48,11 +48,11 @@ class PostgresqlJobInserter(JobInserter):
         if len(pushes) == 1:
             params = {**rows[0], **keys}
             store, before = self._store_one[bool(keys)], [self._free_keys] if keys else []
-            stored = self._database.run_alone(store, params, lasting=True, before=before, wakes=queues)
+            stored = self._database.run_autocommit(store, params, durable=True, before=before, wakes=queues)
             results = [Pushed(pushes[0].envelope.id, stored=bool(stored))]
         else:
             params = _row_parameters(rows, within=False)
-            found = self._database.run_alone(self._store[False], params, lasting=True, wakes=queues)
+            found = self._database.run_autocommit(self._store[False], params, durable=True, wakes=queues)
             results = _results(pushes, found)
         if not keys or results[0].stored:
             return results
@@ -78,10 +78,10 @@ class PostgresqlJobInserter(JobInserter):
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
         return self._resolve_conflicts(transaction, results, rows) if keys else results
 
-    def queue_for_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
+    def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait for other transactions that acquire any of the same unique keys. All lock in the same order."""
         if stripes := _stripes(pushes):
-            transaction.rows(self._queue_for_keys, stripes)
+            transaction.rows(self._lock_keys, stripes)
 
     def insert_with_ties(self, transaction: Transaction, row: Parameters) -> bool:
         """Insert one row with ties. Return False if its id is used or its unique key is held."""

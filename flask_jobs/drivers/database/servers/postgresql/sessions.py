@@ -97,7 +97,7 @@ class Session:
     def use(self) -> bool:
         """Record a use of the session. Return False if it is too old, or close to the server's idle timeout."""
         before, self._used_at = self._used_at, clock.monotonic()
-        is_old = self._used_at - self._opened_at > connection_cache.KEPT_SECONDS
+        is_old = self._used_at - self._opened_at > connection_cache.MAX_CONNECTION_AGE
         return not is_old and self._used_at - before < self.idle_limit - _IDLE_MARGIN
 
     def drain(self, raw: Any) -> bool:
@@ -151,18 +151,18 @@ def configuration(backend_pid: object, session: Session) -> str:
     return _CONFIGURE_SESSION.format(pid=backend_pid, milliseconds=session.milliseconds)
 
 
-def transaction_settings(session: Session | None, *, lasting: bool) -> str:
+def transaction_settings(session: Session | None, *, durable: bool) -> str:
     """Return the statements that start each transaction. They override the server's defaults."""
     settings = []
     if session is None or not session.is_configured:
         settings.append(_FOR_A_TRANSACTION.format(milliseconds=(session or Session()).milliseconds))
-    return "".join(f"{setting}; " for setting in (settings if lasting else [*settings, _UNFLUSHED]))
+    return "".join(f"{setting}; " for setting in (settings if durable else [*settings, _UNFLUSHED]))
 
 
 # Seconds between deadline checks.
 
 
-_CHECK_EVERY = 0.5
+_CHECK_INTERVAL = 0.5
 
 # Seconds to wait beyond the statement timeout, so that the server can report the timeout itself.
 _MARGIN = 0.2
@@ -171,7 +171,7 @@ _MARGIN = 0.2
 _IDLE_CHECKS = 2
 
 
-class AnswerTimeout:
+class ResponseTimeout:
     """Shuts down connections that get no response for `seconds`. Thread-safe.
 
     libpq waits indefinitely for a response, as long as the server's operating system keeps the connection alive. After
@@ -217,7 +217,7 @@ class AnswerTimeout:
     def _check_deadlines(self) -> None:
         idle = 0
         while True:
-            time.sleep(_CHECK_EVERY)
+            time.sleep(_CHECK_INTERVAL)
             with self._lock:
                 self._shut_overdue()
                 idle = 0 if self._deadlines else idle + 1

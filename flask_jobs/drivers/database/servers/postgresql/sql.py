@@ -104,7 +104,7 @@ WHERE unique_key = ANY (ARRAY (SELECT json_array_elements_text(%(keys)s::json)))
     AND key_until <= {now}"""
 """Releases these unique keys if they have expired, so that other jobs can acquire them."""
 
-QUEUE_FOR_KEYS = """
+LOCK_KEYS = """
 SELECT pg_advisory_xact_lock(710251473, s.stripe::int)
 FROM (SELECT value AS stripe FROM json_array_elements_text(%(stripes)s::json) OFFSET 0) AS s"""
 """Waits for other transactions that are about to acquire several unique keys.

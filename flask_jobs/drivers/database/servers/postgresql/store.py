@@ -100,11 +100,13 @@ class PostgresqlLocks(Locks):
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
         """Release the holder's slot. Return False if it holds none."""
-        return bool(self._database.run_alone(self._release, {"lock_key": key, "lock_holder": holder_id}, lasting=True))
+        return bool(
+            self._database.run_autocommit(self._release, {"lock_key": key, "lock_holder": holder_id}, durable=True)
+        )
 
     @retry_on_conflict
     def _insert(self, row: dict[str, object]) -> bool:
-        return bool(self._database.run_alone(self._take_unused, row, lasting=True))
+        return bool(self._database.run_autocommit(self._take_unused, row, durable=True))
 
 
 class PostgresqlStore(DatabaseStore):
@@ -127,6 +129,6 @@ class PostgresqlStore(DatabaseStore):
         ordered = sorted(quotas, key=lambda quota: quota.key)
         rows = [{"key": one.key, "amount": one.amount, "length": one.length, "span": one.span} for one in ordered]
         params = {"quotas": json.dumps(rows), "owner": owner, "limiter": name}
-        found = self._database.run_alone(self._charge, params, lasting=True, before=[self._lock_limits])
+        found = self._database.run_autocommit(self._charge, params, durable=True, before=[self._lock_limits])
         numbers = {key: number for key, number, _ in found if key is not None}
         return Granted(tuple([Place(quota, numbers[quota.key]) for quota in quotas])) if numbers else None

@@ -25,10 +25,10 @@ logger = logging.getLogger(__name__)
 _FALLBACK_POLL_INTERVAL = 0.05
 
 # Seconds between polls while listening, because notifications may be lost or held back by a proxy.
-_LOOKING = 0.25
+_POLL_INTERVAL = 0.25
 
-# A job stored right after a notification does not trigger another. This must be more than `notifier.AWAKE`.
-_AGAIN = 0.005
+# A job stored right after a notification does not trigger another. This must be more than `notifier.NOTIFY_INTERVAL`.
+_RECHECK_DELAY = 0.005
 
 # Seconds before reconnecting after a failed connection attempt.
 _RECONNECT_DELAY = 2.0
@@ -61,7 +61,7 @@ class NotificationWatch:
             if clock.monotonic() >= self._recheck_at:
                 self._recheck_at = math.inf
                 self._missed += 1
-            polls = int(clock.monotonic() / _LOOKING)
+            polls = int(clock.monotonic() / _POLL_INTERVAL)
             return self._missed + polls + sum(self._notified[queue] for queue in queues)
 
     def pause(self, limit: float) -> None:
@@ -111,7 +111,7 @@ class NotificationWatch:
         try:
             if _is_readable(self._connection):
                 self._notified.update(_payloads(self._connection))
-                self._recheck_at = clock.monotonic() + _AGAIN
+                self._recheck_at = clock.monotonic() + _RECHECK_DELAY
         except (OSError, ValueError, self._engine.dialect.loaded_dbapi.Error) as error:
             logger.debug("Lost the connection that listens for notifications; opening a new one: %s", error)
             self._disconnect()
