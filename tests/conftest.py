@@ -14,7 +14,7 @@ from tests.support import rotation
 from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
 from tests.support.processes import running_tests
-from tests.support.ran_where import RanWhere
+from tests.support.server_report import ServerReport
 from tests.support.system import SystemTests
 from tests.support.watchdog import Watchdog
 
@@ -41,7 +41,7 @@ settings.load_profile("untimed")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.pluginmanager.register(RanWhere())
+    config.pluginmanager.register(ServerReport())
     config.pluginmanager.register(Watchdog())
     config.pluginmanager.register(SystemTests())
     config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))

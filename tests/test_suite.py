@@ -57,7 +57,7 @@ import json, os, sys
 from tests.support.processes import ServerProcess
 
 class Server(ServerProcess):
-    def answers(self):
+    def is_ready(self):
         return True
 
 def test_serves(tmp_path):

@@ -25,7 +25,7 @@ from flask import Flask
 from flask_jobs import Jobs
 from flask_jobs.driver import Driver
 from tests.chaos.stores import Connection, open_store
-from tests.support.brokers import OwnQueues, own_queues
+from tests.support.brokers import PrivateQueues, own_queues
 from tests.support.proxy import Proxy, proxy_to
 
 _LEDGER, _CONNECTIONS = "LEDGER", "CONNECTIONS"
@@ -78,14 +78,21 @@ class Outcome:
 class Run:
     """One run, with all its files in one folder."""
 
-    def __init__(self, folder: Path, proxy: Proxy, queues: OwnQueues, store: Connection, *, rng: random.Random) -> None:
+    def __init__(
+        self, folder: Path, proxy: Proxy, queues: PrivateQueues, store: Connection, *, rng: random.Random
+    ) -> None:
         self._ledger = folder / "ledger"
         self._log = folder / "log"
         self._proxy = proxy
         self._rng = rng
         # The CPU time of each killed worker.
         self._killed: dict[int, float] = {}
-        rabbit = {"driver": "rabbitmq", "store": "store", "prefix": queues.prefix, "url": queues.url_by(proxy.port)}
+        rabbit = {
+            "driver": "rabbitmq",
+            "store": "store",
+            "prefix": queues.prefix,
+            "url": queues.url_with_port(proxy.port),
+        }
         self._environment = {
             _LEDGER: str(self._ledger),
             _CONNECTIONS: json.dumps({"rabbit": rabbit, "store": store}),
@@ -160,7 +167,7 @@ class Run:
 
     def _cut_one(self) -> None:
         """Schedule a connection cut, either before a message arrives or between the message and its reply."""
-        cut = self._rng.choice((self._proxy.cut_before, self._proxy.lose_answer))
+        cut = self._rng.choice((self._proxy.cut_before, self._proxy.drop_reply))
         cut(self._rng.randrange(20), matching=b"")
 
     def _wait_for_cut(self, number: int, driver: Driver) -> None:

@@ -67,7 +67,7 @@ class Command:
 
         A connection cut may hit a command during startup. It then reports the error and exits, which is acceptable.
         """
-        code = self._process.ended(60)
+        code = self._process.wait(60)
         if self.expects_kill or code == 0:
             return None
         if (

@@ -124,7 +124,7 @@ class Faults:
                 self.proxy.freeze()
                 self._after(self.rng.uniform(0.05, min(1.0, self.lease / 3)), self.proxy.thaw)
             else:
-                cut = self.rng.choice([self.proxy.cut_before, self.proxy.lose_answer])
+                cut = self.rng.choice([self.proxy.cut_before, self.proxy.drop_reply])
                 cut(self.rng.randrange(5), matching=b"")
         return True
 

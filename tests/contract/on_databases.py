@@ -7,7 +7,7 @@ import time_machine
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.testing import contract
-from tests.support.databases import an_apps_engine, empty
+from tests.support.databases import create_app_engine, empty
 
 
 class OnDatabase:
@@ -29,7 +29,7 @@ class OnDatabase:
     def engines(cls, all_databases):
         """The app's engine, followed by the engines of the two drivers."""
         engine = all_databases(cls.server, open_engine, cls.python_driver)
-        return all_databases(cls.server, an_apps_engine, cls.python_driver), engine, engine
+        return all_databases(cls.server, create_app_engine, cls.python_driver), engine, engine
 
     @pytest.fixture(scope="class")
     @classmethod

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.contract.by_the_stores_clock import StoreClock, StoreClockForLocks, Timed, TimedLocks
 from tests.contract.on_databases import FullContract, OnDatabase
+from tests.contract.store_clock import StoreClock, StoreClockForLocks, Timed, TimedLocks
 from tests.support.databases import MARIADB
 
 

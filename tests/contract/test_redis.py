@@ -9,7 +9,7 @@ import time_machine
 
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.testing import contract
-from tests.contract.by_the_stores_clock import (
+from tests.contract.store_clock import (
     StoreClock,
     StoreClockForFullContract,
     StoreClockForLocks,

@@ -5,14 +5,14 @@ import sqlalchemy as sa
 
 from flask_jobs.drivers.database import open_engine
 from flask_jobs.testing import contract
-from tests.contract.by_the_stores_clock import (
+from tests.contract.on_databases import FullContract, OnDatabase
+from tests.contract.store_clock import (
     StoreClock,
     StoreClockForFullContract,
     StoreClockForLocks,
     Timed,
     TimedLocks,
 )
-from tests.contract.on_databases import FullContract, OnDatabase
 
 
 def disable_fsync(connection, _entry):

@@ -81,7 +81,7 @@ def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     worker, _ = start(command)
     worker.started().process.send_signal(signal.SIGTERM)
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert max_shutdown_seconds(command) <= int(settings["TimeoutStopSec"])
 
 
@@ -97,7 +97,7 @@ def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> No
     wait_until(lambda: subprocess.run(check, capture_output=True, check=False).returncode == 0)
     worker.process.send_signal(signal.SIGTERM)
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert max_shutdown_seconds(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
 
 
@@ -116,5 +116,5 @@ def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: An
     worker.process.send_signal(signal.SIGTERM)
 
     assert named_port["containerPort"] == 9090
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert max_shutdown_seconds(container["command"]) <= pod["spec"]["terminationGracePeriodSeconds"]

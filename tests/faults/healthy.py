@@ -99,7 +99,7 @@ def run(site: Site, *, seconds: float) -> Load:
     load.run(until=began + seconds)
     for supervisor in new:
         supervisor.send(signal.SIGTERM)
-    codes = [supervisor.ended() for supervisor in [*old, *new]]
+    codes = [supervisor.wait() for supervisor in [*old, *new]]
     assert codes == [0] * len(codes), codes
     return load
 

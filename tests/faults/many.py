@@ -42,7 +42,7 @@ class Traffic:
     def wait_until_done(self) -> None:
         """Wait until every job has finished and the queue is empty."""
         for producer in self._producers:
-            assert producer.ended(self._amount.limit) == 0, producer.log
+            assert producer.wait(self._amount.limit) == 0, producer.log
         self.until(1.0)
         self._wait(lambda: self._site.sizes()[:3] == (0, 0, 0))
 

@@ -14,7 +14,7 @@ import redis
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import open_engine
-from tests.faults.on_databases.test_server_away import end_all_sessions
+from tests.faults.on_databases.test_outages import end_all_sessions
 from tests.faults.workers import Site
 from tests.support.database_servers import DatabaseServer
 from tests.support.databases import MARIADB, POSTGRESQL, make_database, new_server, own_database, required_server
@@ -118,4 +118,4 @@ def store_on(server: ServerProcess) -> Store:
     if isinstance(server, RedisServer):
         return Keys(server.url, name, server)
     assert isinstance(server, DatabaseServer)
-    return Tables(make_database(server.url, name, lasting=True), server)
+    return Tables(make_database(server.url, name, durable=True), server)

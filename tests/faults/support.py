@@ -38,7 +38,7 @@ def start(script, *arguments, **environment):
     )
 
 
-def answer(process, timeout=100):
+def read_result(process, timeout=100):
     """Wait for the process and return its JSON output. Fail with its stderr if it exits with an error."""
     out, err = process.communicate(timeout=timeout)
     assert process.returncode == 0, err

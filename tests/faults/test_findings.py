@@ -124,7 +124,7 @@ def test_a_silent_host_is_reported_until_it_returns(fast_site: Site) -> None:
     fast_site.supervise("--queue", "mail").started()
     lost = fast_site.supervise().started()
     lost.send_all(signal.SIGKILL)
-    lost.ended()
+    lost.wait()
 
     with resolving(fast_site, "silent-host", os.uname().nodename):
         fast_site.supervise()

@@ -92,7 +92,7 @@ def workers_behind_a_proxy(site: Site, kind: str) -> Iterator[Proxy]:
 
 def kill(worker: Worker) -> None:
     worker.send(signal.SIGKILL)
-    worker.ended()
+    worker.wait()
 
 
 @pytest.mark.parametrize("step", [SOME, EACH])
@@ -108,7 +108,7 @@ def test_a_kill_at_any_message_between_links_loses_and_duplicates_no_link(
         while not is_done:
             chain = Round(site, message)
             chain.wait_for_first()
-            proxy.halt_at(message, carry_out=carried_out)
+            proxy.halt_at(message, execute=carried_out)
             chain.let_first_end()
             wait_until(lambda chain=chain: proxy.halted.is_set() or chain.has_begun_second, within=60)
             is_done = not proxy.halted.is_set()

@@ -28,7 +28,7 @@ def test_four_workers_run_each_of_many_short_jobs_once(site: Site, amount: int) 
     ids = site.dispatch(*[Brief("", 0.001)] * amount)
 
     workers = [site.work("--stop-when-empty") for _ in range(4)]
-    codes = [worker.ended(100) for worker in workers]
+    codes = [worker.wait(100) for worker in workers]
 
     assert codes == [0] * 4
     assert sorted(line["job"] for line in site.ledger("end")) == sorted(ids)

@@ -30,7 +30,7 @@ def test_each_job_from_several_producers_finishes_once_and_leaves_no_data(
         traffic.wait_until_done()
         for worker in traffic.workers:
             worker.send(signal.SIGTERM)
-        codes = [worker.ended() for worker in traffic.workers]
+        codes = [worker.wait() for worker in traffic.workers]
 
         assert codes == [0] * amount.workers
         assert_each_finished_once(site, amount)

@@ -7,7 +7,7 @@ import pytest
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import ErrorRecord, Fail, Room
 
-from .support import answer, job, open_driver, start
+from .support import job, open_driver, read_result, start
 
 AMOUNTS = [4_000, pytest.param(200_000, marks=[pytest.mark.volume, pytest.mark.timeout(900)])]
 
@@ -42,9 +42,9 @@ def test_an_interrupted_retry_of_all_jobs_requeues_each_old_failure_once(tmp_pat
     first = start("retry_all.py", file, upto, amount // 2_000)
     while first.poll() is None:
         fail_one(driver)
-    half = answer(first)
-    rest = answer(start("retry_all.py", file, upto, -1), timeout=600)
-    again = answer(start("retry_all.py", file, upto, -1))
+    half = read_result(first)
+    rest = read_result(start("retry_all.py", file, upto, -1), timeout=600)
+    again = read_result(start("retry_all.py", file, upto, -1))
 
     (queued, distinct) = connection.execute(
         "SELECT count(*), count(DISTINCT retried_from) FROM flask_jobs WHERE queue = 'default'"

@@ -74,7 +74,7 @@ class Worker:
         """Signal the worker's process group, as a terminal does."""
         os.killpg(self.pid, number)
 
-    def ended(self, limit: float = 60) -> int:
+    def wait(self, limit: float = 60) -> int:
         """Wait for the process to exit, and return its exit code."""
         return self.process.wait(limit)
 

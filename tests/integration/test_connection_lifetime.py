@@ -60,7 +60,7 @@ def proxied(request, store):
             queues = stack.enter_context(own_queues())
             queues.transport().depth("default")  # so that the queue is deleted afterwards
             proxy = stack.enter_context(proxy_to(queues.port, is_redis=False))
-            settings = {"url": queues.url_by(proxy.port), "prefix": queues.prefix, "queue_type": "classic"}
+            settings = {"url": queues.url_with_port(proxy.port), "prefix": queues.prefix, "queue_type": "classic"}
         broker = {} if store == "redis" else {"store": "database"}
         yield proxy, {"JOBS_DEFAULT": "main", "JOBS_CONNECTIONS": {"main": {"driver": store, **settings, **broker}}}
 
@@ -122,7 +122,7 @@ def test_disposing_the_engine_does_not_disturb_a_running_dispatch(proxied, tmp_p
         assert proxy.halted.wait(30)
         db.engine.dispose()
         assert count_connections(proxy) == 1
-        proxy.let_go()
+        proxy.release()
         thread.join()
         jobs.close()
     gc.collect()
@@ -155,7 +155,7 @@ DISPATCHES = {
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("kind", DISPATCHES)
-@pytest.mark.parametrize("fault", ["cut_before", "lose_answer"])
+@pytest.mark.parametrize("fault", ["cut_before", "drop_reply"])
 @pytest.mark.parametrize("position", [0, 1])
 def test_lost_connection_neither_loses_nor_duplicates_a_dispatch(proxied, warm_app, kind, fault, position):
     proxy, _ = proxied
@@ -174,7 +174,7 @@ def test_push_is_not_retried_if_remember_ids_is_too_short(proxied, tmp_path):
     config["JOBS_CONNECTIONS"]["main"]["remember_ids"] = 1
     with create_app(tmp_path, config).app_context():
         jobs.dispatch(greet())
-        proxy.lose_answer(0)
+        proxy.drop_reply(0)
 
         with pytest.raises(ConnectionLost):
             jobs.dispatch(greet())
@@ -187,7 +187,7 @@ def test_the_outcome_stays_unknown_if_the_second_attempt_cannot_connect(proxied,
         jobs.dispatch(greet())
         unused.bind(("127.0.0.1", 0))
         proxy.target = unused.getsockname()[1]
-        proxy.lose_answer(0)
+        proxy.drop_reply(0)
 
         with pytest.raises(ConnectionLost) as raised:
             jobs.dispatch(greet())

@@ -25,7 +25,7 @@ from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import envelope, pop, pop_ids, pop_one, push, release, room_for
 from flask_jobs.worker.context import WorkerContext
 from tests.support.apps import Note, note
-from tests.support.brokers import LentRabbitMq, own_queues, required_rabbitmq
+from tests.support.brokers import ReusableRabbitMq, own_queues, required_rabbitmq
 from tests.support.processes import free_port, wait_until
 from tests.support.proxy import proxy_to
 
@@ -105,7 +105,7 @@ class TestStoreUnavailable:
         with pytest.raises(ConnectionLost):
             without_store.wait(["default"], timeout=5.0, stopping=lambda: False)
 
-        assert not queues.was_delivered("default")
+        assert not queues.is_redelivered("default")
         assert pop(driver).reservations
 
     def test_no_messages_are_received_until_a_full_store_recovers(self, tmp_path, queues, open_driver):
@@ -117,7 +117,7 @@ class TestStoreUnavailable:
                     raise StoreRefused("the disk is full")
                 return super().push(pushes)
 
-        class Counting(LentRabbitMq):
+        class Counting(ReusableRabbitMq):
             received = 0
 
             def receive(self, queues, most):
@@ -219,7 +219,7 @@ class TestUnconfirmedSend:
     def test_message_is_resent_after_a_lost_confirmation(self, open_driver, queues, proxy, inspector):
         driver = open_driver(queues.transport(port=proxy.port))
         push(driver)
-        proxy.lose_answer(0, matching=PUBLISH)
+        proxy.drop_reply(0, matching=PUBLISH)
 
         ids = push(driver)
 
@@ -227,7 +227,7 @@ class TestUnconfirmedSend:
         assert pop_ids(driver, amount=4)[1:] == ids
 
     def test_duplicate_delivered_days_later_does_not_run_again(self, open_driver, queues):
-        class Silent(LentRabbitMq):
+        class Silent(ReusableRabbitMq):
             """Sends messages but never receives a confirmation."""
 
             def send(self, parcels):
@@ -256,7 +256,7 @@ class TestThreads:
         ids = push(driver)
         threads = [threading.Thread(target=lambda: [ids.extend(push(driver)) for _ in range(10)]) for _ in range(8)]
         if is_cut:
-            proxy.lose_answer(5, matching=PUBLISH)
+            proxy.drop_reply(5, matching=PUBLISH)
 
         for thread in threads:
             thread.start()

@@ -92,7 +92,7 @@ class TestFullStore:
 
         assert not read(driver)
         assert queues.transport().depth("default") == 3
-        assert not queues.was_delivered("default")
+        assert not queues.is_redelivered("default")
 
     def test_worker_holds_its_messages_until_the_store_has_space(self, driver, declare):
         declare(QUORUM | {"x-delivery-limit": 0})
@@ -115,7 +115,7 @@ class TestFullStore:
         push(driver)
         with pytest.raises(StoreRefused, match="too full"):
             driver.clear("default")
-        assert not queues.was_delivered("default")
+        assert not queues.is_redelivered("default")
 
     def test_rejected_messages_stay_in_the_broker_without_blocking_others(self, driver, queues, declare):
         ids = push(driver, 4)
@@ -244,14 +244,14 @@ def test_nothing_is_published_while_the_connection_is_blocked(queues):
     with proxy_to(queues.port, is_redis=False) as proxy:
         transport = queues.transport(port=proxy.port)
         transport.send([PARCEL])
-        proxy.tell_clients(frame(60, b"\x03low"))
+        proxy.send_to_clients(frame(60, b"\x03low"))
 
         assert transport.depth("default") == 1
         with pytest.raises(NotSent, match="alarm"):
             transport.send([PARCEL])
         assert "alarm" in transport.problems()[0]
 
-        proxy.tell_clients(frame(61))
+        proxy.send_to_clients(frame(61))
         wait_until(lambda: not transport.problems(), what="the end of the alarm")
         transport.send([PARCEL])
 

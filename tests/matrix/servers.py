@@ -46,7 +46,7 @@ class TcpServer(ServerProcess):
         super().__init__(folder, command)
         self.port = port
 
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         return is_listening(self.port)
 
 

@@ -14,7 +14,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.matrix.servers import is_listening
-from tests.support.databases import MARIADB, an_apps_engine
+from tests.support.databases import MARIADB, create_app_engine
 from tests.support.processes import free_port, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -79,7 +79,7 @@ def test_the_driver_interface_is_importable_from_its_former_paths():
 
 
 def test_a_mariadb_url_for_a_mysql_server_is_reported_with_its_correction(databases, monkeypatch):
-    if databases(MARIADB, an_apps_engine).dialect.is_mariadb:
+    if databases(MARIADB, create_app_engine).dialect.is_mariadb:
         pytest.skip("needs MySQL, not MariaDB")
     url = databases.url(MARIADB).set(drivername="mariadb+pymysql").render_as_string(hide_password=False)
     monkeypatch.setenv("FLASK_JOBS_CONNECTIONS__database__url", url)

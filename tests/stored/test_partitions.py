@@ -18,8 +18,8 @@ from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.drivers.redis.scripts import Scripts
 from flask_jobs.testing.contract.partitions import ids_of, partitioned, run_all
 from flask_jobs.testing.contract.support import pop, pop_one
-from tests.stored.test_stored import EXAMPLES
-from tests.support.databases import Databases, an_apps_engine
+from tests.stored.test_stored_jobs import EXAMPLES
+from tests.support.databases import Databases, create_app_engine
 from tests.support.servers import own_prefix, required_redis
 
 SERVERS = {"sqlite": None, "postgresql": "JOBS_TEST_POSTGRESQL", "mariadb": "JOBS_TEST_MARIADB"}
@@ -39,8 +39,8 @@ def engines(request: pytest.FixtureRequest, databases: Databases, tmp_path: Path
     server = SERVERS[request.param]
     if server is None:
         url = sa.make_url(f"sqlite:///{tmp_path / 'jobs.db'}")
-        return an_apps_engine(url), open_engine(url)
-    return databases(server, an_apps_engine), databases(server, open_engine)
+        return create_app_engine(url), open_engine(url)
+    return databases(server, create_app_engine), databases(server, open_engine)
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from flask_jobs.drivers.brokers.amqp_connection import ERRORS, Address, AmqpConn
 from flask_jobs.drivers.brokers.rabbitmq import RabbitMq
 from tests.support.processes import missing
 from tests.support.programs import STEPS
-from tests.support.ran_where import note_used
+from tests.support.server_report import record_server_used
 
 RABBITMQ = "JOBS_TEST_RABBITMQ"
 
@@ -36,22 +36,22 @@ def required_rabbitmq() -> str:
     url = os.environ.get(RABBITMQ) or (_DEFAULT_URL if "port" in STEPS else "")
     if not url or _version(url) is None:
         missing("RabbitMQ", f"no RabbitMQ server answers at {url or _DEFAULT_URL}; set {RABBITMQ}")
-    note_used(f"RabbitMQ {_version(url)}")
+    record_server_used(f"RabbitMQ {_version(url)}")
     return url
 
 
-class LentRabbitMq(RabbitMq):
+class ReusableRabbitMq(RabbitMq):
     """Stays connected when a driver closes it, because connecting takes longer than most tests."""
 
     def close(self) -> None:
         """Leave the connections open. By now the driver has acked or requeued every message it received."""
 
-    def end(self) -> None:
+    def disconnect(self) -> None:
         """Close the connections."""
         super().close()
 
 
-class OwnQueues:
+class PrivateQueues:
     """The queues of one test, under a unique prefix."""
 
     def __init__(self, url: str) -> None:
@@ -60,26 +60,26 @@ class OwnQueues:
         self._address = Address.of(url, "the URL")
         self._connection = AmqpConnection(self._address, "classic")
         self._used: set[str] = set()
-        self._transports: list[LentRabbitMq] = []
+        self._transports: list[ReusableRabbitMq] = []
 
     @property
     def port(self) -> int:
         """The server's port."""
         return self._address.port
 
-    def url_by(self, port: int) -> str:
+    def url_with_port(self, port: int) -> str:
         """Return the server's URL with a different port."""
         return self._url.replace(f":{self.port}", f":{port}")
 
     def transport(
-        self, *, port: int | None = None, queue_type: str = "classic", of: type[LentRabbitMq] = LentRabbitMq
-    ) -> LentRabbitMq:
+        self, *, port: int | None = None, queue_type: str = "classic", of: type[ReusableRabbitMq] = ReusableRabbitMq
+    ) -> ReusableRabbitMq:
         """Return a transport to these queues, optionally through another port. Classic queues are faster to create."""
         address = self._address if port is None else replace(self._address, port=port)
         self._transports.append(of(address, _Names(self.prefix, self._used), queue_type=queue_type))
         return self._transports[-1]
 
-    def was_delivered(self, queue: str) -> bool:
+    def is_redelivered(self, queue: str) -> bool:
         """Whether the next message in the queue is a redelivery."""
         self._connection.open()
         message = self._connection.channel.basic_get(f"{self.prefix}{queue}")
@@ -96,7 +96,7 @@ class OwnQueues:
     def disconnect(self) -> None:
         """Close the transports."""
         for transport in self._transports:
-            transport.end()
+            transport.disconnect()
 
     def delete(self) -> None:
         """Delete the queues, and close the transports."""
@@ -122,9 +122,9 @@ class _Names(QueueNames):
 
 
 @contextmanager
-def own_queues() -> Iterator[OwnQueues]:
+def own_queues() -> Iterator[PrivateQueues]:
     """Yield queues on the RabbitMQ test server, and delete them afterwards."""
-    queues = OwnQueues(required_rabbitmq())
+    queues = PrivateQueues(required_rabbitmq())
     try:
         yield queues
     finally:

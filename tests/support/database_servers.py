@@ -26,7 +26,7 @@ class DatabaseServer(ServerProcess):
     def is_installed() -> bool:
         """Whether the server's executables are installed."""
 
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the server accepts connections."""
         with socket.socket() as probe:
             if probe.connect_ex(("127.0.0.1", self.url.port or 0)) != 0:
@@ -44,8 +44,8 @@ class DatabaseServer(ServerProcess):
 class PostgresqlServer(DatabaseServer):
     """PostgreSQL. A graceful stop terminates open sessions."""
 
-    stopping = signal.SIGINT
-    killing = signal.SIGQUIT  # unlike SIGKILL, this also terminates its child processes
+    stop_signal = signal.SIGINT
+    kill_signal = signal.SIGQUIT  # unlike SIGKILL, this also terminates its child processes
 
     def __init__(self, folder: Path, *settings: str) -> None:
         user, data = unprivileged(), folder / "data"

@@ -30,7 +30,7 @@ _SERVER_CLASSES: dict[str, type[DatabaseServer]] = {POSTGRESQL: PostgresqlServer
 
 
 @cache
-def found_server(variable: str) -> tuple[sa.URL | None, str]:
+def find_server(variable: str) -> tuple[sa.URL | None, str]:
     """Return the server's URL, or None and the reason why there is none.
 
     Uses the server named in the environment, else one at the default port, else starts one for this test run.
@@ -61,7 +61,7 @@ def _start(variable: str, folder: Path) -> tuple[str, ServerProcess]:
 
 def required_server(variable: str) -> sa.URL:
     """Return the server's URL. If none is available, skip the test, or fail it in CI."""
-    url, why = found_server(variable)
+    url, why = find_server(variable)
     if url is None:
         missing(_NAMES[variable], why)
     return url
@@ -86,11 +86,11 @@ def own_database(server: sa.URL, name: str, **settings: object) -> Iterator[sa.U
         _run(server, *_drop_statements(server, name))
 
 
-def make_database(server: sa.URL, name: str, *, lasting: bool = False) -> sa.URL:
-    """Create or replace a database. If it is `lasting`, its commits survive a server crash."""
+def make_database(server: sa.URL, name: str, *, durable: bool = False) -> sa.URL:
+    """Create or replace a database. If it is `durable`, its commits survive a server crash."""
     statements = [text.format(name=name) for text in _CREATE_STATEMENTS[server.get_backend_name()]]
     _run(server, *_drop_statements(server, name), *statements)
-    if lasting and server.get_backend_name() == "postgresql":
+    if durable and server.get_backend_name() == "postgresql":
         _run(server, f"ALTER DATABASE {name} SET synchronous_commit = on")
     return open_engine(server).url.set(database=name)  # the URL now names the DBAPI driver
 
@@ -154,7 +154,7 @@ class Databases:
             self._urls[server] = self._stack.enter_context(own_database(required_server(server), name))
         if server not in self._in_use:
             self._in_use.add(server)
-            empty(self(server, an_apps_engine))
+            empty(self(server, create_app_engine))
         return self._urls[server]
 
     def __call__(
@@ -169,7 +169,7 @@ class Databases:
         return self._engines[key]
 
 
-def an_apps_engine(url: sa.URL) -> sa.Engine:
+def create_app_engine(url: sa.URL) -> sa.Engine:
     """Create an engine as an app would. It reconnects after other tests terminate its sessions."""
     return sa.create_engine(url, pool_pre_ping=True)
 

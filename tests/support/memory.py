@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 
-def peak_of(process: int | str = "self") -> float:
+def peak_memory(process: int | str = "self") -> float:
     """Return the process's peak RSS in megabytes. For another process this needs /proc, and is 0 without it.
 
     `ru_maxrss` is only the fallback, because it starts at the size of the parent process.

@@ -41,7 +41,7 @@ class PgBouncer(ServerProcess):
         folder.chmod(0o755)
         super().__init__(folder, [executable, config], user=unprivileged())
 
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self.url.port or 0)) == 0
 

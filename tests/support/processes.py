@@ -19,7 +19,7 @@ from typing import NoReturn, TypeVar
 import pytest
 
 from tests.support import reaper
-from tests.support.ran_where import note_missing
+from tests.support.server_report import record_server_missing
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ _RUN = "JOBS_TEST_RUN"
 
 def missing(server: str, why: str) -> NoReturn:
     """Skip the test because a server is unavailable. In CI, where all servers are required, fail it."""
-    note_missing(server, why)
+    record_server_missing(server, why)
     if os.environ.get("CI") == "true":
         pytest.fail(why)
     pytest.skip(why)
@@ -63,10 +63,10 @@ def free_port() -> int:
 class ServerProcess(ABC):
     """A server process with its own data folder. It can be stopped, and restarted with the same data and address."""
 
-    stopping = signal.SIGTERM
+    stop_signal = signal.SIGTERM
     """The signal for a graceful shutdown."""
 
-    killing = signal.SIGKILL
+    kill_signal = signal.SIGKILL
     """The signal for an immediate shutdown."""
 
     def __init__(self, folder: Path, command: Sequence[str | Path], *, user: str | None = None) -> None:
@@ -82,7 +82,7 @@ class ServerProcess(ABC):
         return self._process.pid
 
     @abstractmethod
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the server accepts connections."""
 
     def start(self) -> None:
@@ -99,16 +99,16 @@ class ServerProcess(ABC):
                 start_new_session=True,
             )
         if _RUN in os.environ:
-            reaper.register_server(Path(os.environ[_RUN]), self.pid, self.killing)
+            reaper.register_server(Path(os.environ[_RUN]), self.pid, self.kill_signal)
         wait_until(self._has_started, what=f"the first answer of {self._command[0]}", within=60)
 
     def stop(self) -> None:
         """Shut down gracefully, preserving all accepted writes."""
-        self._terminate(self.stopping)
+        self._terminate(self.stop_signal)
 
     def kill(self) -> None:
         """Stop immediately, as in a crash."""
-        self._terminate(self.killing)
+        self._terminate(self.kill_signal)
 
     def signal(self, number: int) -> None:
         """Send a signal to the server process."""
@@ -123,7 +123,7 @@ class ServerProcess(ABC):
     def _has_started(self) -> bool:
         assert self._process is not None
         assert self._process.poll() is None, (self.folder / "log").read_text()[-2_000:]
-        return self.answers()
+        return self.is_ready()
 
 
 @contextmanager

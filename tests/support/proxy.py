@@ -23,7 +23,7 @@ class _Fault:
 
     skip: int
     matching: bytes
-    carry_out: bool
+    execute: bool
     halt: bool = False
     hold_back: bool = False
 
@@ -38,7 +38,7 @@ class Proxy:
         self.cuts_made = 0
         self._cut: _Fault | None = None
         self.halted = threading.Event()
-        self.carried_out = threading.Event()
+        self.executed = threading.Event()
         self._released = threading.Event()
         self._clients: list[socket.socket] = []
         self._frozen = threading.Event()
@@ -52,36 +52,36 @@ class Proxy:
 
     def cut_before(self, number: int, *, matching: bytes = b"EVAL") -> None:
         """Forward `number` commands that match `matching`, then cut the connection before the next one."""
-        self._cut = _Fault(number, matching, carry_out=False)
+        self._cut = _Fault(number, matching, execute=False)
 
-    def lose_answer(self, number: int, *, matching: bytes = b"EVAL") -> None:
+    def drop_reply(self, number: int, *, matching: bytes = b"EVAL") -> None:
         """Forward `number` matching commands. Let the server execute the next one, then cut before its reply."""
-        self._cut = _Fault(number, matching, carry_out=True)
+        self._cut = _Fault(number, matching, execute=True)
 
-    def halt_at(self, number: int, *, carry_out: bool, matching: bytes = b"") -> None:
+    def halt_at(self, number: int, *, execute: bool, matching: bytes = b"") -> None:
         """Forward `number` matching commands, then block the traffic of all clients at the next one until `thaw`.
 
-        `halted` is set when that command arrives or, with `carry_out`, once the server has executed it. The client
+        `halted` is set when that command arrives or, with `execute`, once the server has executed it. The client
         never gets a reply, and `thaw` cuts its connection.
         """
         self.halted.clear()
-        self._cut = _Fault(number, matching, carry_out, halt=True)
+        self._cut = _Fault(number, matching, execute, halt=True)
 
     def hold_back(self, number: int, *, matching: bytes) -> None:
-        """Forward `number` matching commands, then hold back the next one until `let_go`, while others pass.
+        """Forward `number` matching commands, then hold back the next one until `release`, while others pass.
 
         `halted` is set when that command arrives. It reaches the server even if its client has disconnected.
         """
         self.halted.clear()
-        self.carried_out.clear()
+        self.executed.clear()
         self._released.clear()
-        self._cut = _Fault(number, matching, carry_out=True, hold_back=True)
+        self._cut = _Fault(number, matching, execute=True, hold_back=True)
 
-    def let_go(self) -> None:
-        """Forward the command that was held back. `carried_out` is set when the server has replied."""
+    def release(self) -> None:
+        """Forward the command that was held back. `executed` is set when the server has replied."""
         self._released.set()
 
-    def tell_clients(self, data: bytes) -> None:
+    def send_to_clients(self, data: bytes) -> None:
         """Send this to all connected clients, as if it came from the server."""
         for client in self._clients:
             if client.fileno() >= 0:
@@ -155,14 +155,14 @@ class Proxy:
                     elif cut.halt:
                         self._halt(cut, command, server)
                         return
-                    elif cut.carry_out:
+                    elif cut.execute:
                         server.sendall(command)
                         is_dropping_reply = True
                     else:
                         return
 
     def _halt(self, cut: _Fault, command: bytes, server: socket.socket) -> None:
-        if cut.carry_out:
+        if cut.execute:
             server.sendall(command)
             select.select([server], [], [], 5.0)  # wait for the reply; a timeout is harmless
         self._frozen.set()
@@ -176,7 +176,7 @@ class Proxy:
             time.sleep(0.01)
         server.sendall(command)
         select.select([server], [], [], 5.0)
-        self.carried_out.set()
+        self.executed.set()
 
     def _fault_for(self, command: bytes) -> _Fault | None:
         """Return the fault to inject at this command, if any."""

@@ -17,7 +17,7 @@ from redis.retry import Retry
 
 from tests.support.processes import LIMIT, ServerProcess, free_port, missing, shared, wait_until
 from tests.support.programs import STEPS, program
-from tests.support.ran_where import note_used
+from tests.support.server_report import record_server_used
 
 __all__ = ["LIMIT", "free_port", "missing", "wait_until"]
 
@@ -37,7 +37,7 @@ def plain_client(url: str) -> redis.Redis:
 
 
 @cache
-def found_redis() -> str | None:
+def find_redis() -> str | None:
     """Return the URL of the Redis test server: from the environment, at the default port, or started for this run."""
     configured = os.environ.get(REDIS)
     for url in [configured] if configured else [_DEFAULT_URL] if "port" in STEPS else []:
@@ -59,7 +59,7 @@ def _binary() -> Path | None:
 
 
 @cache
-def speaks_tls() -> bool:
+def supports_tls() -> bool:
     """Whether the installed server supports TLS. If so, it exits with an error when it has no certificate."""
     command = [_binary() or "redis-server", "--port", "0", "--bind", "127.0.0.1", "--tls-port", str(free_port())]
     result = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
@@ -68,11 +68,11 @@ def speaks_tls() -> bool:
 
 def required_redis() -> str:
     """Return the URL of the Redis test server. If none is available, skip the test, or fail it in CI."""
-    url = found_redis()
+    url = find_redis()
     if url is None:
         where = os.environ.get(REDIS, _DEFAULT_URL)
         missing("Redis", f"no Redis server answers at {where}, and none is installed; set {REDIS}")
-    note_used(_server_name(url))
+    record_server_used(_server_name(url))
     return url
 
 
@@ -147,14 +147,14 @@ class RedisServer(ServerProcess):
         """The server's URL. Reading it records the server as used by the current test."""
         url = f"redis://127.0.0.1:{self.port}/0"
         if self._process is not None:
-            note_used(f"{_server_name(url)}{self.kind}")
+            record_server_used(f"{_server_name(url)}{self.kind}")
         return url
 
     def client(self) -> redis.Redis:
         """Return a new client for the server."""
         return plain_client(self.url)
 
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the server responds to PING."""
         client = plain_client(f"redis://127.0.0.1:{self.port}/0")
         try:

@@ -16,7 +16,7 @@ import boto3
 from flask_jobs.drivers.brokers import QueueNames
 from flask_jobs.drivers.brokers.sqs import Sqs
 from tests.support.processes import ServerProcess, free_port, shared
-from tests.support.ran_where import note_used
+from tests.support.server_report import record_server_used
 
 
 class MotoServer(ServerProcess):
@@ -29,7 +29,7 @@ class MotoServer(ServerProcess):
             [sys.executable, "-P", Path(__file__).with_name("moto_server.py"), "-H", "127.0.0.1", "-p", str(port)],
         )
 
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the server responds."""
         with suppress(OSError), urllib.request.urlopen(f"{self.url}/moto-api/", timeout=5) as response:
             return bool(response.status == 200)
@@ -42,7 +42,7 @@ def _start(folder: Path) -> tuple[str, ServerProcess]:
     return server.url, server
 
 
-class OwnSqsQueues:
+class PrivateSqsQueues:
     """The queues of one test. Each is created on first use, because the library does not create SQS queues."""
 
     def __init__(self, endpoint: str, *, suffix: str = "") -> None:
@@ -56,7 +56,7 @@ class OwnSqsQueues:
 
     def empty(self) -> None:
         """Delete all messages in the queues."""
-        note_used("moto (SQS)")
+        record_server_used("moto (SQS)")
         for url in self.names.urls.values():  # SQS purges a queue only once a minute
             while found := self.client.receive_message(QueueUrl=url, MaxNumberOfMessages=10).get("Messages"):
                 entries = [{"Id": str(n), "ReceiptHandle": one["ReceiptHandle"]} for n, one in enumerate(found)]
@@ -86,9 +86,9 @@ class _Names(QueueNames):
 
 
 @contextmanager
-def own_sqs_queues(*, suffix: str = "") -> Iterator[OwnSqsQueues]:
+def own_sqs_queues(*, suffix: str = "") -> Iterator[PrivateSqsQueues]:
     """Yield queues on the moto server, and delete them afterwards."""
-    queues = OwnSqsQueues(shared("moto", _start), suffix=suffix)
+    queues = PrivateSqsQueues(shared("moto", _start), suffix=suffix)
     try:
         yield queues
     finally:

@@ -16,14 +16,14 @@ IS_SYSTEM = {
     "tests/acceptance/cli/test_cli_status.py": True,
     "tests/acceptance/cli/test_cli_work.py": True,
     "tests/acceptance/cli/test_cli_workers.py": True,
-    "tests/acceptance/test_selections.py": False,
+    "tests/acceptance/test_bulk_actions.py": False,
     "tests/browser/": True,
     "tests/chaos/": True,
     "tests/contract/test_brokers.py": True,
     "tests/contract/test_example_driver.py": True,
     "tests/contract/test_transports.py": True,
     "tests/faults/": True,
-    "tests/faults/test_a_worker_is_killed.py": False,  # one end-to-end check of crash recovery
+    "tests/faults/test_killed_worker.py": False,  # one end-to-end check of crash recovery
     "tests/integration/test_rabbitmq_faults.py": True,
     "tests/integration/test_sqs_faults.py": True,
     "tests/platforms/": True,

@@ -3,7 +3,7 @@
 import pytest
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from tests.support.databases import MARIADB, POSTGRESQL, an_apps_engine
+from tests.support.databases import MARIADB, POSTGRESQL, create_app_engine
 
 
 @pytest.fixture(params=[POSTGRESQL, MARIADB], ids=["postgresql", "mariadb"])
@@ -20,7 +20,7 @@ def engine(server, databases):
 @pytest.fixture
 def app_engine(server, engine, databases):
     """An engine configured like an app's."""
-    return databases(server, an_apps_engine)
+    return databases(server, create_app_engine)
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from flask_jobs.driver.envelope import Ack, ErrorRecord, Event, Progress, Room
 from flask_jobs.driver.pushes import BatchPush
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.testing.contract.support import fail, release
-from tests.faults.on_databases.test_what_servers_do_differently import execute
+from tests.faults.on_databases.test_server_differences import execute
 from tests.faults.support import job
 from tests.support.databases import MARIADB, POSTGRESQL, own_database, required_server
 

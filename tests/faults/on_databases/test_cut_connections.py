@@ -27,8 +27,8 @@ def proxied(engine, proxy, open_driver):
     return proxied
 
 
-def cut(proxy, message, carried_out):
-    (proxy.lose_answer if carried_out else proxy.cut_before)(message, matching=b"")
+def cut(proxy, message, executed):
+    (proxy.drop_reply if executed else proxy.cut_before)(message, matching=b"")
 
 
 def with_retries(step):
@@ -42,12 +42,12 @@ def with_retries(step):
     raise AssertionError("lost again and again")
 
 
-@pytest.mark.parametrize("carried_out", [False, True])
+@pytest.mark.parametrize("executed", [False, True])
 @pytest.mark.parametrize("amount", [1, 3])
-def test_a_retried_push_is_stored_once(proxied, driver, proxy, carried_out, amount):
+def test_a_retried_push_is_stored_once(proxied, driver, proxy, executed, amount):
     for message in MESSAGES:
         pushes = [job() for _ in range(amount)]
-        cut(proxy, message, carried_out)
+        cut(proxy, message, executed)
 
         _, lost = with_retries(lambda pushes=pushes: proxied.push(pushes))
 
@@ -64,7 +64,7 @@ def test_a_push_whose_response_is_lost_reports_an_unknown_outcome(proxied, drive
     proxied.push([job()])  # the first push also prunes expired ids in its transaction
     push = job()
     marker = b"flask_jobs_" if driver.engine.dialect.name == "postgresql" else b"COMMIT"
-    proxy.lose_answer(0, matching=marker)
+    proxy.drop_reply(0, matching=marker)
 
     with pytest.raises(ConnectionLost) as caught:
         proxied.push([push])
@@ -74,13 +74,13 @@ def test_a_push_whose_response_is_lost_reports_an_unknown_outcome(proxied, drive
     assert [pushed.stored for pushed in proxied.push([push])] == [False]
 
 
-@pytest.mark.parametrize("carried_out", [False, True])
-def test_jobs_of_an_interrupted_pop_are_recovered_without_using_an_attempt(proxied, driver, proxy, carried_out):
+@pytest.mark.parametrize("executed", [False, True])
+def test_jobs_of_an_interrupted_pop_are_recovered_without_using_an_attempt(proxied, driver, proxy, executed):
     ids = [pushed.id for pushed in driver.push([job() for _ in range(3)])]
     for message in MESSAGES:
         proxied.pop(["other"], new_id(), ROOM)
         token = new_id()
-        cut(proxy, message, carried_out)
+        cut(proxy, message, executed)
         try:
             proxied.exchange([], ["default"], token, ROOM)
         except ConnectionLost:
@@ -109,14 +109,14 @@ def fail(reservation):
     return Fail(reservation, ErrorRecord("ValueError", "no"), reservation.counters)
 
 
-@pytest.mark.parametrize("carried_out", [False, True])
+@pytest.mark.parametrize("executed", [False, True])
 @pytest.mark.parametrize(("settlement", "left"), [(ack, (0, 0)), (release, (1, 0)), (fail, (0, 1))])
-def test_a_retried_settlement_is_applied_once(proxied, driver, proxy, settlement, left, carried_out):
+def test_a_retried_settlement_is_applied_once(proxied, driver, proxy, settlement, left, executed):
     for message in MESSAGES:
         driver.push([job()])
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations
         proxied.size("default")
-        cut(proxy, message, carried_out)
+        cut(proxy, message, executed)
 
         stale, _ = with_retries(lambda reservation=reservation: proxied.settle([settlement(reservation)]).stale)
 
@@ -129,14 +129,14 @@ def test_a_retried_settlement_is_applied_once(proxied, driver, proxy, settlement
     assert proxy.cuts_made > 0
 
 
-@pytest.mark.parametrize("carried_out", [False, True])
-def test_an_interrupted_retry_neither_loses_nor_duplicates_the_job(proxied, driver, proxy, carried_out):
+@pytest.mark.parametrize("executed", [False, True])
+def test_an_interrupted_retry_neither_loses_nor_duplicates_the_job(proxied, driver, proxy, executed):
     for message in MESSAGES:
         driver.push([job()])
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations
         driver.settle([fail(reservation)])
         proxied.size("default")
-        cut(proxy, message, carried_out)
+        cut(proxy, message, executed)
 
         with_retries(lambda reservation=reservation: proxied.retry(reservation.envelope.id, new_id()))
 

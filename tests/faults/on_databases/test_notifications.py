@@ -9,7 +9,7 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from tests.faults.stores import own_server
 from tests.faults.support import job
-from tests.support.databases import an_apps_engine
+from tests.support.databases import create_app_engine
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
@@ -23,7 +23,7 @@ def server():
 
 @pytest.fixture
 def app_engine(server):
-    engine = an_apps_engine(server.url.set(drivername="postgresql+psycopg"))
+    engine = create_app_engine(server.url.set(drivername="postgresql+psycopg"))
     yield engine
     engine.dispose()
 

@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from tests.faults.app import Count, Gated, Row, db, jobs
-from tests.faults.on_databases.test_server_away import end_all_sessions
+from tests.faults.on_databases.test_outages import end_all_sessions
 from tests.support.processes import wait_until
 
 
@@ -28,7 +28,7 @@ def test_a_worker_continues_after_its_sessions_are_terminated_during_a_job(site_
     end_all_sessions(engine)
     site.open_gate("long", 1)
 
-    assert worker.ended() == 0, worker.log
+    assert worker.wait() == 0, worker.log
     assert sorted(line["job"] for line in site.ledger("end")) == sorted(ids)
     assert {line["attempt"] for line in site.ledger("end")} == {1}
     assert len(worker.lines("WARNING") + worker.lines("ERROR")) <= 5, worker.log

@@ -27,7 +27,7 @@ def proxied(open_driver, proxy):
     return open_driver(proxy.url)
 
 
-both_cuts = pytest.mark.parametrize("cut", ["cut_before", "lose_answer"])
+both_cuts = pytest.mark.parametrize("cut", ["cut_before", "drop_reply"])
 
 
 @both_cuts
@@ -94,7 +94,7 @@ def test_an_interrupted_settlement_applies_fully_or_not_at_all_and_can_be_retrie
     stale = proxied.settle([settlement]).stale
 
     is_gone = kind == "ack"
-    assert between == (0 if is_gone and cut == "lose_answer" else 1)
+    assert between == (0 if is_gone and cut == "drop_reply" else 1)
     assert stale == ()
     assert count_copies(driver, [job_id]) == (0 if is_gone else 1)
 
@@ -190,7 +190,7 @@ def test_a_cut_while_resending_a_script_leaves_no_partial_state(own_server, open
         driver.push([sent])
         own_server.client().script_flush()
         # The first call fails with NOSCRIPT, and the second sends the script's source.
-        proxy.lose_answer(1)
+        proxy.drop_reply(1)
 
         with pytest.raises(ConnectionLost) as lost:
             driver.push([Push(envelope())])

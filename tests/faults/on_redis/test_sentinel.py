@@ -14,7 +14,7 @@ from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.errors import ConnectionLost, StoreRefused
 from flask_jobs.testing.contract.support import envelope, id_list, pop_one, push
 from tests.support.processes import wait_until
-from tests.support.servers import free_port, redis_server, speaks_tls
+from tests.support.servers import free_port, redis_server, supports_tls
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ def sentinel_of(primary, folder, *options, port=None, down_after=500):
 def tls_options(folder):
     """Create a certificate in the folder, and return the server options that enable TLS."""
     openssl = shutil.which("openssl")
-    if openssl is None or not speaks_tls():
+    if openssl is None or not supports_tls():
         pytest.skip("there is no openssl to make a certificate with, or the Redis server was built without TLS")
     command = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
     files = ["-keyout", "key.pem", "-out", "cert.pem"]

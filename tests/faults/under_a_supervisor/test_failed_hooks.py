@@ -30,7 +30,7 @@ def test_a_hook_is_called_between_two_jobs_if_no_worker_is_idle(site: Site) -> N
         assert proxy.halted.wait(30)
         wait_until(lambda: site.ledger("begin", label="long"))
 
-        proxy.let_go()
+        proxy.release()
         wait_until(lambda: site.ledger("begin", label="next"))
         called = site.ledger("hook")
 

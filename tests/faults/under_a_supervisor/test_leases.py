@@ -87,7 +87,7 @@ def test_a_suspended_process_tree_writes_nothing_warns_once_and_continues(site: 
     site.open_gate("one", 2)
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
     successor.send(signal.SIGTERM)
-    code = successor.ended()
+    code = successor.wait()
     site.dispatch(Brief("next"))
     wait_until(lambda: site.ledger("end", label="next"))
 

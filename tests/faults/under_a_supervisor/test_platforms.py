@@ -39,7 +39,7 @@ def test_workers_run_without_memfd_create(site: Site, tmp_path: Path) -> None:
 
     worker = site.supervise("--stop-when-empty")
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert len(site.ledger("end", label="one")) == 1
 
 
@@ -64,7 +64,7 @@ def test_a_supervisor_that_cannot_create_workers_logs_why_once_and_exits(
 
     worker = site.supervise("--processes", "3")
 
-    assert worker.ended() == 1
+    assert worker.wait() == 1
     assert worker.log.count("Could not start a worker process: no shared memory") == 1
     assert worker.log.count("Traceback") <= 1
 
@@ -79,7 +79,7 @@ def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tm
 
     worker = site.supervise("--stop-when-empty")
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert "Could not start a worker process" in worker.log
     assert len(site.ledger("end", label="one")) == 1
 
@@ -111,7 +111,7 @@ def test_gevent_is_rejected_with_a_clear_message(site: Site, tmp_path: Path) -> 
 
     worker = site.supervise()
 
-    assert worker.ended() == 1
+    assert worker.wait() == 1
     assert "gevent has patched the standard library" in worker.log
     assert "--threads" in worker.log
     assert "Traceback" not in worker.log

@@ -153,8 +153,8 @@ def test_a_job_sees_no_difference_between_a_forked_and_a_spawned_worker(shop: Pr
     # systemd watches the supervisor only.
     environment = {"NOTIFY_SOCKET": str(shop.folder / "systemd")}
 
-    assert shop.work("--max-jobs", "1", **environment).ended() == 0
-    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", **environment).ended() == 0
+    assert shop.work("--max-jobs", "1", **environment).wait() == 0
+    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", **environment).wait() == 0
 
     started, *forked = shop.noted("looks")
     assert len({report["pid"] for report in forked}) == 2
@@ -168,7 +168,7 @@ def test_a_job_sees_no_difference_between_a_forked_and_a_spawned_worker(shop: Pr
 def test_forked_workers_generate_different_random_numbers(shop: PreloadShop) -> None:
     shop.dispatch("look", 3)
 
-    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty").ended() == 0
+    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty").wait() == 0
 
     reports = shop.noted("looks")
     assert len({report["pid"] for report in reports}) == 3
@@ -278,7 +278,7 @@ held.execute("CREATE TABLE IF NOT EXISTS held (id)")
 """
     worker = shop.work("--preload", SHOP_LEAVES=setup_code)
 
-    assert worker.ended() == 2
+    assert worker.wait() == 2
     port = worker.output.split()[1]
     assert "the thread 'metrics'" in worker.log
     assert f"the connection to 127.0.0.1:{port}" in worker.log
@@ -297,7 +297,7 @@ lock = multiprocessing.Lock()
 
     worker = shop.work("--preload", "--stop-when-empty", SHOP_LEAVES=setup_code)
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert len(shop.noted("looks")) == 1
     for named in ("all workers share", "cache.bin", "a pipe", "shared memory"):
         assert worker.log.count(named) == 1
@@ -313,7 +313,7 @@ journal, handler = open("journal", "a"), logging.FileHandler("app.log", "w")
 """
     shop.dispatch("read", 3)
 
-    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", SHOP_LEAVES=setup_code).ended() == 0
+    assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", SHOP_LEAVES=setup_code).wait() == 0
     assert shop.noted("reads") == ["bb"] * 3
 
 
@@ -325,5 +325,5 @@ worker_process_started.connect(lambda app, **_: note("starts", os.getpid()), wea
 """
     shop.dispatch("look")
 
-    assert shop.work(option, "--threads", "3", "--stop-when-empty", SHOP_LEAVES=setup_code).ended() == 0
+    assert shop.work(option, "--threads", "3", "--stop-when-empty", SHOP_LEAVES=setup_code).wait() == 0
     assert shop.noted("starts") == [report["pid"] for report in shop.noted("looks")]

@@ -81,7 +81,7 @@ def test_max_jobs_applies_across_all_threads(site: Site) -> None:
 
     worker = site.supervise("--threads", "4", "--max-jobs", "5")
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert len({line["job"] for line in site.ledger("begin")}) == len(site.ledger("end")) == 5
     assert site.sizes() == (4, 0, 0, 0)
     assert worker.log.count("--max-jobs was reached") == 4
@@ -122,7 +122,7 @@ def test_a_crash_during_a_shared_exchange_loses_and_duplicates_no_job(site: Site
     with behind_a_proxy(site) as proxy:
         worker = warm(site)
         (before,) = worker.children
-        proxy.halt_at(5, carry_out=reached, matching=load("exchange").digest.encode())
+        proxy.halt_at(5, execute=reached, matching=load("exchange").digest.encode())
         ids = site.dispatch(*busy(60))
         assert proxy.halted.wait(30)
         wait_until(lambda: len(site.ledger("begin")) == len(site.ledger("end")))
@@ -140,7 +140,7 @@ def test_a_crash_during_a_shared_exchange_loses_and_duplicates_no_job(site: Site
 def test_a_lost_reply_to_a_shared_exchange_strands_no_job(site: Site) -> None:
     with behind_a_proxy(site) as proxy:
         warm(site)
-        proxy.lose_answer(5, matching=load("exchange").digest.encode())
+        proxy.drop_reply(5, matching=load("exchange").digest.encode())
 
         ids = site.dispatch(*busy(60))
         wait_until(lambda: site.sizes() == (0, 0, 0, 0))
@@ -168,7 +168,7 @@ def test_kill_pause_and_stop_lose_no_job_and_cost_only_running_jobs_an_attempt(
     site.command("resume", "default")
     wait_until(lambda: len(site.ledger("begin")) > begun)
     worker.send(signal.SIGTERM)
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     ready, _, reserved, failed = site.sizes()
     site.drain()
 

@@ -12,7 +12,7 @@ from flask_jobs.driver.envelope import Hook
 from tests.faults.app import Brief, Gated, Row
 from tests.faults.hard_jobs import BadBackoff, Misbehaving, SlowToLoad
 from tests.faults.workers import Site
-from tests.support.databases import POSTGRESQL, an_apps_engine, own_database, required_server
+from tests.support.databases import POSTGRESQL, create_app_engine, own_database, required_server
 from tests.support.processes import wait_until
 
 NO_REACTION = "The attempt did not stop at its time limit of 1 s, so its worker process was killed."
@@ -26,7 +26,7 @@ def test_timeouts_stop_native_code_lock_waits_and_jobs_that_catch_them(site: Sit
         site.connection["retry_after"] = 60
         worker = site.supervise("--processes", "4")
         wait_until(lambda: worker.log.count("worker started") == 4, within=60)  # they start one after another
-        engine = an_apps_engine(url)
+        engine = create_app_engine(url)
         with engine.begin() as holder:
             holder.execute(sa.insert(Row).values(id=1, text="one"))
         with engine.begin() as holder:
@@ -68,7 +68,7 @@ def test_no_other_job_runs_after_the_last_one_times_out(site: Site, options: str
 
     worker = site.supervise("--timeout", "0.5", *options.split())
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert site.sizes() == (1, 0, 0, 1)
 
 
@@ -78,7 +78,7 @@ def test_slow_deserialization_is_not_cut_short_by_the_default_timeout(site: Site
 
     worker = site.supervise("--timeout", "1", "--stop-when-empty")
 
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert worker.lines("WARNING") == []
     assert [(line["job"], line["attempt"]) for line in site.ledger("end")] == [(job_id, 1)]
 
@@ -144,7 +144,7 @@ def test_the_timeout_is_enforced_even_if_the_apps_logging_raises(site: Site) -> 
 
     worker = site.supervise("--stop-when-empty", FAULTS_LOGGING=json.dumps(RAISING))
 
-    assert worker.ended() == 0, worker.log
+    assert worker.wait() == 0, worker.log
     assert [failed.envelope.id for failed in site.failed()] == [hung]
     assert [line["label"] for line in site.ledger("end")] == ["next"]
     assert "a bug in the logging of the app" in worker.log

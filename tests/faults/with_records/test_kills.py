@@ -49,15 +49,15 @@ def find(shop, job_id, wait=0):
 def survive_a_kill(shop, job_id, *, host_dies):
     if host_dies:
         shop.connection["retry_after"] = 3
-        assert shop.work().ended() == -signal.SIGKILL
+        assert shop.work().wait() == -signal.SIGKILL
         del shop.connection["retry_after"]
         wait_until(lambda: find(shop, job_id).state == "waiting")
     else:
         supervisor = shop.supervise()
         assert find(shop, job_id, wait=60).has_ended
         supervisor.send(signal.SIGTERM)
-        supervisor.ended()
-    assert shop.work("--stop-when-empty").ended() == 0
+        supervisor.wait()
+    assert shop.work("--stop-when-empty").wait() == 0
 
 
 @pytest.mark.slow
@@ -116,7 +116,7 @@ def test_a_stopping_worker_makes_the_job_yield_without_skipping_a_page(shop):
     worker = shop.work()
     wait_until(lambda: shop.ledger("waiting"))
     worker.send(signal.SIGTERM)
-    assert worker.ended() == 0
+    assert worker.wait() == 0
     assert (numbers(shop), shop.stored(job_id).counters) == (list(range(5 * PAGE)), Counters())
     assert any("yielded" in line for line in worker.lines("INFO"))
 
@@ -140,7 +140,7 @@ def test_a_frozen_worker_commits_nothing_after_another_has_taken_over(shop):
     job_id, frozen = freeze_past_the_lease(shop, "write")
     shop.drain()
     frozen.send(signal.SIGCONT)
-    frozen.ended()
+    frozen.wait()
 
     assert (numbers(shop), find(shop, job_id).state) == ([2], "done")
 
