@@ -23,7 +23,7 @@ def now() -> float:
 
 
 IMPORTED_AT = now()
-"""When the library was imported, which precedes the application's modules. Forked processes inherit it."""
+"""The time at which the library was imported, before the application's modules. Forked processes inherit it."""
 
 
 def _find_monotonic_clock() -> Callable[[], float]:

@@ -29,10 +29,10 @@ T = TypeVar("T")
 
 
 class ReleaseJob(BaseException):
-    """Releases the job back to its queue, due again in `delay` seconds.
+    """Releases the job back to its queue, to run again in `delay` seconds.
 
-    A release before the body has started costs an attempt only if `spend_attempt` is true. If `spend_attempt` is None,
-    JOBS_RELEASES_SPEND_ATTEMPTS decides.
+    A release before `handle()` has started uses an attempt only if `spend_attempt` is true. If `spend_attempt` is None,
+    the JOBS_RELEASES_SPEND_ATTEMPTS setting applies.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class ReleaseJob(BaseException):
 
 
 class DiscardJob(BaseException):
-    """Ends the job without an error, as if it had succeeded."""
+    """Finishes the job without an error, as if it had succeeded."""
 
 
 class FailJob(BaseException):
@@ -57,22 +57,22 @@ class FailJob(BaseException):
 
 
 class JobFailed(JobsError):
-    """The error of a job that called `fail()` with a string instead of an exception."""
+    """The error recorded when a job calls `fail()` with a string instead of an exception."""
 
 
 class JobTimeout(BaseException):
-    """The attempt has reached its time limit."""
+    """Raised in a job when the attempt reaches its time limit."""
 
 
 class JobStopped(JobTimeout):
-    """An operator has stopped the job. It fails permanently.
+    """Raised in a job when an operator stops it. The job fails permanently.
 
     The job is interrupted as if it had timed out, so `JobTimeout` cleanup code also runs.
     """
 
 
 class JobInterrupted(BaseException):
-    """The worker is stopping and interrupts the attempt."""
+    """Raised in a job to interrupt the attempt when the worker is stopping."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,11 +89,11 @@ class LockBackend:
 
 
 class MiddlewareServices(Protocol):
-    """What the application offers to middleware: limiters, stores and names."""
+    """The application services available to middleware: limiters, lock stores and job names."""
 
     @property
     def releases_spend_attempts(self) -> bool:
-        """Whether a release before the body has started costs an attempt, unless the release specifies otherwise."""
+        """Whether a release before `handle()` has started uses an attempt by default."""
 
     @property
     def timezone(self) -> str:
@@ -103,13 +103,13 @@ class MiddlewareServices(Protocol):
         """Return the named store, or the JOBS_STORE default if `name` is None."""
 
     def limits(self, limiter: str, job: object) -> Sequence[Limit]:
-        """Return the limiter's limits for the job."""
+        """Return the rate limits that the named limiter applies to the job."""
 
     def name_of(self, job: object) -> str:
         """Return the job's registered name, even if the job was stored under an alias."""
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Call `extend` repeatedly, less than `seconds` apart. Returns a function that stops the calls."""
+        """Call `extend` at intervals shorter than `seconds`. Returns a function that stops the calls."""
 
 
 class Steps(Protocol):
@@ -120,11 +120,11 @@ class Steps(Protocol):
 
 
 class Run(Protocol):
-    """The running attempt, as middleware sees it.
+    """The interface through which middleware accesses the running attempt.
 
-    Functions in `cleanups` are called after each attempt, in reverse order, outside of the time limit, when the job's
-    sessions are removed. Functions in `undo` are called if the attempt ends without a release. Errors from either are
-    logged and ignored.
+    Functions in `cleanups` are called in reverse order after each attempt, when the job's sessions are removed. The
+    time limit does not apply to them. Functions in `undo` are called if the attempt ends without a release. Errors in
+    these functions are logged and ignored.
     """
 
     reservation: Reservation
@@ -134,7 +134,7 @@ class Run(Protocol):
 
     @property
     def has_started(self) -> bool:
-        """Whether the body has started."""
+        """Whether the job's `handle()` has started."""
 
     def should_stop(self) -> bool:
         """Whether the worker is stopping or the time limit is near."""
@@ -146,23 +146,26 @@ class Run(Protocol):
         """Return the job's scheduled time, or its dispatch time if it was not dispatched by a schedule."""
 
     def find_batch(self) -> Batch | None:
-        """Return the job's batch, or None if the job belongs to none."""
+        """Return the job's batch, or None if the job is not part of a batch."""
 
     def open_checkpoints(self) -> Steps:
         """Return the steps and cursors of this attempt."""
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
+        """Whether an earlier attempt passed a checkpoint.
+
+        A first step that may or may not have been committed counts as a checkpoint, unless `surely` is true.
+        """
 
     def has_yielded(self) -> bool:
-        """Whether this attempt continues one that yielded."""
+        """Whether this attempt resumes an earlier attempt that yielded."""
 
     def reload_rows(self) -> None:
-        """Reload the job's rows, and expire all others. Call it after acquiring a lock."""
+        """Reload the job's model instances and expire the rest of the session. Call this after acquiring a lock."""
 
 
 class Cursor(Generic[T]):
-    """A job's position in a loop, which survives the attempt. See `current_job.cursor`."""
+    """A job's position in a loop, preserved across attempts. See `current_job.cursor`."""
 
     def __init__(self, value: T, checkpoint: Callable[[T], None]) -> None:
         self._value = value
@@ -170,7 +173,7 @@ class Cursor(Generic[T]):
 
     @property
     def value(self) -> T:
-        """The last committed position, or the start."""
+        """The last committed position, or the start value if nothing has been committed."""
         return self._value
 
     def commit(self, value: T) -> None:
@@ -181,14 +184,14 @@ class Cursor(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class ChainPosition:
-    """The running job's position in its chain: `link` counts from 1, and is 0 for the chain's `catch` job."""
+    """The running job's position in its chain. `link` starts at 1, and is 0 for the chain's `catch` job."""
 
     id: str
     link: int
 
 
 class JobContext:
-    """The running job, as its own code sees it through `current_job`. `run` is for middleware."""
+    """The running job, exposed to job code as `current_job`. The `run` attribute is intended for middleware."""
 
     __slots__ = ("run",)
 
@@ -207,12 +210,12 @@ class JobContext:
 
     @property
     def queue(self) -> str:
-        """The queue from which the worker took the job."""
+        """The queue from which the worker fetched the job."""
         return self.run.reservation.envelope.queue
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, 1 on the first."""
+        """The number of this attempt, starting at 1."""
         return self.run.reservation.attempt
 
     @property
@@ -231,17 +234,17 @@ class JobContext:
 
     @property
     def batch(self) -> Batch | None:
-        """The batch that the job is a member or a callback of, or None."""
+        """The batch that the job belongs to as a member or callback, or None."""
         return self.run.find_batch()
 
     @property
     def is_resumed(self) -> bool:
-        """Whether an earlier attempt has passed a checkpoint. Middleware must not skip such a job."""
+        """Whether an earlier attempt passed a checkpoint. Middleware must not skip a resumed job."""
         return self.run.has_checkpoint(surely=True)
 
     @property
     def stopping(self) -> bool:
-        """Whether the worker is stopping or the time limit is near. A long job can then save its state and release."""
+        """Whether the worker is stopping or the time limit is near, so a long job should save its state and release."""
         return self.run.should_stop()
 
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
@@ -251,7 +254,7 @@ class JobContext:
         self.run.report(Progress(done, total, redact(str(message))))
 
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call the function, commit the app's session and store the value. Later attempts get the stored value.
+        """Call the function, commit the app's session and store the result. Later attempts reuse the stored result.
 
         If the function raises, the session is rolled back. For a coroutine function, await the step. The job may yield
         before a new step, and resume from the top.
@@ -259,7 +262,7 @@ class JobContext:
         return cast("T", self.run.open_checkpoints().step(name, function, args=args, kwargs=kwargs))
 
     def cursor(self, name: str, *, start: T) -> Cursor[T]:
-        """Return a cursor at the position that an earlier attempt committed under this name, or at `start`."""
+        """Return the named cursor, positioned where an earlier attempt last committed it, or at `start`."""
         return self.run.open_checkpoints().cursor(name, start)
 
     def release(self, delay: Duration = 0) -> NoReturn:
@@ -271,7 +274,7 @@ class JobContext:
         raise FailJob(error)
 
     def delete(self) -> NoReturn:
-        """Stop and end the job without an error."""
+        """Stop and finish the job without an error."""
         raise DiscardJob("deleted by the job")
 
 

@@ -4,7 +4,7 @@
 
     JobsError
     ├── ConfigurationError      a setting, a name or the app's setup is invalid
-    │   └── SchemaMissing       the tables are missing or have another version
+    │   └── SchemaMissing       the tables are missing or have a different version
     ├── InvalidArgument         an argument is invalid (also a ValueError); nothing was sent
     ├── NotRegistered           a job or model class without a registered name
     ├── UnserializableJob       a field of a job cannot be stored; the message says which
@@ -13,10 +13,10 @@
     ├── ModelNotFound           a database row that the job refers to no longer exists
     ├── UnknownJob              no job class is registered under the stored name
     ├── MalformedEnvelope       the stored body cannot be decoded, or is not signed with the app's key
-    ├── MaxAttemptsExceeded     a limit of the job was reached before its body could run again
-    ├── WorkerDied              the worker process exited while the job's body ran
+    ├── MaxAttemptsExceeded     the job reached one of its limits before it could run again
+    ├── WorkerDied              the worker process exited while the job was running
     ├── CapabilityMissing       the connection's driver does not support this operation
-    ├── CheckpointError         a job broke a rule of steps, cursors or `atomic`
+    ├── CheckpointError         a job misused steps, cursors or `atomic`
     ├── NoResult                the job has no stored return value
     ├── BatchNotFound           the batch was never stored, or was pruned
     ├── KeyHeld                 another job holds the unique key of a failed job, which cannot be retried now
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 
 class JobsError(Exception):
-    """The base class of all errors of the library."""
+    """The base class for all errors that the library raises."""
 
 
 class ConfigurationError(JobsError):
@@ -50,7 +50,7 @@ class ConfigurationError(JobsError):
 
 
 class SchemaMissing(ConfigurationError):
-    """The tables are missing or have another version; the message names the command that creates them."""
+    """The tables are missing or have a different version. The message gives the command that creates them."""
 
 
 class InvalidArgument(JobsError, ValueError):
@@ -62,7 +62,7 @@ class NotRegistered(JobsError):
 
 
 class UnserializableJob(JobsError):
-    """A field of the job cannot be stored. The message says where in the job, and never contains the value."""
+    """A field of the job cannot be stored. The message identifies the field, but never includes its value."""
 
 
 class UnrebuildableJob(JobsError):
@@ -70,7 +70,7 @@ class UnrebuildableJob(JobsError):
 
 
 class NewerVersion(UnrebuildableJob):
-    """The job was stored by a newer version of its class than this one; a newer worker can run it."""
+    """The job was stored by a newer version of its class. An upgraded worker can run it."""
 
 
 class ModelNotFound(JobsError):
@@ -89,10 +89,10 @@ class UnknownJob(JobsError):
 
 
 class MalformedEnvelope(JobsError):
-    """The stored body is not a valid envelope: truncated, not JSON, of a newer format, or not signed with the app's
-    key.
+    """The stored body is truncated, is not JSON, has a newer format, or is not signed with the app's key.
 
-    `has_unknown_key`: the signature is complete but matches no key of this process. Another worker may have the key.
+    `has_unknown_key` means that the signature is well-formed but matches none of this process's keys. Another worker
+    may have the key.
     """
 
     def __init__(self, *args: object, has_unknown_key: bool = False) -> None:
@@ -101,11 +101,11 @@ class MalformedEnvelope(JobsError):
 
 
 class MaxAttemptsExceeded(JobsError):
-    """A limit of the job was reached before its body could run again."""
+    """The job reached one of its limits before it could run again."""
 
 
 class WorkerDied(JobsError):
-    """The worker process exited while the job's body ran; the message says how."""
+    """The worker process exited while the job was running. The message says how it exited."""
 
 
 class CapabilityMissing(JobsError):
@@ -113,11 +113,11 @@ class CapabilityMissing(JobsError):
 
 
 class CheckpointError(JobsError):
-    """A job broke a rule of steps, cursors or `atomic`. It fails permanently; the message says what to change."""
+    """A job misused steps, cursors or `atomic`, and fails permanently. The message says what to change."""
 
 
 class NoResult(JobsError):
-    """The job has no stored return value: it has not succeeded, or does not set `keep_result`."""
+    """The job has no stored return value, because it has not succeeded or does not set `keep_result`."""
 
 
 class BatchNotFound(JobsError):
@@ -125,7 +125,7 @@ class BatchNotFound(JobsError):
 
 
 class KeyHeld(JobsError):
-    """A failed job cannot be retried: another job holds its unique key now. `holder` is the id of that job."""
+    """A failed job cannot be retried because another job now holds its unique key. `holder` is that job's id."""
 
     def __init__(self, message: str, *, holder: str) -> None:
         super().__init__(message)
@@ -135,9 +135,9 @@ class KeyHeld(JobsError):
 class StoreError(JobsError):
     """A store operation failed.
 
-    If a dispatch raises the error, `packages` are the jobs, chains and batches that are not (or possibly not) stored,
-    and `Jobs.push_again` pushes them again. `ids` are their ids, for a chain the id of its first job. `connections` has
-    the name of the connection for each id.
+    If a dispatch raises the error, `packages` are the jobs, chains and batches that may not have been stored. Use
+    `Jobs.push_again` to retry them. `ids` lists their ids, using the first job's id for a chain. `connections` gives
+    the connection name for each id.
     """
 
     packages: tuple[Package, ...] = ()
@@ -151,7 +151,7 @@ class StoreRefused(StoreError):
 
 
 class Stored(Enum):
-    """Whether the jobs of a failed push are stored."""
+    """Whether the jobs of a failed push were stored."""
 
     YES = "stored"
     NO = "not stored"
@@ -161,8 +161,8 @@ class Stored(Enum):
 class ConnectionLost(StoreError):
     """The store did not respond in time.
 
-    `stored` says whether a push was stored. If `stored` is `Stored.UNKNOWN`, repeat it with `Jobs.push_again`, or with
-    the same id: then each job is stored once.
+    `stored` indicates whether the push was stored. If it is `Stored.UNKNOWN`, repeat the push with `Jobs.push_again` or
+    with the same id. Either way, each job is stored only once.
     """
 
     def __init__(self, message: str, *, stored: Stored = Stored.NO) -> None:
@@ -171,10 +171,10 @@ class ConnectionLost(StoreError):
 
 
 class PushFailed(StoreError):
-    """Jobs that waited for a commit could not be stored after it. The commit itself succeeded.
+    """The commit succeeded, but the jobs that were waiting for it could not be stored.
 
-    `causes` has the error of each connection. `not_cancelled` are the ids of jobs that should have been cancelled with
-    the commit and are still stored. `Jobs.push_again` pushes the unstored jobs and cancels these.
+    `causes` holds the error for each connection. `not_cancelled` lists the ids of jobs that should have been cancelled
+    on commit but are still stored. `Jobs.push_again` retries both the pushes and the cancellations.
     """
 
     def __init__(
@@ -196,4 +196,4 @@ class PushFailed(StoreError):
 
 
 class NoCurrentJob(JobsError, RuntimeError):
-    """`current_job` was used where no job is running."""
+    """`current_job` was used outside a running job."""

@@ -1,9 +1,8 @@
-"""Reports each transition of a job once: one log line and one signal.
+"""Reports each state transition of a job once, with a log line and a signal.
 
-The signals are blinker signals, and the app object sends them. Receivers get ``job_id``, ``job_name``, ``queue``,
-``attempt`` and ``connection``, and the details of the transition (``job``, ``error``, ``delay``, ``reason``,
-``seconds``). Errors in receivers and log handlers are logged and ignored. The values of a job's fields are
-never logged.
+The signals are blinker signals, sent by the app object. Receivers get ``job_id``, ``job_name``, ``queue``, ``attempt``
+and ``connection``, and the details of the transition (``job``, ``error``, ``delay``, ``reason``, ``seconds``). Errors
+in receivers and log handlers are logged and ignored. The values of a job's fields are never logged.
 """
 
 from __future__ import annotations
@@ -83,13 +82,13 @@ def has_success_listeners() -> bool:
 
 
 def log_fields(reservation: Reservation) -> dict[str, object]:
-    """Return the fields of each log record about a reserved job."""
+    """Return the fields to attach to log records about a reserved job."""
     envelope = reservation.envelope
     return {"job_id": envelope.id, "job_name": envelope.name, "queue": envelope.queue, "attempt": reservation.attempt}
 
 
 class JobEvents:
-    """Reports what happens to the jobs of one connection. `app` is the sender of the signals; a proxy is resolved.
+    """Reports job events for one connection. `app` is the sender of the signals, and is unwrapped if it is a proxy.
 
     `trace_failure` records a failed store operation as a span.
     """
@@ -107,11 +106,11 @@ class JobEvents:
 
     @property
     def of_connection(self) -> ConnectionEvents:
-        """Reports what happens to the connection itself and to its workers."""
+        """The reporter for events of the connection itself and its workers."""
         return ConnectionEvents(self.app, self.connection)
 
     def dispatched(self, envelope: Envelope, *, delay: float | None = None) -> None:
-        """Report a stored job. `delay` is the seconds until it is due, if the caller requested a delay."""
+        """Report a stored job. `delay` is the requested delay in seconds, if any."""
         details = {"delay": delay}
         if delay is None:
             self._report(job_dispatched, logging.DEBUG, envelope, 0, details, "dispatched")
@@ -121,7 +120,7 @@ class JobEvents:
             )
 
     def discarded(self, envelopes: Sequence[Envelope], *, reason: str, lacks_commit: bool = False) -> None:
-        """Report jobs that were discarded before they were stored: one log line for all, one signal for each."""
+        """Report jobs that were discarded before being stored. Logs a single line and sends one signal per job."""
         listed = ", ".join(f"[job:{envelope.id}] {named(envelope)}" for envelope in envelopes[:_MAX_LISTED])
         more = f" and {len(envelopes) - _MAX_LISTED} more" if len(envelopes) > _MAX_LISTED else ""
         level, advice = (
@@ -137,7 +136,7 @@ class JobEvents:
         self._report(job_discarded, logging.INFO, job.envelope, job.counters.attempts, details, reason)
 
     def discarded_duplicate(self, envelope: Envelope, *, holder: str, is_expected: bool = False) -> None:
-        """Report a job that is not stored because the job `holder` has its unique key.
+        """Report a job that was not stored because the job `holder` holds its unique key.
 
         `is_expected` means that the dispatching code receives this result, so no warning is logged.
         """
@@ -157,7 +156,7 @@ class JobEvents:
     def processed(
         self, reservation: Reservation, *, job: Job | None, seconds: float, reason: str | None = None
     ) -> None:
-        """Report a job that succeeded. `reason` is set if its body was skipped or stopped early."""
+        """Report a job that succeeded. `reason` is set if its `handle()` was skipped or stopped early."""
         details = {"job": job, "seconds": seconds, "reason": reason}
         envelope, attempt = reservation.envelope, reservation.attempt
         if reason is None:
@@ -178,9 +177,9 @@ class JobEvents:
     ) -> None:
         """Report a requeued job. Logs a warning if the attempt failed with an `error`.
 
-        `times` counts the job's releases without running. The 10th, 100th, 1,000th … is logged as a warning, because
-        the job may loop forever. So is `is_dropped`, which means that the job is lost because the connection has no
-        queue.
+        `times` counts how often the job was released without running. The 10th, 100th, 1,000th … release is logged as a
+        warning, because the job may loop forever. A warning is also logged if `is_dropped` is true, which means that
+        the job is lost because the connection has no queue.
         """
         is_looping = times >= 10 and str(times).strip("0") == "1"
         level = logging.WARNING if error is not None or is_dropped or is_looping else logging.INFO
@@ -199,11 +198,11 @@ class JobEvents:
         self._report(job_failed, logging.ERROR, reservation.envelope, reservation.attempt, details, "failed: %s", why)
 
     def timed_out(self, reservation: Reservation, *, job: Job | None, seconds: float, error: BaseException) -> None:
-        """Report an attempt that timed out after `seconds`. The log line is written when it is settled."""
+        """Report an attempt that timed out after `seconds`. Logging is deferred until the attempt is settled."""
         self._send(job_timed_out, reservation, {"job": job, "seconds": seconds, "error": error})
 
     def interrupted(self, reservation: Reservation, *, job: Job | None, reason: str) -> None:
-        """Report an attempt that a stopping worker interrupted. The log line is written when it is settled."""
+        """Report an attempt that a stopping worker interrupted. Logging is deferred until the attempt is settled."""
         self._send(job_interrupted, reservation, {"job": job, "reason": reason})
 
     def settlement_lost(
@@ -292,7 +291,7 @@ class ConnectionEvents:
         self._report(worker_process_started, {"queues": tuple(queues)}, None)
 
     def started(self, queues: Sequence[str]) -> None:
-        """Report that a worker starts to fetch jobs from these queues."""
+        """Report that a worker is starting to fetch jobs from these queues."""
         details = {"queues": tuple(queues)}
         self._report(worker_started, details, "worker started on %s (queues %s)", self.connection, ",".join(queues))
 
@@ -305,11 +304,11 @@ class ConnectionEvents:
         self._report(worker_interrupted, {"queues": tuple(queues), "signal": signal, "running": running}, None)
 
     def workers_paused(self, queues: Sequence[str], *, reason: str) -> None:
-        """Report that workers pause. Sends a signal and logs nothing."""
+        """Report that workers have paused. Sends a signal and logs nothing."""
         self._report(worker_paused, {"queues": tuple(queues), "reason": reason}, None)
 
     def workers_resumed(self, queues: Sequence[str]) -> None:
-        """Report that workers continue after a pause. Sends a signal and logs nothing."""
+        """Report that workers have resumed after a pause. Sends a signal and logs nothing."""
         self._report(worker_resumed, {"queues": tuple(queues)}, None)
 
     def stopping(self, queues: Sequence[str], *, reason: str, description: str = "") -> None:
@@ -329,7 +328,7 @@ class ConnectionEvents:
         self._report(finding_closed, details, "resolved on %s: %s", self.connection, problem)
 
     def paused(self, queue: str, *, seconds: float | None = None) -> None:
-        """Report a paused queue: for `seconds`, or until it is resumed."""
+        """Report that a queue was paused, either for `seconds` or until it is resumed."""
         span = "until it is resumed" if seconds is None else f"for {seconds:.12g} s"
         details = {"queue": queue, "seconds": seconds}
         self._report(queue_paused, details, "queue %s on %s paused %s", queue, self.connection, span)
@@ -350,14 +349,14 @@ class ConnectionEvents:
         self._report(job_promoted, {"job_id": job_id}, message, job_id, self.connection)
 
     def discarded(self, count: int, *, reason: str, queue: str | None = None) -> None:
-        """Report waiting jobs that were ``cleared`` or failed jobs that were ``flushed``, in one queue or all."""
+        """Report that waiting jobs were ``cleared`` or failed jobs were ``flushed``, in one queue or in all queues."""
         details = {"count": count, "reason": reason, "queue": queue}
         what = f"{'failed ' if reason == 'flushed' else ''}{'job' if count == 1 else 'jobs'}"
         of_queue = "" if queue is None else f" of queue {queue}"
         self._report(jobs_discarded, details, "%d %s%s on %s %s", count, what, of_queue, self.connection, reason)
 
     def batch_cancelled(self, batch_id: str) -> None:
-        """Report a cancelled batch. Its members are reported one by one when they end."""
+        """Report a cancelled batch. Its members are reported individually as they finish."""
         message = "batch %s on %s cancelled: members that have not started do not run"
         self._report(batch_cancelled, {"batch_id": batch_id}, message, batch_id, self.connection)
 
@@ -376,7 +375,7 @@ class ConnectionEvents:
 
 
 def _changed_file(error: BaseException) -> str | None:
-    """Return a file in the traceback that changed after it was loaded, and whose lines may therefore be wrong."""
+    """Return a file in the traceback that changed after it was loaded, so its source lines may be wrong."""
     frames = traceback.walk_tb(log.application_frames(error.__traceback__))
     for path in dict.fromkeys(frame.f_code.co_filename for frame, _ in frames):
         with suppress(OSError, ValueError):  # the code may not come from a file

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from .testing.run import Result
 
     class StoreDriver(Inspectable, Clearable, Pausable, StoresFailedJobs):
-        """What the drivers of all built-in stores implement."""
+        """The capabilities that all built-in store drivers implement."""
 
 
 P = ParamSpec("P")
@@ -80,23 +80,23 @@ class Jobs:
             self.init_app(app)
 
     def init_app(self, app: Flask) -> None:
-        """Initialise an app: read its `JOBS_…` settings, and raise `ConfigurationError` if one of them is invalid."""
+        """Initialise an app from its `JOBS_…` settings. Raises `ConfigurationError` if a setting is invalid."""
         from .app_state import attach
 
         attach(app, registry=self.registry, session=self._session, factories=self._factories)
 
     def register(self, name: str, *, aliases: Sequence[str] = ()) -> Callable[[type[J]], type[J]]:
-        """Give a job class the stable name under which its jobs are stored; `aliases` are its earlier names."""
+        """Register a job class under a stable name, which is stored with its jobs. `aliases` are its former names."""
         return self.registry.register(name, aliases=aliases)
 
     def task(
         self, name: str, *, aliases: Sequence[str] = (), **options: Unpack[TaskOptions]
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
-        """Register a function as a job under this name. `options` are those of a `Job`, such as ``max_attempts=1``."""
+        """Register a function as a job under this name. `options` are `Job` options, such as ``max_attempts=1``."""
         return self.registry.task(name, aliases=aliases, **options)
 
     def model(self, name: str, *, delete_when_missing: bool = False) -> Callable[[type[M]], type[M]]:
-        """Give a model class the stable name under which jobs refer to its rows.
+        """Register a model class under a stable name, which jobs use to refer to its instances.
 
         With `delete_when_missing` set, a job whose row no longer exists is skipped instead of failing.
         """
@@ -113,11 +113,11 @@ class Jobs:
         return self.registry.upcast(job, version)
 
     def carry(self, name: str, read: Callable[[], str | int | None], restore: Callable[[Any], object]) -> None:
-        """Store a request-scoped value with each job, such as a tenant, and restore it in the worker.
+        """Store a request-scoped value, such as a tenant, with each job and restore it in the worker.
 
-        `read` returns the value at dispatch, or None for no value. `restore` is called with the value before each
-        attempt, before the job's rows are loaded, and before `failed()`. Each call has its own app context and context
-        variables, so you need not reset the value.
+        `read` is called at dispatch and returns the value, or None to store nothing. `restore` is called with the value
+        before each attempt, before the job's model instances are loaded, and before `failed()`. Each call has its own
+        app context and context variables, so you need not reset the value.
         """
         self.registry.carried.add(name, read, restore)
 
@@ -128,9 +128,10 @@ class Jobs:
     def limiter(self, name: str, function: L) -> L: ...
 
     def limiter(self, name: str, function: L | None = None) -> L | Callable[[L], L]:
-        """Register a function that returns a job's rate limits, for all jobs with the middleware ``RateLimited(name)``.
+        """Register a function that returns the rate limits for jobs that use the ``RateLimited(name)`` middleware.
 
-        The function returns a `Limit`, several, or None for no limit. Also a decorator: ``@jobs.limiter("emails")``.
+        The function returns one or more `Limit` objects, or None for no limit. This method can also be used as a
+        decorator: ``@jobs.limiter("emails")``.
         """
         if function is None:
             return lambda found: self.registry.add_limiter(name, found)
@@ -217,8 +218,9 @@ class Jobs:
     ) -> Callable[[Callable[[Message], R]], Task[[Message], R]]:
         """Create a job for each message that another service sends to a broker queue.
 
-        The function takes the `Message`, and is a task: its jobs are retried, and kept if they fail. `connection` must
-        use a broker. `name` is the job name, by default ``consumer:`` and the queue. `options` are as for `task`.
+        The function receives the `Message` and becomes a task, so its jobs are retried, and kept if they fail.
+        `connection` must use a broker. `name` is the job name, and defaults to ``consumer:`` followed by the queue
+        name. `options` are the same as for `task`.
         """
 
         def add(function: Callable[[Message], R]) -> Task[[Message], R]:
@@ -230,7 +232,7 @@ class Jobs:
         return add
 
     def extend(self, driver: str, factory: DriverFactory) -> None:
-        """Register your own driver under a name, before `init_app`.
+        """Register a custom driver under a name. Call this before `init_app`.
 
         Raises `ConfigurationError` if `factory` is not a `DriverFactory`.
         """
@@ -255,15 +257,15 @@ class Jobs:
     ) -> Dispatched:
         """Store a job for a worker to run.
 
-        If the app's session has an open transaction that has written, the job is stored with the commit, and discarded
-        with a rollback; `after_commit` overrides this. `delay` is seconds, a timedelta or an aware datetime. `front`
-        puts the job at the head of its queue. If you pass your own `id` (a UUID), a repeated call stores the job once.
-        `session` supplies the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout` and
-        `backoff` override the job's options. So does `expires`: the job is skipped unless it starts within that many
-        seconds of its due time, or by that aware datetime.
+        If the app's session has uncommitted writes, the job is stored on commit and discarded on rollback.
+        `after_commit` overrides this. `delay` is a number of seconds, a timedelta or an aware datetime. `front` puts
+        the job at the head of its queue. If you pass your own `id` (a UUID), repeated calls store the job only once.
+        `session` supplies the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout`,
+        `backoff` and `expires` override the job's options. With `expires`, the job is skipped unless it starts within
+        that many seconds of its due time, or by that aware datetime.
 
-        Raises `NotRegistered`, `UnserializableJob` or `InvalidArgument` before anything is sent, `ConnectionLost` or
-        `StoreRefused` if the job could not be stored.
+        Raises `NotRegistered`, `UnserializableJob` or `InvalidArgument` before anything is sent. Raises
+        `ConnectionLost` or `StoreRefused` if the job could not be stored.
         """
         overrides = options_of_dispatch(max_attempts, timeout, backoff)
         options = Options(queue, connection, delay, after_commit, front, id, session, overrides, expires)
@@ -285,7 +287,7 @@ class Jobs:
         backoff: Duration | Sequence[Duration] | None = None,
         expires: Duration | datetime | None = None,
     ) -> list[Dispatched]:
-        """Store jobs in bulk, in order and in few round trips; the options apply to each of them."""
+        """Store jobs in bulk, preserving their order and minimizing round trips. The options apply to every job."""
         overrides = options_of_dispatch(max_attempts, timeout, backoff)
         options = Options(queue, connection, delay, after_commit, front, None, session, overrides, expires)
         return self.state.dispatcher.dispatch_many(jobs, options)
@@ -298,26 +300,26 @@ class Jobs:
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Cancellation:
-        """Cancel a job that has not started. The result is truthy on success; its status has the details.
+        """Cancel a job that has not started. The result is truthy on success, and its status gives the details.
 
-        `id` is the job's id, or the result of its dispatch, which also supplies the connection. Raises
-        `InvalidArgument` if it is neither.
+        `id` is the job's id, or the result of its dispatch, which also supplies the connection. Any other value raises
+        `InvalidArgument`.
 
-        A cancellation follows the transaction as `dispatch` does: if a dispatch would wait for the commit, the job is
-        cancelled with the commit and stays after a rollback. Until the commit the result only means that the job was
-        still waiting. A job that waits for the same commit is never stored. A running job is not affected.
+        Cancellation is transactional, like `dispatch`. If a dispatch would wait for the commit, the job is cancelled on
+        commit and kept on rollback. Until the commit, the result only means that the job was still waiting. A job that
+        is waiting for the same commit is never stored. A running job is not affected.
 
-        The job's unique key is released. A cancelled job ends its chain, and counts as skipped in its batch.
+        The job's unique key is released. Cancelling a job stops its chain, and its batch counts it as skipped.
         """
         options = Options(connection=connection, after_commit=after_commit, session=session)
         return self.state.dispatcher.cancel(id, options)
 
     def stop(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
-        """Stop a job that is running or between two attempts. It fails permanently with `JobStopped`.
+        """Stop a job that is running or between attempts. The job fails permanently with `JobStopped`.
 
-        After True, no further attempt starts. The current one may still succeed, if it finishes before the supervisor
-        interrupts it or its worker has no supervisor. Returns False if the job has ended, or is waiting for its first
-        attempt; use `cancel` for that. The call waits neither for a commit nor for the job.
+        If this returns True, no further attempt starts. The current attempt may still succeed if it finishes before the
+        supervisor interrupts it, or if its worker has no supervisor. Returns False if the job has finished or is
+        waiting for its first attempt (use `cancel` instead). The call does not wait for a commit or for the job.
         """
         from .app_state import BoundConnection
         from .operations.jobs.actions import stop_jobs
@@ -333,7 +335,7 @@ class Jobs:
         )
 
     def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
-        """Make a delayed job due now, even if it is waiting for a retry. False if it was not delayed.
+        """Make a delayed job due now, even if it is waiting for a retry. Returns False if it was not delayed.
 
         `id` is the job's id, or the result of its dispatch. This does not wait for a commit.
         """
@@ -350,11 +352,11 @@ class Jobs:
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
     ) -> Dispatched:
-        """Dispatch jobs that run sequentially: each is pushed atomically when the previous one completes.
+        """Dispatch jobs that run sequentially. Each job is pushed atomically when the previous one completes.
 
-        If a job of the chain fails permanently, the chain stops and `catch` runs once; retrying the failed job
-        continues the chain. Each job goes to its own queue, else to `queue`; all go to the connection of the call, else
-        to that of the first job. `delay` applies to the first job. The other options and the errors are those of
+        If a job fails permanently, the chain stops and `catch` runs once. Retrying the failed job resumes the chain.
+        `queue` applies to jobs that do not set their own. All jobs use `connection`, which defaults to the first job's
+        connection. `delay` applies to the first job. The remaining options and the errors are the same as for
         `dispatch`. `find_chain(result.chain)` returns the chain's progress.
         """
         options = Options(queue, connection, delay, after_commit, session=session)
@@ -377,9 +379,9 @@ class Jobs:
     ) -> Batch:
         """Dispatch jobs that run in any order and are tracked as a group.
 
-        `then` runs when all are done, `catch` at the first failure, `finally_` when none remain, each once. Without
-        `allow_failures` the first failure cancels the batch: jobs that have not started are skipped. The other options
-        and the errors are those of `dispatch`.
+        Each callback runs once: `then` when all jobs are done, `catch` on the first failure, and `finally_` when no
+        jobs remain. Unless `allow_failures` is set, the first failure cancels the batch, and jobs that have not started
+        are skipped. The remaining options and the errors are the same as for `dispatch`.
         """
         state = self.state
         options = Options(queue, connection, delay, after_commit, session=session)
@@ -419,11 +421,11 @@ class Jobs:
         wait: Duration = 0,
         connection: str | None = None,
     ) -> JobInfo[Any] | None:
-        """Return a job's state, progress, error and result. None if the id is unknown or malformed.
+        """Return a job's state, progress, error and result, or None if the id is unknown or malformed.
 
-        `of` is the expected task or class: it types the result, supplies the default connection, and makes any other
-        job None. `wait` polls for up to that many seconds until the job has ended, and raises `InvalidArgument` where
-        that could deadlock: inside a job, or before the caller's own commit.
+        `of` is the expected task or class, which determines the result type and the default connection. For a job of a
+        different type, the call returns None. `wait` polls for up to that many seconds until the job has finished.
+        Waiting raises `InvalidArgument` where it could deadlock: inside a job, or before the caller's own commit.
         """
         from .records.lookup import JobLookup
 
@@ -444,8 +446,8 @@ class Jobs:
     ) -> Iterator[Any]:
         """Iterate over the results of one task or class in a chain or batch, in dispatch order.
 
-        `within` is the id of the chain or batch, by default that of the running job. Jobs that have not succeeded are
-        left out. Raises `InvalidArgument` if `of` does not set `keep_result`.
+        `within` is the id of the chain or batch, and defaults to the running job's chain or batch. Jobs that have not
+        succeeded are omitted. Raises `InvalidArgument` if `of` does not set `keep_result`.
         """
         from .records.lookup import JobLookup
 
@@ -456,21 +458,21 @@ class Jobs:
         return self.state.workflows.find_batch(batch_id, Options(connection=connection))
 
     def find_chain(self, chain_id: str, *, connection: str | None = None) -> StoredChain | None:
-        """Return the chain with this id: its current job and the remaining ones. None if the chain has ended."""
+        """Return the chain with this id, including its current and remaining jobs, or None if it has finished."""
         driver = self.state.connections.driver(connection, chain_id)
         return driver.chain(chain_id) if isinstance(driver, RunsChains) else None
 
     def push_again(self, error: StoreError, *, connection: str | None = None) -> list[Dispatched]:
-        """Push the jobs that a dispatch or a commit could not store, and cancel those that it could not cancel.
+        """Retry the pushes and cancellations that failed during a dispatch or a commit.
 
-        Each goes to its original connection, unless `connection` is set. Idempotent, even if some of the jobs were
-        stored, because they are deduplicated by id. Raises `InvalidArgument` if the error carries no jobs, because the
-        call that raised it sent nothing.
+        Each job goes to its original connection, unless `connection` is set. The call is idempotent even if some jobs
+        were stored, because jobs are deduplicated by id. Raises `InvalidArgument` if the error carries no jobs, which
+        means that the failed call sent nothing.
         """
         return [push.result for push in self.state.dispatcher.push_again(error, Options(connection=connection))]
 
     def after_commit(self) -> AbstractContextManager[None]:
-        """Within the block every dispatch waits for the next commit of the app's session."""
+        """Defer every dispatch within the block until the next commit of the app's session."""
         from .dispatch import transactions
 
         return transactions.deferring(self.state.dispatcher)
@@ -481,11 +483,11 @@ class Jobs:
         only: Iterable[type[Job] | Task[Any, Any] | str] | None = None,
         connection: str | Iterable[str] | None = None,
     ) -> AbstractContextManager[FakeQueue]:
-        """Within the block jobs of the current app are recorded instead of stored.
+        """Record the current app's jobs within the block instead of storing them.
 
-        `only` names the jobs to record, by class, task or registered name; `connection` names one or several
-        connections. All others are dispatched normally. A chain or batch is recorded as a whole if `only` names one of
-        its jobs.
+        `only` selects the jobs to record, by class, task or registered name. `connection` selects one or more
+        connections. Jobs that do not match are dispatched normally. A chain or batch is recorded as a whole if `only`
+        matches any of its jobs.
         """
         from .testing.fake import FakeQueue
 
@@ -509,13 +511,13 @@ class Jobs:
         resume: bool = False,
         crash_at: str | None = None,
     ) -> Result:
-        """Run one attempt of a job as a worker would, and return its result. For tests.
+        """Run one attempt of a job as a worker would, and return its result. Intended for tests.
 
-        `attempt` is the number of the attempt, so that a test can also try the last one. `scheduled_for` is the tick
-        that `current_job` reports, as if a schedule had dispatched the job.
+        `attempt` is the attempt number, which lets a test simulate the last attempt. `scheduled_for` is the scheduled
+        time that `current_job` reports, as if a schedule had dispatched the job.
 
-        `resume` makes the job yield at every checkpoint. `crash_at` ends one attempt just before that step or cursor is
-        stored. In both cases the job continues in a fresh context.
+        `resume` makes the job yield at every checkpoint. `crash_at` aborts one attempt just before the named step or
+        cursor is stored. In both cases the job continues in a fresh context.
         """
         from .testing.run import run_once
 
@@ -524,10 +526,10 @@ class Jobs:
         )
 
     def work_one(self, *queues: str, connection: str | None = None) -> Result | None:
-        """Run one due job of these queues as a worker would, and return its result. None if no job is due.
+        """Run one due job from these queues as a worker would. Returns its result, or None if no job is due.
 
-        Queues are in priority order and default to the connection's queue. For tests and scripts: the call waits for no
-        job and starts no process. Raises `ConnectionLost` if the store does not respond.
+        Queues are in priority order and default to the connection's queue. Intended for tests and scripts, this does
+        not wait for a job or start a process. Raises `ConnectionLost` if the store does not respond.
         """
         from .testing.run import work_one
 
@@ -545,14 +547,14 @@ class Jobs:
         return create_blueprint(lambda: self.state, authorize, back_url)
 
     def driver(self, connection: str | None = None) -> StoreDriver:
-        """Return the driver of a connection of the current app; None means the default connection.
+        """Return the driver for one of the current app's connections. None means the default connection.
 
         The return type describes the built-in stores. The `sync` driver and custom drivers may implement only `Driver`.
         """
         return cast("StoreDriver", self.state.connections.driver(connection))
 
     def close(self) -> None:
-        """Close the connections that the current app's drivers have opened. Idempotent; they reopen on next use."""
+        """Close the connections opened by the current app's drivers. Idempotent. They reopen on next use."""
         self.state.connections.close()
 
     @property

@@ -21,7 +21,7 @@ R_co = TypeVar("R_co", covariant=True)
 T = TypeVar("T")
 
 Duration = float | dt.timedelta
-"""A length of time, as the public API takes it: seconds or a timedelta."""
+"""A duration in the public API: a number of seconds or a timedelta."""
 
 Backoff = Duration | Sequence[Duration] | Callable[[int], Duration] | None
 
@@ -36,21 +36,21 @@ _CHECKED_CALLS = 1_000
 
 
 class Middleware(Protocol):
-    """Code that runs around a job's body.
+    """Code that runs around a job's `handle()` method.
 
-    If `handle` does not call `call_next()`, the job ends without an error. If `handle` raises `ReleaseJob(delay)`, the
-    job goes back into its queue.
+    If the middleware does not call `call_next()`, the job finishes without an error. If the middleware raises
+    `ReleaseJob(delay)`, the job is requeued.
     """
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
-        """Call `call_next()` to run the inner middleware and the body."""
+        """Call `call_next()` to run the inner middleware and the job itself."""
 
 
 class Job:
-    """Work that a worker does later. Subclasses define `handle()`; everything else is optional.
+    """A unit of background work. Subclasses must define `handle()`; everything else is optional.
 
-    The constructor runs once, at dispatch. The worker restores the instance's attributes without it. So instance
-    attributes are stored with the job, and class attributes are not: a new default also applies to queued jobs.
+    The constructor runs once, at dispatch. The worker restores the instance's attributes without calling it. Only
+    instance attributes are stored, so changing a class attribute also affects jobs that are already queued.
     """
 
     __slots__ = ()
@@ -62,17 +62,18 @@ class Job:
     """The number of exceptions after which the job fails permanently; None means no limit."""
 
     backoff: Backoff = None
-    """Seconds before the next attempt: a number, a list with one for each attempt (the last repeats), or a method that
-    takes the attempt's number. None: exponential with jitter, see `policy.default_backoff`."""
+    """The retry delay in seconds: a number, a list with one delay per attempt (the last repeats), or a method that
+    takes the attempt number. None means exponential backoff with jitter (see `policy.default_backoff`).
+    """
 
     retry_until: Deadline = None
-    """The deadline for retries; the first attempt may start later. Fixed at dispatch. If set on its own, it replaces
-    `max_attempts`.
+    """The deadline for retries, fixed at dispatch. It does not apply to the first attempt. If the job does not also set
+    `max_attempts`, the deadline replaces that limit.
     """
 
     # Any admits a timedelta, while code that reads the value as a number still type-checks.
     timeout: float | Any | None = None
-    """Time limit of one attempt, in seconds or as a timedelta; 0 means no limit, None the worker's limit."""
+    """The time limit per attempt, in seconds or as a timedelta. 0 means no limit, and None uses the worker's limit."""
 
     fail_on_timeout: bool = False
     """Whether a timeout fails the job without a retry."""
@@ -81,36 +82,37 @@ class Job:
     """Set to 1 so that workers never prefetch the job with others; None uses the connection's setting."""
 
     max_releases: int | None = None
-    """How many times the job may be released before its body has started; None means no limit."""
+    """How many times the job may be released before `handle()` starts. None means no limit."""
 
     max_interruptions: int = 20
-    """How many times stopping workers may interrupt the job before it fails."""
+    """How many times worker shutdowns may interrupt the job before it fails."""
 
     queue: str | None = None
-    """The queue, unless the dispatch names one; None: the connection's queue."""
+    """The queue to use unless the dispatch specifies one. None means the connection's queue."""
 
     connection: str | None = None
-    """The connection, unless the dispatch names one; None: JOBS_DEFAULT."""
+    """The connection to use unless the dispatch specifies one. None means JOBS_DEFAULT."""
 
     after_commit: bool | None = None
-    """Whether a dispatch waits for the commit of the open transaction; None: the connection's setting."""
+    """Whether a dispatch waits for the open transaction to commit. None uses the connection's setting."""
 
     unique: bool | Literal["until_finished", "until_processing"] = False
-    """Whether at most one job with this name and `unique_id()` is stored on a connection at a time: until it has ended
-    (True), or until its body starts."""
+    """Whether a connection stores at most one job with this name and `unique_id()` at a time. The job stays unique
+    until it finishes or, with ``"until_processing"``, until `handle()` starts.
+    """
 
     unique_for: Duration | None = None
-    """Seconds after the dispatch until the unique key expires; None: no such limit."""
+    """How long after dispatch the unique key expires, in seconds. None means no expiry."""
 
     partition_stops: bool = False
     """Whether a permanent failure blocks the job's partition until the job is retried or forgotten."""
 
     delete_when_missing: bool | None = None
-    """Whether the job is skipped if a database row that it refers to no longer exists; None: the model's setting."""
+    """Whether to skip the job if a database row that it refers to no longer exists. None uses the model's setting."""
 
     # These three are unset here, because a dataclass field of the same name would inherit the value as its default.
     keep_result: ClassVar[Duration | None]
-    """How long the return value is kept for `Jobs.find_job` and `Jobs.results`, in seconds. Default: not kept."""
+    """How many seconds to keep the return value for `Jobs.find_job` and `Jobs.results`. By default it is not kept."""
 
     atomic: ClassVar[bool]
     """Whether the library commits the job's session exactly once, with the jobs it dispatches. Off by default."""
@@ -119,10 +121,10 @@ class Job:
     """Skip the job unless it starts within this many seconds of its due time, or by this aware datetime."""
 
     version: int = 1
-    """The version of the stored fields. Raise it when the fields change, and register an upcaster."""
+    """The version of the stored fields. When the fields change, increment it and register an upcaster."""
 
     sensitive: tuple[str, ...] = ()
-    """Names of fields that are never logged or shown. A subclass adds to the names of its base classes."""
+    """The names of fields that are never logged or shown. Subclasses extend the names set by their base classes."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -150,14 +152,14 @@ class Job:
         return None
 
     def failed(self, error: BaseException) -> None:
-        """Called once, after the job has failed permanently and the failure is stored."""
+        """Handle a permanent failure. Called once, after the failure is stored."""
 
     def display_name(self) -> str:
-        """Return a name that operators see after the registered one, such as "invoice 17". Called once, at dispatch."""
+        """Return a label shown after the registered name, such as "invoice 17". Called once, at dispatch."""
         return ""
 
     def tags(self) -> Iterable[str]:
-        """Return labels that operators see with the job, such as "customer:7". Called once, at dispatch."""
+        """Return the tags shown with the job, such as "customer:7". Called once, at dispatch."""
         return ()
 
 
@@ -258,7 +260,7 @@ def body_of(cls: type[Job]) -> Callable[..., Any]:
 
 
 def require_job(job: object) -> None:
-    """Raise `InvalidArgument` unless this is an instance of a `Job` class. The message says what to do instead."""
+    """Raise `InvalidArgument` with a suggested fix unless the value is a `Job` instance."""
     if isinstance(job, Job):
         return
     if isinstance(job, Task):
@@ -273,7 +275,7 @@ def require_body(job: Job) -> None:
 
 
 def require_no_arguments(cls: type[Job]) -> None:
-    """Raise `InvalidArgument` if the class's `handle()` cannot be called without arguments, as a worker calls it."""
+    """Raise `InvalidArgument` if the class's `handle()` requires arguments, because workers pass none."""
     handle = inspect.getattr_static(cls, "handle")
     if inspect.isabstract(cls) or not inspect.isfunction(handle):
         return
@@ -300,8 +302,8 @@ def _describe(thing: object) -> str:
 def task_job(function: Callable[..., Any], options: Mapping[str, object]) -> type[TaskJob]:
     """Create a job class for the function, with `options` as its class attributes.
 
-    The options `unique_id`, `partition_key` and `display_name` are functions, called with the task's arguments. So are
-    `middleware` and `tags`, unless they are lists, and `failed`, which takes the error first.
+    The options `unique_id`, `partition_key` and `display_name` are functions, called with the task's arguments.
+    `middleware` and `tags` may be either such functions or lists. `failed` receives the error before the arguments.
     """
     if isinstance(options.get("display_name"), str):
         raise InvalidArgument("display_name of a task must be a function that takes the arguments of the task.")
@@ -346,7 +348,7 @@ def _hook(name: str, option_value: object, signature: inspect.Signature) -> obje
 
 
 def _checked_hook(name: str, option_value: Any, signature: inspect.Signature) -> Any:
-    """Check the signature now, because the first call may come only when a job fails in production."""
+    """Validate the hook's signature early, because it may not be called until a job fails in production."""
     leading = ["error"] if name == "failed" else []
     named = {each.name: None for each in signature.parameters.values() if each.kind not in VARIADIC}
     sample = inspect.BoundArguments(signature, named)
@@ -369,7 +371,7 @@ def checked_middleware(value: object, *, what: str) -> tuple[Middleware, ...]:
 
 
 def find_async_middleware(layers: object) -> Iterator[str]:
-    """Yield a message for each middleware in a list that would fail every job because it is asynchronous."""
+    """Yield a message for each asynchronous middleware in the list, since it would make every job fail."""
     for layer in layers if isinstance(layers, list | tuple) else ():
         if inspect.iscoroutinefunction(layer.handle) or inspect.isasyncgenfunction(layer.handle):
             yield f"{type(layer).__name__}.handle() is async. Write it with def: it also wraps async jobs."
@@ -464,7 +466,7 @@ def _check_arguments(cls: type[TaskJob], arguments: Mapping[str, object]) -> Non
 
 
 def is_set(job: Job | type[Job], option: str) -> bool:
-    """Whether the instance or one of its classes below `Job` sets the option."""
+    """Whether the option is set on the instance or on a subclass of `Job`, rather than inherited from `Job`."""
     if isinstance(job, Job) and option in getattr(job, "__dict__", ()):
         return True
     cls = job if isinstance(job, type) else type(job)
@@ -474,7 +476,7 @@ def is_set(job: Job | type[Job], option: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def slots_of(cls: type) -> tuple[str, ...]:
-    """Return the names of the attributes that instances of this class keep in slots."""
+    """Return the names of the class's slot attributes."""
     return tuple(
         name if not name.startswith("__") or name.endswith("__") else f"_{c.__name__.lstrip('_')}{name}"
         for c in cls.__mro__

@@ -1,4 +1,4 @@
-"""Keeps Alembic's autogenerate from dropping the job tables, which no model of the application describes.
+"""Prevents Alembic's autogenerate from dropping the job tables, which the application's models do not define.
 
 Alembic 1.18 and newer loads this module automatically, via the entry point `alembic.plugins`. For older releases the
 library calls `exclude_tables_from_autogenerate`.
@@ -32,17 +32,17 @@ sys.modules[__name__].__class__ = _PluginModule
 
 
 def setup(plugin: Plugin) -> None:
-    """Register the comparison with Alembic 1.18 or newer, which calls this when it is imported."""
+    """Register the comparators. Alembic 1.18 and newer calls this on import."""
     from alembic.util import DispatchPriority
 
-    # A comparator returns a value only to skip those after it, and this one never does.
+    # A comparator returns a value only to skip later comparators, which this function never does.
     plugin.add_autogenerate_comparator(_exclude_job_tables, "schema", priority=DispatchPriority.FIRST)  # type: ignore[arg-type]
     # Runs again after the comparison, in case the filter could not be installed.
     plugin.add_autogenerate_comparator(_exclude_job_tables, "schema", priority=DispatchPriority.LAST)  # type: ignore[arg-type]
 
 
 def exclude_tables_from_autogenerate() -> None:
-    """Keep Alembic, if it is already imported, from dropping the job tables."""
+    """Prevent Alembic from dropping the job tables. Does nothing unless Alembic is already imported."""
     if "alembic" in sys.modules:
         _register()
 

@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixture `jobs_fake`.
+"""The pytest plugin that provides the `jobs_fake` fixture.
 
 pytest imports this module in every project where the library is installed, so it imports only pytest until the fixture
 is used.
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def jobs_fake(request: pytest.FixtureRequest) -> Iterator[FakeQueue]:
-    """Record the app's jobs instead of storing them. Takes the app from the test's own fixture `app`."""
+    """Record the app's jobs instead of storing them. Uses the test suite's `app` fixture."""
     from .app_state import EXTENSION
     from .testing.fake import FakeQueue
 

@@ -35,7 +35,7 @@ _RELEASED, _REASON, _DELAY = "put back", "flask_jobs.reason", "flask_jobs.delay"
 
 
 def is_set_up() -> bool:
-    """Whether the application has configured a tracer provider, rather than only importing the API."""
+    """Whether the application has configured a tracer provider. Importing the API is not enough."""
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
@@ -93,7 +93,7 @@ class Tracing:
             kind=SpanKind.CLIENT,
             attributes={**_SYSTEM, **names, _QUEUE: envelope.queue, _ID: envelope.id, _JOB: envelope.name},
         )
-        # Only the type of an exception, because a database error may quote the job's arguments.
+        # Record only the exception type, because a database error may quote the job's arguments.
         kind = "settlement_lost" if isinstance(error, str) else type(error).__qualname__
         span.set_attribute(_ERROR, kind)
         span.set_status(Status(StatusCode.ERROR, error if isinstance(error, str) else kind))
@@ -111,7 +111,7 @@ def _carried(metadata: Mapping[str, Any]) -> Mapping[str, str]:
 
 
 def _record_outcome(span: Span, outcome: object) -> None:
-    """Record on the span how the attempt ended: whether the job was released, or which error it raised."""
+    """Record the attempt's outcome on the span: whether the job was released, or which error it raised."""
     if outcome is not None:
         span.set_attribute(_OUTCOME, type(outcome).__name__.lower())
     match outcome:

@@ -42,7 +42,7 @@ _MACROS = {
 
 
 class Timing(ABC):
-    """The ticks of a schedule. `str()` gives the text that is stored, and `Timing.parse` reads it."""
+    """Defines when a schedule is due. `str()` returns the stored form, which `Timing.parse` reads."""
 
     zone: str
 
@@ -93,7 +93,6 @@ class Interval(Timing):
     zone: str = UTC
 
     def after(self, timestamp: float) -> int:
-        """Return the first tick after this timestamp."""
         return int((timestamp - _FIRST_MONDAY) // self.seconds + 1) * self.seconds + _FIRST_MONDAY
 
     @property
@@ -114,16 +113,15 @@ _UNITS = ((7 * _DAY, "week"), (_DAY, "day"), (_HOUR, "hour"), (60, "minute"), (1
 class Cron(Timing):
     """Ticks at the times of a valid cron expression (see `cron_text`).
 
-    Across a DST change, a schedule with fixed times ticks once for each: a skipped time ticks right after the gap, and
-    a repeated time ticks at its first occurrence. A schedule for every hour, or with `*` for its minutes, follows the
-    wall clock instead.
+    Across a DST change, each fixed time still ticks exactly once. A skipped time ticks right after the gap, and a
+    repeated time ticks at its first occurrence. A schedule that runs every hour, or has `*` in its minute field,
+    follows the wall clock instead.
     """
 
     text: str
     zone: str = UTC
 
     def after(self, timestamp: float) -> int:
-        """Return the first tick after this timestamp."""
         return self._after_by_wall_clock(timestamp) if self._follows_clock else self._after_by_fixed_times(timestamp)
 
     @property
@@ -164,7 +162,7 @@ class Cron(Timing):
             start = self._find_transition(changed, min(changed + _DAY, tick))
 
     def _find_transition(self, before: int, after: int) -> int:
-        """Return the timestamp between these two at which the UTC offset changes."""
+        """Return the timestamp between `before` and `after` at which the UTC offset changes."""
         offset = self._offset(before)
         while after - before > 1:
             middle = (before + after) // 2
@@ -235,7 +233,7 @@ def cron_text(text: str) -> str:
 
 
 def oversized_steps(cron: str) -> Iterator[tuple[str, str, str]]:
-    """Yield each term whose step exceeds its field, with the name of the field and the period in which it repeats."""
+    """Yield each term whose step exceeds its field's range, along with the field's name and period."""
     for part, field, (size, period) in zip(cron.split(), _FIELDS, _PERIODS, strict=False):
         for term in part.split(","):
             if int(term.partition("/")[2] or 1) > size:
@@ -259,7 +257,7 @@ def _is_field(index: int, part: str) -> bool:
 
 
 def _nearest(index: int, part: str) -> str:
-    """Return the valid field that was probably meant. A range such as ``fri-mon`` becomes two."""
+    """Return the valid field that was probably intended. A wrapping range such as ``fri-mon`` is split in two."""
     if _is_field(index, part):
         return part
     values = re.sub(r"\d+|[a-z]+", lambda found: _nearest_value(index, found[0]), part.replace("*/0", "*"))

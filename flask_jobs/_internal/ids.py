@@ -13,7 +13,7 @@ import uuid
 
 from .. import clock
 
-# If the clock goes back by more milliseconds than this, ids follow it. Below that, they keep increasing.
+# Ids keep increasing when the clock goes back, unless it goes back by more than this many milliseconds.
 _MAX_CLOCK_SETBACK = 10_000
 
 _COUNTER_BITS = 12

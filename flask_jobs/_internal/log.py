@@ -86,9 +86,7 @@ def application_frames(frames: TracebackType | None) -> TracebackType | None:
 
 
 def needs_traceback(error: BaseException) -> bool:
-    """Whether the traceback adds anything to the message. It does not if the library rejected a job or a worker
-    died.
-    """
+    """Whether the traceback is worth logging. It is not if the library rejected a job or a worker died."""
     frames = error.__traceback__
     if type(error).__module__.startswith("flask_jobs."):
         frames = application_frames(frames)

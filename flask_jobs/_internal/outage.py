@@ -36,7 +36,7 @@ class OutageTracker:
 
     @property
     def seconds(self) -> float:
-        """How long the service has been unavailable; 0 if it is available."""
+        """How long the service has been unavailable, or 0 if it is available."""
         return 0.0 if self._began is None else clock.monotonic() - self._began
 
     @property
@@ -50,7 +50,7 @@ class OutageTracker:
         return self.seconds_left > 0
 
     def next_delay(self) -> float:
-        """Return the seconds to wait before retrying: 0.1, doubled on each call, up to `max_delay`."""
+        """Return the seconds to wait before retrying. The delay starts at 0.1 and doubles up to `max_delay`."""
         self._delay, seconds = min(self._max_delay, self._delay * 2), self._delay
         return seconds
 

@@ -21,7 +21,7 @@ def can_supervise() -> bool:
 
 
 def can_fork_workers() -> bool:
-    """Whether a process can fork, and first list the threads and connections that would make forking unsafe."""
+    """Whether a process can fork, and can first check for threads and connections that would make forking unsafe."""
     return can_supervise() and hasattr(os, "fork") and os.path.isdir("/proc/self/task")
 
 
@@ -41,7 +41,7 @@ def find_green_thread_library() -> str | None:
 
 
 def wait_readable(descriptors: Iterable[int], seconds: float) -> list[int]:
-    """Wait up to `seconds` and return the descriptors that have data or were disconnected. On Windows: sockets only."""
+    """Wait up to `seconds`, and return the readable or disconnected descriptors. Windows supports only sockets."""
     seconds = max(0.0, seconds)
     if not can_poll():
         return select.select(list(descriptors), [], [], seconds)[0]
@@ -53,7 +53,7 @@ def wait_readable(descriptors: Iterable[int], seconds: float) -> list[int]:
 
 
 def find_signals(*names: str) -> tuple[signal.Signals, ...]:
-    """Return those of the named signals that the system has."""
+    """Return the named signals that exist on this system."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 

@@ -30,7 +30,7 @@ _URL_DELIMITERS = "!#$%&'()*+,/:;=?@[]"
 
 
 class Redactor:
-    """Replaces these values in text: verbatim, escaped as in Python, JSON or a URL, or truncated."""
+    """Redacts values from text, whether they appear verbatim, truncated, or escaped for Python, JSON or a URL."""
 
     def __init__(self, values: Iterable[str | bytes]) -> None:
         self._values = {value for value in values if value.strip()}
@@ -46,7 +46,7 @@ class Redactor:
         return "".join(parts) + text[position:]
 
     def _find(self, text: str) -> Iterator[tuple[int, int]]:
-        """Yield the start and end of each occurrence of a value, or of its beginning or its end."""
+        """Yield the start and end of each full or partial (prefix or suffix) occurrence of a value."""
         forwards, backwards = self._indexes
         yield from forwards.find(text)
         for start, end in backwards.find(text[::-1]):
@@ -59,7 +59,7 @@ class Redactor:
 
 
 class _PrefixIndex:
-    """Groups values by their first `_FRAGMENT` characters, so that a search skips those that are not in the text."""
+    """Groups values by their first `_FRAGMENT` characters, so that a search can skip groups absent from the text."""
 
     def __init__(self, values: Iterable[str]) -> None:
         groups = groupby(sorted(values), lambda value: value[:_FRAGMENT])
@@ -67,7 +67,7 @@ class _PrefixIndex:
         self._lengths = set(map(len, self._groups))
 
     def find(self, text: str) -> Iterator[tuple[int, int]]:
-        """Yield the start and end of each occurrence of a value or of its beginning."""
+        """Yield the start and end of each occurrence of a value or its prefix."""
         for prefix in self._prefixes_in(text):
             if len(prefix) >= _SHORT:
                 yield from _find_group(self._groups[prefix], text)
@@ -82,12 +82,12 @@ class _PrefixIndex:
 
 
 current_redactor: ContextVar[Redactor | None] = ContextVar("flask_jobs.redactor", default=None)
-"""The redactor of the job that is being run or reported; None if it has no sensitive fields."""
+"""The redactor for the job being run or reported, or None if the job has no sensitive fields."""
 
 
 @contextmanager
 def redacting(redactor: Redactor | None) -> Iterator[None]:
-    """Within the block, `redact` and `redact_error` use this redactor. None keeps the current one."""
+    """Make `redact` and `redact_error` use this redactor within the block. None keeps the current redactor."""
     token = current_redactor.set(redactor or current_redactor.get())
     try:
         yield
@@ -96,7 +96,7 @@ def redacting(redactor: Redactor | None) -> Iterator[None]:
 
 
 def redact(text: str) -> str:
-    """Return the text without the sensitive values of the current job."""
+    """Return the text with the current job's sensitive values redacted."""
     redactor = current_redactor.get()
     return text if redactor is None else redactor(text)
 
@@ -125,7 +125,7 @@ def _spell(value: str | bytes) -> Iterator[str]:
 
 
 def _find_group(values: Sequence[str], text: str) -> Iterator[tuple[int, int]]:
-    """Yield the matches of these sorted values, whose common prefix is in the text."""
+    """Yield the matches of these sorted values, given that their common prefix occurs in the text."""
     index = 0
     while index < len(values):
         value = values[index]
@@ -160,7 +160,7 @@ def _members(error: BaseException) -> tuple[BaseException, ...]:
 
 
 def _texts(error: BaseException) -> list[str]:
-    """Return what a traceback prints of this exception: its message, then its notes."""
+    """Return the exception's message and notes, as a traceback prints them."""
     source = [error.text] if isinstance(error, SyntaxError) and error.text else []
     try:
         return [str(each) for each in (error, *source, *vars(error).get("__notes__", ()))]
@@ -173,7 +173,7 @@ def _copy(error: BaseException, copies: dict[int, BaseException], depth: int) ->
         return copies[id(error)]
     message, *notes = map(redact, _texts(error))
     members = [_copy(member, copies, depth - 1) for member in _members(error) if depth]
-    # Not an instance of the original class, whose constructor and attributes are unknown.
+    # The copy is not an instance of the original class, whose constructor and attributes are unknown.
     cls = type(error)
     namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda self: message}
     substitute = type(cls.__name__, (ExceptionGroup if members else Exception,), namespace)

@@ -38,7 +38,7 @@ class Parameters:
         return [name for name in self._signature.parameters if name in self._required and name not in arguments]
 
     def call(self, function: Callable[..., Any], arguments: Mapping[str, object]) -> Any:
-        """Call a function with the arguments by position, because its parameters may have other names."""
+        """Call a function with the arguments passed positionally, because its parameter names may differ."""
         bound = inspect.BoundArguments(self._signature, dict(arguments))
         return function(*bound.args, **bound.kwargs)
 

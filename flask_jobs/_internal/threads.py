@@ -39,11 +39,11 @@ _MAX_WAIT = min(1e9, threading.TIMEOUT_MAX)
 
 
 class PeriodicThread:
-    """Background thread that calls a function every `every` seconds until stopped, and survives its errors.
+    """Background thread that calls a function at intervals of `every` seconds until stopped, even after errors.
 
     If the function returns a float, that is the delay until the next call. After an error the delay is
     `pause_after_error`, if given. Errors are logged as `problem`, such as "Leases could not be renewed", and only once
-    per store outage. `at_once`: make the first call without waiting. `at_end` is called once when the thread is
+    per store outage. With `at_once`, the first call is made immediately. `at_end` is called once when the thread is
     stopped. Signals are blocked unless `blocks_signals` is false.
     """
 
@@ -142,7 +142,7 @@ class CallThread:
             self._thread.start()
 
     def call(self, function: Callable[[], object]) -> None:
-        """Queue a call to run after the earlier ones. Safe to use in a signal handler."""
+        """Queue a call to run after the pending calls. Safe to use in a signal handler."""
         self._calls.append(function)
         self._wake.put(True)
 
@@ -165,9 +165,9 @@ _installed: list[tuple[int, Any, Any]] = []
 
 
 def install_handler(number: int, handler: Any) -> Any:
-    """Install a signal handler in the main thread, and return the previous one for `restore_handler`.
+    """Install a signal handler in the main thread, and return the previous handler for `restore_handler`.
 
-    Processes that are forked meanwhile begin with the previous handler.
+    Processes forked while the handler is installed start with the previous handler.
     """
     previous = signal.signal(number, handler)
     _installed.append((number, handler, previous))
@@ -175,7 +175,7 @@ def install_handler(number: int, handler: Any) -> Any:
 
 
 def is_installed(number: int, handler: Any) -> bool:
-    """Whether the signal has this handler. Called before each fetch."""
+    """Whether this handler is installed for the signal. Called before each fetch."""
     # `signal.getsignal` first tries to convert the handler to an enum member, which takes 200 times as long.
     return bool(_signal.getsignal(number) is handler)
 
@@ -212,7 +212,7 @@ def _restore_all_handlers() -> None:
     """Install the previous handlers in a forked process."""
     while _installed:
         number, handler, previous = _installed.pop()
-        if is_installed(number, handler):  # else a job has installed its own handler
+        if is_installed(number, handler):  # otherwise a job has installed its own handler
             signal.signal(number, signal.SIG_DFL if previous is None else previous)
     _unblock_signals()
 

@@ -77,7 +77,7 @@ def current_state() -> AppState:
 
 
 def state_of(registry: Registry) -> AppState:
-    """Return the state of the current app, if it belongs to the `Jobs` object with this registry, or raise."""
+    """Return the current app's state. Raises unless it belongs to the `Jobs` object with this registry."""
     state = current_state()
     if state.registry is not registry:
         raise ConfigurationError(f"The app {state.app.name!r} was initialised with a different Jobs object.")
@@ -85,7 +85,7 @@ def state_of(registry: Registry) -> AppState:
 
 
 def state_if_any(app: Flask | None, registry: Registry) -> AppState | None:
-    """Return the app's state (None: the current app's), if it belongs to the `Jobs` object with this registry."""
+    """Return the app's state if it belongs to the `Jobs` object with this registry. None means the current app."""
     state: AppState | None = (app or _current_app()).extensions.get(EXTENSION)
     return state if state is not None and state.registry is registry else None
 

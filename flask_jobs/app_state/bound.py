@@ -27,7 +27,7 @@ _PURPOSES: Mapping[type[Driver], str] = {
 
 @dataclass(frozen=True)
 class BoundConnection:
-    """One connection of an app with its driver, as commands, pages and workers use it."""
+    """A connection bound to its app and driver, for use by commands, dashboard pages and workers."""
 
     state: AppState
     settings: ConnectionSettings
@@ -40,11 +40,11 @@ class BoundConnection:
 
     @property
     def events(self) -> JobEvents:
-        """Sends the connection's signals and log lines."""
+        """The reporter that emits the connection's signals and log lines."""
         return self.state.events(self.name)
 
     def require(self, capability: type[D], purpose: str = "") -> D:
-        """Return the driver if it has the capability. Otherwise raise an error: the connection "cannot `purpose`"."""
+        """Return the driver if it has the capability. Otherwise raise an error that mentions `purpose`."""
         if isinstance(self.driver, capability):
             return self.driver
         purpose = purpose or _PURPOSES.get(capability, f"be used as {capability.__name__}")

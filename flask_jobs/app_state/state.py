@@ -110,14 +110,14 @@ class AppState:
 
     @property
     def sessions(self) -> Sessions:
-        """The app's SQLAlchemy sessions. Discovery is repeated on each access until it finds some."""
+        """The app's SQLAlchemy sessions. Discovery is repeated on each access until sessions are found."""
         if isinstance(self._sessions, NoSessions):
             self._sessions = sessions_of(self.app, self._session)
         return self._sessions
 
     @property
     def serializer(self) -> Serializer:
-        """Converts between jobs and envelopes. Recreated once if the secret key is set after the first use."""
+        """The serializer for the app's jobs. It is recreated once if the secret key is set after the first use."""
         if self._serializer is None or (self._lacks_key and self.app.secret_key):
             self._lacks_key, tracing = not self.app.secret_key, self._find_tracing()
             self._serializer = Serializer(
@@ -139,9 +139,9 @@ class AppState:
         return self.serializer
 
     def stored_connections(self) -> list[str]:
-        """Return the connections that store jobs and are named by the settings or a job class, the default one first.
+        """Return the connections that store jobs and are used by the settings or a job class, default first.
 
-        The others exist by default and may never be used.
+        The remaining connections are built-in defaults that may never be used.
         """
         by_jobs = {read_or_default(cls, "connection") for cls in self.registry.jobs().values()}
         used = [name for name in self.config.named | by_jobs if name in self.config.connections]
@@ -192,7 +192,7 @@ class AppState:
             return builder.build_scheduled(schedule.make(), named, JobTick(schedule.name, tick, timing.zone), job_id)
 
     def events(self, connection: str) -> JobEvents:
-        """Return the object that sends the signals and log lines about the jobs of a connection."""
+        """Return the reporter that emits signals and log lines for a connection's jobs."""
         if connection not in self._events:
             self._events[connection] = JobEvents(self.app, connection, trace_failure=self._trace_failure)
         return self._events[connection]
@@ -270,7 +270,7 @@ class AppState:
         return None if batch_id is None else self.workflows.find_batch(batch_id, Options(connection=connection))
 
     def job_context(self) -> AbstractContextManager[object]:
-        """Create an app context like an attempt's. External URLs use JOBS_BASE_URL if it is set."""
+        """Create an app context like the one a job runs in. External URLs use JOBS_BASE_URL if it is set."""
         context = self.app.app_context()
         if self.config.base_url is not None:
             _bind_urls(context, self.config.base_url)
@@ -282,7 +282,7 @@ class AppState:
 
     @contextmanager
     def isolated_context(self) -> Iterator[None]:
-        """Enter an app context with its own session, like an attempt's. The caller's session is set aside."""
+        """Enter an app context with its own session, as a job would. The caller's session is set aside."""
         with self.sessions.set_aside(), self.job_context():
             try:
                 yield
@@ -367,6 +367,6 @@ def _bind_urls(context: AppContext, base_url: str) -> None:
 
 
 def apply_base_url(app: Flask, **_: object) -> None:
-    """Apply JOBS_BASE_URL to the app context of an attempt, and to any that the job pushes itself."""
+    """Apply JOBS_BASE_URL to the attempt's app context, and to any context that the job pushes itself."""
     if _in_job.get() and not has_request_context():
         _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)

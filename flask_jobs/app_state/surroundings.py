@@ -1,4 +1,4 @@
-"""Builds the `Surroundings` through which a driver reaches its app."""
+"""Builds the `Surroundings` through which a driver accesses its app."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 def build_surroundings(state: AppState, settings: ConnectionSettings) -> Surroundings:
-    """Return the surroundings for the driver of this connection."""
+    """Return the `Surroundings` for this connection's driver."""
 
     def connection(name: str) -> tuple[ConnectionSettings, Surroundings]:
         other = state.config.connection(name)

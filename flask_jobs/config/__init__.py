@@ -1,4 +1,4 @@
-"""Reads the `JOBS_…` settings of an app. Each is checked once, and an error names the key."""
+"""Reads and validates an app's `JOBS_…` settings. Each is validated once, and error messages include the key."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ KEYS = (
     "JOBS_TRACE_URL",
 )
 
-# Keys that users of other libraries try, after "JOBS_" or "JOBS_DEFAULT_". Generic words may be the app's own keys.
+# Suffixes of "JOBS_" or "JOBS_DEFAULT_" that users of other libraries try. Generic words may be the app's own keys.
 _GUESSES = {
     "REDIS REDIS_URL REDIS_URI": "Set JOBS_CONNECTIONS['redis']['url'], and JOBS_DEFAULT = 'redis'.",
     "DATABASE_URL DATABASE_URI DB_URL DB_URI": "Set JOBS_CONNECTIONS['database']['url'].",
@@ -84,7 +84,7 @@ COMMON: Mapping[str, object] = {
 
 
 BEHIND_BROKER: Mapping[str, object] = {"remember_ids": 86_400.0}
-"""Defaults for broker connections and their stores: a broker may redeliver a message much later."""
+"""Defaults for broker connections and their stores, which allow for a broker redelivering a message much later."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +95,9 @@ class ConnectionSettings:
     - `renew`: workers renew the leases of running jobs.
     - `prefetch`: how many short jobs a worker may reserve at a time; None for automatic.
     - `remember_ids`: how long the id of a job counts as used.
-    - `keep_failed`, `keep_finished`: how long failed and other finished jobs are kept; None forever, 0 not at all.
+    - `keep_failed`, `keep_finished`: retention of failed and other finished jobs. None means forever, 0 disables it.
     - `keep_fields`: keep the fields of finished jobs, too.
-    - `clock`: the store's or this host's. None means the store's, or this host's while the app is TESTING.
+    - `clock`: whether to use the store's or the local clock. Defaults to the store's, unless the app is TESTING.
     - `push_failed`: whether to raise or only log when jobs cannot be stored after a commit.
     - `options`: the driver's own settings.
     """
@@ -164,11 +164,11 @@ class Config:
         return self.late_after if isinstance(self.late_after, float) else self.late_after.get(queue, LATE_AFTER)
 
     def url_of_trace(self, trace_id: str) -> str | None:
-        """Return the URL of this trace; None without JOBS_TRACE_URL."""
+        """Return the URL of this trace, or None if JOBS_TRACE_URL is not set."""
         return None if self.trace_url is None else self.trace_url.replace("{trace}", trace_id)
 
     def warnings(self) -> list[str]:
-        """Return a message for each setting that works, but is probably a mistake."""
+        """Return a warning for each setting that is valid but probably a mistake."""
         return list(self.guessed) + [
             f"The connection {name!r} has a relative SQLite path, which resolves to {path} here. A process started in "
             f"another directory uses a different store. Use an absolute path: sqlite:///{path.as_posix()}"
@@ -248,7 +248,7 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
 
 
 def _reject_misspelled(source: Mapping[str, Any]) -> None:
-    """Raise for near misses only: other `JOBS_…` keys are the app's own, or command options from the environment."""
+    """Raise for misspelled settings. Other `JOBS_…` keys belong to the app, or are CLI options from the environment."""
     for key in source:
         if key not in KEYS and (meant := next((known for known in KEYS if _is_misspelling(key, known)), None)):
             raise ConfigurationError(

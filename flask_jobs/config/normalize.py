@@ -28,7 +28,7 @@ _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("fa
 def normalize(
     source: Mapping[str, Any], defaults: Mapping[str, Mapping[str, object]], driver_keys: DriverKeys
 ) -> dict[str, Any]:
-    """Return the `JOBS_…` settings in canonical form, without the unset ones. `defaults` are connections."""
+    """Return the `JOBS_…` settings that are set, in canonical form. `defaults` are the built-in connections."""
     raw = {
         key if key.upper() in source else key.upper(): value for key, value in source.items() if key.startswith("JOBS_")
     }
@@ -96,7 +96,7 @@ def _convert(values: Mapping[str, Any], converters: _Converters) -> dict[str, An
 
 
 def _match(name: Any, known: Collection[Any]) -> Any:
-    """Return the known name that differs at most in case and surrounding spaces, unless that is ambiguous."""
+    """Return the known name that matches when ignoring case and surrounding spaces, unless the match is ambiguous."""
     if name in list(known):
         return name
     if (word := _word(name)) is None:

@@ -44,7 +44,7 @@ def has_unescaped_password(url: str) -> bool:
 
 
 def resolve_relative_sqlite(url: object) -> Path | None:
-    """Return the absolute path of a SQLite URL that depends on the working directory; None for any other URL."""
+    """Return the absolute path of a relative SQLite URL, or None for any other URL."""
     found = re.match(r"sqlite(?:\+\w+)?:///([^?]+)", str(url))
     if found is None:
         return None

@@ -12,10 +12,10 @@ from .pushes import Push, Pushed
 from .stored import Sizes
 
 PORTION = 1_000
-"""The chunk size: the maximum number of jobs per atomic step of `push` or a bulk operation, whatever `limit` is."""
+"""The maximum number of jobs per atomic step (chunk) of `push` or a bulk operation, regardless of `limit`."""
 
 UNFINISHED_RECORD = 7 * 86_400.0
-"""Seconds from the first claim or the latest checkpoint until a record is due for deletion."""
+"""How many seconds after its first claim or latest checkpoint a record is due for deletion."""
 
 POSTPONE_RECORD = 3_600.0
 """Seconds by which the deletion of a record is postponed while it is still needed."""
@@ -30,7 +30,7 @@ class Driver(ABC):
     """Whether jobs run immediately in the process that pushes them, without a worker (see `RunsInline`)."""
 
     durable: ClassVar[bool] = True
-    """Whether stored jobs outlive the process. Such jobs must be signed."""
+    """Whether stored jobs outlive the process. If so, they must be signed."""
 
     @abstractmethod
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
@@ -46,9 +46,9 @@ class Driver(ABC):
         """Reserve due jobs in one atomic step, in queue priority order. Never blocks.
 
         The caller passes a new `token` to each pop, and can use it to `recover` the jobs if the reply is lost. A pop
-        first reclaims jobs with expired leases, in bounded chunks. For a job that was popped alone, the attempt stays
-        counted. Jobs that were popped together have the attempt refunded, count one interruption, and are popped one at
-        a time from then on.
+        first reclaims jobs with expired leases, in bounded chunks. If a reclaimed job was popped alone, its attempt
+        still counts. If it was popped with other jobs, its attempt is refunded, an interruption is counted, and the job
+        is popped alone from then on.
         """
 
     @abstractmethod
@@ -75,13 +75,13 @@ class Driver(ABC):
     def held(self, token: str) -> list[Reservation]:
         """Return the reservations still held under this token, in the order of the pop or last renewal.
 
-        They are the reservations that the pop returned, with `now` set to the store's current time. One with an expired
-        lease is included until another pop reclaims the job. Read-only.
+        These are the reservations that the pop returned, with `now` set to the store's current time. A reservation with
+        an expired lease is included until another pop reclaims the job. This call is read-only.
         """
 
     @abstractmethod
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Return when these queues may have due jobs, after `timeout` seconds, or soon after `stopping()` is true."""
+        """Block until these queues may have due jobs or `timeout` expires. Returns soon after `stopping()` is true."""
 
     @abstractmethod
     def size(self, queue: str) -> Sizes:

@@ -35,23 +35,23 @@ class Renewable(Driver):
 
 
 class RunsInline(Driver):
-    """Runs jobs without a worker: the process that pushed the jobs runs them."""
+    """Runs jobs in the process that pushed them, without a worker."""
 
     runs_inline: ClassVar[bool] = True
 
     @abstractmethod
     def run(self, ids: Sequence[str]) -> Collection[str] | None:
-        """Run the listed jobs that this driver holds, and their follow-up jobs; then raise the first error, if any.
+        """Run the listed jobs that this driver holds, and their follow-up jobs. Then raise the first error, if any.
 
         Returns the ids of released jobs, which are dropped because there is no queue to return them to.
         """
 
 
 class HoldsKeys(Driver):
-    """Enforces unique keys: a job is not stored while another job holds its key.
+    """Enforces unique keys, so that a job is not stored while another job holds its key.
 
-    The push that stores a job acquires the key, and the step that ends the job releases it. If the key is already held,
-    the push stores nothing and returns the holder's id.
+    The key is acquired atomically when the job is pushed, and released atomically when the job finishes. If the key is
+    already held, the push stores nothing and returns the holder's id.
     """
 
     @abstractmethod
@@ -64,18 +64,18 @@ class HoldsKeys(Driver):
 
     @abstractmethod
     def give_back_key(self, reservation: Reservation) -> bool:
-        """Permanently release a running job's unique key; false if the reservation is no longer valid."""
+        """Permanently release a running job's unique key. Returns False if the reservation is no longer valid."""
 
     def duplicate_dropped(self, push: Push, holder: str) -> None:
         """Called when a dispatch drops this job because `holder` holds its unique key. Does nothing by default."""
 
 
 class RunsChains(Driver):
-    """Runs chains: stores all jobs of a chain, and pushes each one in the step that completes its predecessor."""
+    """Stores all jobs of a chain, and pushes each job atomically when its predecessor completes."""
 
     @abstractmethod
     def push_chain(self, chain: ChainPush) -> Pushed:
-        """Atomically store the chain and push its first job. If that job is not stored, neither is the chain."""
+        """Atomically store the chain and push its first job. If that job is not stored, the chain is not either."""
 
     @abstractmethod
     def chain(self, chain_id: str) -> StoredChain | None:
@@ -83,7 +83,7 @@ class RunsChains(Driver):
 
 
 class RunsBatches(Driver):
-    """Runs batches: counts each member once when it ends, and pushes the batch's callbacks."""
+    """Runs batches by counting each member once when it finishes, and pushing the batch's callbacks."""
 
     @abstractmethod
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
@@ -112,25 +112,25 @@ class RunsBatches(Driver):
 
     @abstractmethod
     def cancel_batch(self, batch_id: str) -> bool:
-        """Skip members that have not started; false if the batch is unknown, cancelled or finished."""
+        """Cancel the batch, skipping unstarted members. Returns False if it is unknown, cancelled or finished."""
 
     @abstractmethod
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
         """Delete up to `limit` batches that finished at least `older_than` seconds ago and that no job refers to.
 
-        A batch is kept while a callback is stored, or a failed member has neither been retried successfully nor
-        forgotten.
+        A batch is kept while any of its callbacks is stored, and until each failed member has been either retried
+        successfully or forgotten.
         """
 
 
 class RunsPartitions(Driver):
     """Runs the jobs of a partition (see `envelope.Partition`) one at a time, in push order.
 
-    Only the first job of a partition is in its queue. The others are in a separate waiting state, invisible to pops.
-    The step that ends the first job enqueues the next one behind the jobs that are already due, so a queue's partitions
-    are served round-robin. A job that is released, or whose lease expires, stays first. After a failure the next job
-    runs, unless the partition sets `stops`: then the others wait until the failed job is forgotten or retried, which
-    puts it first again. Any other retried job goes to the end of its partition.
+    Only the first job of a partition is in its queue. The rest are in a separate waiting state, invisible to pops. When
+    the first job finishes, the next is atomically enqueued behind the jobs that are already due, so a queue's
+    partitions are served round-robin. A job that is released, or whose lease expires, stays first. After a failure the
+    next job runs, unless the partition sets `stops`. In that case the partition is blocked until the failed job is
+    forgotten or retried, and a retry puts the job first again. Other retried jobs go to the end of their partition.
     """
 
 
@@ -139,7 +139,7 @@ class TracksProgress(Driver):
 
     @abstractmethod
     def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
-        """Store the job's latest progress; false if the reservation is no longer valid."""
+        """Store the job's latest progress. Returns False if the reservation is no longer valid."""
 
 
 class Inspectable(Driver):
@@ -153,7 +153,7 @@ class Inspectable(Driver):
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of the queue's jobs, by id; `after` is the last id of the previous page."""
+        """Return a page of the queue's jobs, ordered by id. `after` is the last id of the previous page."""
 
     @abstractmethod
     def find(self, job_id: str) -> StoredJob | None:
@@ -185,7 +185,7 @@ class Clearable(Driver):
 
 
 class Pausable(Driver):
-    """Pauses queues. A paused queue accepts pushes, but no pop reserves its jobs and no worker is woken for them."""
+    """Pauses queues. A paused queue accepts pushes, but its jobs are not popped and do not wake workers."""
 
     @abstractmethod
     def pause(self, queue: str, *, seconds: float | None = None) -> None:
@@ -197,7 +197,7 @@ class Pausable(Driver):
 
     @abstractmethod
     def paused(self) -> Mapping[str, float | None]:
-        """Return the paused queues, each with the time at which it resumes automatically, or None."""
+        """Return the paused queues, each mapped to its automatic resume time, or to None if it has none."""
 
 
 class StoresFailedJobs(Driver):
@@ -235,7 +235,7 @@ class StoresFailedJobs(Driver):
 
     @abstractmethod
     def retry(self, job_id: str, new_id: str) -> bool:
-        """Atomically requeue the failed job under `new_id`, with its counters reset. False if it does not exist.
+        """Atomically requeue the failed job under `new_id` and reset its counters. Returns False if it is not found.
 
         The body is unchanged, and the job has as much time until its deadline as it had at dispatch. The new job has
         the old id in `retried_from`, stays in its chain and batch, and reacquires its unique key. Raises `KeyHeld` if
@@ -328,7 +328,7 @@ class KeepsLocks(Driver):
     def store(self) -> Store:
         """The lock store. A lock held by one of this driver's reservations lasts as long as the reservation's lease.
 
-        The step that cancels, clears or fails a job also releases the rate limit turns that the job has booked.
+        The step that cancels, clears or fails a job also releases the rate limit slots that the job has reserved.
         """
 
 
@@ -337,7 +337,7 @@ class KeepsNotes(Driver):
 
     @abstractmethod
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
-        """Write up to `PORTION` notes, and return the store's time. A note replaces the one with its kind and key.
+        """Write up to `PORTION` notes, and return the store's time. Notes with the same kind and key are replaced.
 
         Writes are idempotent, so a call whose outcome is unknown can be repeated. Each call also deletes, in chunks,
         expired notes and all but the newest `keep` notes of each kind written.
@@ -369,14 +369,14 @@ class KeepsNotes(Driver):
 
 
 class KeepsSchedules(KeepsNotes):
-    """Stores schedule state in notes, and atomically pushes a due run's job while advancing to the next run."""
+    """Stores schedule state in notes. Pushing a due job and advancing its schedule are one atomic step."""
 
     @abstractmethod
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
         """Apply up to `PORTION` steps in order, each atomically.
 
-        If the note's text is not the expected one, the step writes nothing and its result is False. Otherwise the
-        result is the `Pushed`, or True for a step without a push.
+        If the note does not have the expected text, the step writes nothing and its result is False. Otherwise the
+        result is a `Pushed`, or True for a step without a push.
         """
 
 
@@ -388,23 +388,24 @@ class KeepsRecords(Driver):
 
     @abstractmethod
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Give the job's record a new stamp (a fencing token) and return it, so that earlier holders cannot write.
+        """Return the job's record with a new fencing token (`stamp`), so that earlier holders can no longer write.
 
-        Lock the record first, then check the reservation: if it is stale, change nothing and return None. A job without
-        a record inherits the record of `retried_from`. Failing that, `create` stores `StoredRecord.new`, due for
-        deletion in `UNFINISHED_RECORD` seconds; without `create` the call returns None.
+        Lock the record first, then check the reservation. If the reservation is stale, change nothing and return None.
+        A job without a record inherits the record of `retried_from`. If that is missing too, store `StoredRecord.new`,
+        due for deletion in `UNFINISHED_RECORD` seconds, or return None if `create` is false.
         """
 
     @abstractmethod
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
-        """Replace the text and the stamp, as durably as a settlement. The record is due for deletion in `seconds`.
+        """Replace the record's text and fencing token, and schedule its deletion in `seconds`.
 
-        Returns the new record, or None if the stored one is missing or has a different stamp.
+        The write must be as durable as a settlement. Returns the new record, or None if the stored record is missing or
+        has a different fencing token.
         """
 
     @abstractmethod
     def find_record(self, job_id: str) -> StoredRecord | None:
-        """Return the record with this `job_id`, else the newest with this `first_id`, else None."""
+        """Return the record with this `job_id`, falling back to the newest record with this `first_id`, or None."""
 
     @abstractmethod
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
@@ -412,14 +413,14 @@ class KeepsRecords(Driver):
 
     @abstractmethod
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Change a record's `job_id` and stamp. Does nothing if `old_id` has no record, or `new_id` has one."""
+        """Move a record to `new_id` with a new `stamp`. Does nothing if `old_id` has no record or `new_id` has one."""
 
     @abstractmethod
     def delete_old_records(self, limit: int = PORTION) -> int:
         """Delete or postpone up to `limit` records due for deletion, and return how many. 0 means that none remain.
 
-        A record is postponed by `POSTPONE_RECORD`, keeping its stamp, while its job is stored or has failed, its chain
-        exists, or its batch has pending or failed members or callbacks.
+        Deletion is postponed by `POSTPONE_RECORD` while the record's job is stored or has failed, its chain exists, or
+        its batch has pending or failed members or callbacks. Postponing does not change the fencing token.
         """
 
 
@@ -444,9 +445,9 @@ class KeepsTables(Driver):
     """Stores jobs in database tables, which `prepare` creates."""
 
     def create_tables(self) -> None:
-        """Create the tables, or upgrade those of an earlier release. Raises if that fails.
+        """Create the tables, or upgrade tables from an earlier release. Raises on failure.
 
-        A worker calls `prepare` instead, which continues if the upgrade is rejected. By default both do the same.
+        A worker calls `prepare` instead, which continues if the upgrade is rejected. By default the two are equivalent.
         """
         self.prepare()
 

@@ -1,4 +1,4 @@
-"""Fingerprints failures, so that failed jobs that one code change would fix can be grouped."""
+"""Fingerprints failures, so that jobs that failed because of the same bug can be grouped."""
 
 from __future__ import annotations
 

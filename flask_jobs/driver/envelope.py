@@ -56,8 +56,8 @@ def instant(when: When, now: float) -> float:
 class Key:
     """A unique key, held by one job at a time.
 
-    Stores compare `digest`; `said` is the display text. The job holds the key until it ends or, with
-    `until_processing`, until its body starts, but for at most `seconds`.
+    Stores compare `digest`, and `said` is the display text. The job holds the key until it finishes or, with
+    `until_processing`, until its `handle()` starts. The key expires after `seconds` at the latest.
     """
 
     digest: str
@@ -70,8 +70,8 @@ class Key:
 class Partition:
     """A job's partition: a group of jobs that run one at a time, in dispatch order.
 
-    Stores compare `number`, which is derived from the queue and the key (see `partition_of`); `said` is the display
-    text. With `stops`, a permanent failure of this job blocks the others while it is stored as a failed job.
+    Stores compare `number`, which is derived from the queue and the key (see `partition_of`). `said` is the display
+    text. With `stops`, a permanent failure of this job blocks the partition for as long as the failed job is stored.
     """
 
     queue: str
@@ -82,10 +82,10 @@ class Partition:
 
 @fast_dataclass
 class Ties:
-    """A job's relations, which the store updates when the job ends: unique key, chain, batch and partition.
+    """A job's unique key, chain, batch and partition, which the store updates when the job finishes.
 
     `link` is the job's 1-based position in its chain. `is_callback` marks a callback of the chain or batch, as opposed
-    to a member. When the job ends, the next job of its `partition` can run.
+    to a member. When the job finishes, the next job of its `partition` can run.
     """
 
     key: Key | None = None
@@ -129,7 +129,7 @@ class Envelope:
 
 @fast_dataclass
 class Counters:
-    """How many times a job has started its body, raised an error, been released, and been interrupted."""
+    """How many times a job has started, raised an error, been released, and been interrupted."""
 
     attempts: int = 0
     errors: int = 0
@@ -137,7 +137,7 @@ class Counters:
     interruptions: int = 0
 
     def plus(self, *, attempts: int = 0, errors: int = 0, releases: int = 0, interruptions: int = 0) -> Counters:
-        """Return the counters with these numbers added; negative numbers subtract."""
+        """Return a copy of the counters with these amounts added. The amounts may be negative."""
         return Counters(
             self.attempts + attempts,
             self.errors + errors,
@@ -147,7 +147,7 @@ class Counters:
 
 
 class Event(Enum):
-    """The kinds of entries in a job's history: the reasons why an attempt did not succeed."""
+    """The kind of an entry in a job's history, which gives the reason why an attempt did not succeed."""
 
     RELEASED = "released"
     ERROR = "error"
@@ -162,10 +162,10 @@ class Event(Enum):
 
 @fast_dataclass
 class Entry:
-    """One entry of a job's history: what happened, when, in which attempt, why, and until when the job was delayed.
+    """One entry of a job's history, with its event, time, attempt number, reason and next due time.
 
-    A history keeps the `traceback` of the latest error only. `seconds` is how long the attempt ran; None if it had not
-    started, or if an earlier release wrote the entry.
+    A history keeps the `traceback` of the latest error only. `seconds` is how long the attempt ran. It is None if the
+    attempt had not started, or if an earlier release wrote the entry.
     """
 
     event: Event
@@ -212,13 +212,13 @@ class Reservation:
 
     @property
     def due_since(self) -> float:
-        """When the job became due: the end of its delay, or its push."""
+        """The time at which the job became due: when its delay ended, or when it was pushed."""
         return self.pushed_at if self.due is None else max(self.due, self.pushed_at)
 
 
 @fast_dataclass
 class Ack:
-    """Settlement: the job has ended and is removed from the store. `skipped` means that it did not do its work."""
+    """A settlement that removes a finished job from the store. `skipped` means that the job did not do its work."""
 
     reservation: Reservation
     skipped: bool = False
@@ -226,7 +226,7 @@ class Ack:
 
 @fast_dataclass
 class Release:
-    """Settlement: the job returns to its queue, due at `due`, with these counters and one more entry in its history."""
+    """A settlement that requeues the job to run at `due`, with updated counters and a new history entry."""
 
     reservation: Reservation
     due: When
@@ -236,7 +236,7 @@ class Release:
 
 @fast_dataclass
 class Fail:
-    """Settlement: the job has failed permanently. Its record is written and the job removed in one step."""
+    """A settlement that fails the job permanently. The failure is recorded and the job removed in one atomic step."""
 
     reservation: Reservation
     error: ErrorRecord
@@ -251,9 +251,9 @@ Settlement = Ack | Release | Fail
 class Room:
     """The prefetch limit of one pop: at most `limit` jobs, until their expected run times add up to `box` seconds.
 
-    If the estimates hold, no prefetched job therefore waits longer than `box` for the jobs ahead of it. `means` maps
-    job names to mean run times, in seconds. A job with an unknown run time is always popped alone: one whose name is
-    not in `means`, that had an earlier attempt, or that was interrupted.
+    If the estimates hold, no prefetched job waits longer than `box` for the jobs ahead of it. `means` maps job names to
+    mean run times, in seconds. A job with an unknown run time is always popped alone. The run time is unknown if the
+    job's name is not in `means`, or if the job had an earlier attempt or was interrupted.
     """
 
     limit: int = 1

@@ -98,12 +98,12 @@ def summary(error: BaseException) -> str:
 
 
 def latest_failure(history: Sequence[Entry]) -> str | None:
-    """Return the reason of the latest failed attempt, or None."""
+    """Return the reason why the latest failed attempt failed, or None."""
     return next((entry.reason for entry in reversed(history) if entry.event in _FAILURES), None)
 
 
 def latest_traceback(error: BaseException) -> str:
-    """Return the traceback for the history of a job that will be retried. A long one is truncated in the middle."""
+    """Return the traceback to store for a job that will be retried. Long tracebacks are truncated in the middle."""
     if not needs_traceback(error):
         return ""
     text = storable(_traceback(error)).rstrip("\n")
@@ -114,7 +114,7 @@ def latest_traceback(error: BaseException) -> str:
 
 
 def describe(error: BaseException) -> ErrorRecord:
-    """Return the error in storable form. Never raises, even if methods of the error do."""
+    """Return the error in storable form. Never raises, even if the error's own methods raise."""
     return ErrorRecord(
         type=storable(_type_name(error)),
         message=storable(_message(error)),
@@ -144,7 +144,7 @@ def _traceback(error: BaseException) -> str:
 
 
 def _call_or(method: Callable[[], str], default: str) -> str:
-    """Call a method of the error, which may raise anything. Returns `default` if it does."""
+    """Call a method of the error, and return `default` if the method raises anything."""
     try:
         return method()
     except BaseException:  # including SystemExit, which would stop the worker

@@ -20,7 +20,7 @@ from .envelope import Reservation
 from .rate_limits import Quota
 
 READABLE = 100
-"""The maximum length of a key that is stored verbatim. Longer keys, and those with spaces or non-ASCII, are hashed."""
+"""The maximum length of a key stored verbatim. Longer keys and keys with spaces or non-ASCII characters are hashed."""
 
 _VERBATIM_KEY = re.compile(rf"[!-\"$-~][!-~]{{0,{READABLE - 1}}}")
 
@@ -36,11 +36,10 @@ def stored_key(key: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """The owner of a lock: one reservation of a job.
+    """The owner of a lock, which is one reservation of a job.
 
-    With `delivery`, the reservation itself, the lock lasts exactly as long as that reservation's lease; the reservation
-    must belong to the connection that provides the store. Without `delivery` the lock has its own expiry, which
-    `extend` postpones.
+    If `delivery` is set to that reservation, the lock lasts exactly as long as its lease. The reservation must belong
+    to the connection that provides the store. Otherwise the lock has its own expiry, which `extend` postpones.
     """
 
     job_id: str
@@ -76,7 +75,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """Result of `book`: the job may start now, and each rate limit has counted one start."""
+    """Result of `book`: the job may start now, and has been counted against each rate limit."""
 
     places: tuple[Place, ...]
 
@@ -107,14 +106,14 @@ class Store(ABC):
 
     @abstractmethod
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Acquire one of the lock's slots (there are `places`), or return the holder whose slot expires first.
+        """Acquire one of the lock's `places` slots. If all are taken, return the holder whose slot expires first.
 
         A holder without a reservation gets the lock for `seconds`. A holder that already has the lock keeps it.
         """
 
     @abstractmethod
     def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
-        """Hold the lock for `seconds` from now; false if the holder has lost it. Never revives an expired lock."""
+        """Extend the lock to `seconds` from now. Returns False if it was lost. An expired lock is never revived."""
 
     @abstractmethod
     def release(self, key: str, holder: Holder) -> bool:
@@ -122,19 +121,19 @@ class Store(ABC):
 
     @abstractmethod
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Request one job start from several rate limits, and count it against them only if all of them allow it.
+        """Ask whether a job may start, and count it against the rate limits only if all of them allow it.
 
-        The quotas must have distinct keys. If the job cannot start now, the owner (a job id) books the earliest turn
-        (time slot) that all limits allow, under `name`. A repeated call returns the same turn until it begins, is
-        granted during the turn, and is a new request after it. If `ahead` is false, nothing is booked. Granted and
-        booked starts together never exceed a quota.
+        The quotas must have distinct keys. If the job cannot start now, the earliest time slot that all limits allow is
+        reserved for `owner` (a job id) under `name`. Repeating the call returns the same slot until it begins, admits
+        the job during the slot, and counts as a new request afterwards. If `ahead` is false, no slot is reserved.
+        Admitted jobs and reserved slots together never exceed a quota.
         """
 
     @abstractmethod
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Cancel the turns booked by `owner`, if given, and refund these unused starts.
+        """Cancel the slots reserved by `owner`, if given, and refund the unused job starts in `places`.
 
-        Returns whether the owner had booked anything.
+        Returns whether the owner had reserved any slot.
         """
 
     @abstractmethod
@@ -142,7 +141,7 @@ class Store(ABC):
         """Increment and return a counter that expires `seconds` after its creation. Adding 0 only reads it."""
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
-        """Read several counters; expired ones are 0. Uses one round trip if the store supports it."""
+        """Read several counters, treating expired counters as 0. Uses one round trip if the store supports it."""
         return {key: self.tally(key, 0, seconds=1.0).count for key in keys}
 
     @abstractmethod
@@ -166,7 +165,7 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class BookedTurn:
-    """The turn that a rate-limited job is waiting for. It expires at `until` (store's clock).
+    """The time slot reserved for a rate-limited job. It expires at `until` (store's clock).
 
     `key` is the quota's key, in stored form.
     """
@@ -185,8 +184,8 @@ class InspectableStore(Store):
 
     @abstractmethod
     def free(self, hold: Hold) -> bool:
-        """Release the slot on behalf of its holder; false if it is no longer held."""
+        """Release the slot on behalf of its holder. Returns False if the slot is no longer held."""
 
     @abstractmethod
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the unexpired booked turns, earliest expiry first."""
+        """Return the unexpired rate limit reservations, earliest expiry first."""

@@ -46,7 +46,7 @@ class Note:
 
 @fast_dataclass
 class ScheduleStep:
-    """A schedule's next state, as a note, and the job for the run that is due. Both are stored, or neither.
+    """A note with a schedule's next state, and the job for the run that is due. They are stored atomically.
 
     `before` is the note's expected current text, or None if the note must not exist. If another job holds the job's
     unique key, the note gets the text `if_held` instead.

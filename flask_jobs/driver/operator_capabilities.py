@@ -1,7 +1,7 @@
 """Capabilities for the CLI and dashboard, beyond `driver.Inspectable` and `driver.StoresFailedJobs`.
 
-Each is optional. Without it, a command or page reports the feature as unsupported, omits it, or is slower with many
-jobs.
+All are optional. If a driver lacks one, the command or page reports the feature as unsupported, omits the feature, or
+runs more slowly with many jobs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class MeasuresQueues(Inspectable):
 
     @abstractmethod
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count jobs by state as `size` does, stopping at about `upto`, and measure the age of the oldest due job."""
+        """Count jobs by state, stopping at about `upto`, and measure the age of the oldest due job. See `size`."""
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
         """Like `levels`, for several queues. Uses one round trip if the store supports it."""
@@ -39,7 +39,7 @@ class ListsAllJobs(Inspectable):
 
     @abstractmethod
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
-        """Return a page of the jobs of all queues, by id; `after` is the last id of the previous page."""
+        """Return a page of jobs from all queues, ordered by id. `after` is the last id of the previous page."""
 
 
 class ListsInOrder(Inspectable):
@@ -80,7 +80,7 @@ class RemembersEnds(Inspectable):
 
     @abstractmethod
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job ended, whatever the outcome; None if the id is unknown or no longer remembered."""
+        """Return when the job finished, regardless of outcome, or None if the id is unknown or no longer remembered."""
 
 
 class ReportsJobStates(Driver):
@@ -96,14 +96,15 @@ class FindsStoppedPartitions(Driver):
 
     @abstractmethod
     def stopped_partitions(self) -> list[StoppedPartition]:
-        """Return the stopped partitions that have waiting jobs, in any order.
+        """Return the blocked partitions that have waiting jobs, in any order.
 
-        The cost may grow with the number of jobs that wait in partitions, but not with other or failed jobs.
+        The cost may grow with the number of jobs waiting in partitions, but not with the number of other or failed
+        jobs.
         """
 
     @abstractmethod
     def waiting_behind(self, envelope: Envelope) -> int:
-        """Count the jobs behind this stored or failed job. Return 0 unless it is the first of a partition."""
+        """Count the jobs waiting behind this stored or failed job. Returns 0 unless it is first in a partition."""
 
 
 class Promotable(Driver):
@@ -111,7 +112,7 @@ class Promotable(Driver):
 
     @abstractmethod
     def promote(self, job_id: str) -> bool:
-        """Make a delayed job due now. False if the job does not exist, is already due, or is reserved."""
+        """Make a delayed job due now. Returns False if the job does not exist, is already due, or is reserved."""
 
 
 class RetriesInPlace(StoresFailedJobs):
@@ -148,9 +149,9 @@ class GroupsFailedJobs(StoresFailedJobs):
 
     @abstractmethod
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Assign causes to up to `limit` failed jobs that have none, the oldest first, and return how many.
+        """Assign causes to up to `limit` ungrouped failed jobs, oldest first, and return how many were assigned.
 
-        A call may process fewer even if more remain. 0 means that none remain.
+        A call may process fewer jobs even if more remain. 0 means that none remain.
         """
 
     @abstractmethod

@@ -1,4 +1,4 @@
-"""What one dispatch stores: a job, a chain or a batch."""
+"""The values that a dispatch stores: jobs, chains and batches."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Role(Enum):
 
 @fast_dataclass
 class ChainPush:
-    """A chain: jobs that run sequentially. The first is pushed immediately, each other when its predecessor succeeds.
+    """A chain of sequential jobs. The first is pushed immediately, and each later job when its predecessor succeeds.
 
     `catch` runs once if a job of the chain fails. Each job's `ties` hold the chain's id and the job's position.
     """
@@ -64,15 +64,15 @@ class BatchPush:
 
 
 Package = Push | ChainPush | BatchPush
-"""What one dispatch pushes: a single job, a chain or a batch."""
+"""The unit that one dispatch pushes: a single job, a chain or a batch."""
 
 
 @fast_dataclass
 class Pushed:
     """The result of one push.
 
-    `stored` is false if nothing was added: either the id was stored before, or `holder` is the id of the job that holds
-    the unique key.
+    `stored` is false if the id was already stored, or if another job holds the unique key. In the latter case, `holder`
+    is that job's id.
     """
 
     id: str

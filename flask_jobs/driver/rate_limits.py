@@ -1,11 +1,11 @@
-"""Computes when a rate-limited job may start. Every store's `Store.book` uses it. It does no I/O except `Read`.
+"""Computes when a rate-limited job may start, for every store's `Store.book`. All I/O goes through `Read`.
 
 Time is divided into slices, numbered from the epoch. A quota limits how many jobs may start within a number of
-consecutive slices: a fixed window is one long slice, a rolling window is eleven short ones. A turn is one slice of each
-quota. Booking a turn counts a start in those slices, so only the counts must be stored.
+consecutive slices. A fixed window is one long slice, and a rolling window is eleven short ones. A turn is a time slot
+made up of one slice of each quota. Reserving a turn increments those slices' counts, so only counts are stored.
 
 The counts alone guarantee that no quota is exceeded. The `frontier` and the `last` slice, which a store saves with the
-counts, are only hints for where to begin. They keep the search short, however many turns are booked.
+counts, are only hints for where to begin. They keep the search short, however many turns are reserved.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 SEEN_AT_ONCE = 100
-"""How many slices of a quota one search reads. If all are full, the search continues after the last booked slice."""
+"""How many slices of a quota one search reads. If all are full, the search continues after the last reserved slice."""
 
 HOPS = 50
-"""The maximum number of iterations of a search over several quotas. It then skips past the last booked slice."""
+"""The maximum number of iterations when searching several quotas, before skipping past the last reserved slice."""
 
 Read = Callable[[int, int], Mapping[int, int]]
-"""Returns the number of starts per slice in an inclusive range. Empty slices may be omitted."""
+"""Returns the number of job starts per slice in an inclusive range. Empty slices may be omitted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """A rate limit: at most `amount` starts within any `span` consecutive slices, each `length` seconds long."""
+    """A rate limit of `amount` job starts within any `span` consecutive slices, each `length` seconds long."""
 
     key: str
     amount: int
@@ -46,12 +46,12 @@ class Quota:
         return number * self.length
 
     def end(self, number: int) -> float:
-        """Return when the starts of this slice no longer count against the quota."""
+        """Return when the jobs started in this slice stop counting against the quota."""
         return (number + self.span) * self.length
 
 
 class Line:
-    """The start counts of one quota, loaded on demand.
+    """The number of job starts in each slice of one quota, loaded on demand.
 
     All slices from the current one up to the `frontier` are full, and all slices after `last` are empty.
     """
@@ -66,7 +66,7 @@ class Line:
         self._taken: Mapping[int, int] = {}
 
     def next_room(self, instant: float) -> float:
-        """Return the first time at or after `instant` at which a bounded search finds capacity in the quota."""
+        """Return the first time at or after `instant` at which the quota has capacity, using a bounded search."""
         requested = self.quota.slice_at(instant)
         first = max(requested, self.frontier)
         starts_at_frontier = first == self.frontier
@@ -80,11 +80,11 @@ class Line:
         return self.quota.begin(self.behind_all(requested))
 
     def behind_all(self, number: int) -> int:
-        """Return a slice at or after `number` that is sure to have capacity, because no start is within its span."""
+        """Return a slice at or after `number` that must have capacity, because its whole window is empty."""
         return max(number, self.last + self.quota.span)
 
     def take(self, instant: float) -> int:
-        """Count one more start in the slice that contains `instant`, and return the slice's number."""
+        """Count a job start in the slice that contains `instant`, and return the slice's number."""
         number = self.quota.slice_at(instant)
         self.last = max(self.last, number)
         return number
@@ -104,14 +104,14 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The result of a search. `blocker` is the index of the quota that makes the job wait, None if none does."""
+    """The result of a search. `blocker` is the index of the quota that makes the job wait, or None."""
 
     at: float
     blocker: int | None
 
 
 def reopens(quota: Quota, number: int) -> int:
-    """Return the first slice that may have capacity again after a start in slice `number` is refunded."""
+    """Return the first slice that may regain capacity when a job start in slice `number` is refunded."""
     return number - quota.span + 1
 
 
@@ -134,10 +134,10 @@ def earliest(now: float, lines: Sequence[Line]) -> Found:
 
 
 def is_now(quotas: Sequence[Quota], slices: Sequence[int], now: float) -> bool:
-    """Whether the turn with these slices is the current one."""
+    """Whether the time slot made up of these slices is the current one."""
     return all(quota.slice_at(now) == number for quota, number in zip(quotas, slices, strict=True))
 
 
 def turn_begins(quotas: Sequence[Quota], slices: Sequence[int]) -> float:
-    """Return when a turn with these slices begins."""
+    """Return when the time slot made up of these slices begins."""
     return max(quota.begin(number) for quota, number in zip(quotas, slices, strict=True))

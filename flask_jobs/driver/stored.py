@@ -22,7 +22,7 @@ class State(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """How many jobs of a queue are ready, delayed, reserved, and waiting behind others of their partitions.
+    """The number of jobs in a queue that are ready, delayed, reserved, and waiting in partitions.
 
     `in_broker` is how many of the ready jobs are still in the connection's message broker.
     """
@@ -185,7 +185,7 @@ class StoredNote:
 class StoredRecord:
     """The record of a job: its steps, cursors and result, in a `text` that drivers never parse.
 
-    `first_id` is the id that the dispatch returned, `owner` the id of the job's chain or batch. Every claim, write and
+    `first_id` is the job's original id, and `owner` is the id of the job's chain or batch. Every claim, write and
     move replaces `stamp`. An empty `text` means that the job starts from the beginning.
     """
 

@@ -35,7 +35,7 @@ _MAX_SECONDS = 10_000 * 365 * 86_400.0
 
 
 def queue_name(name: object) -> str:
-    """Return the queue name, or raise `InvalidArgument`. Dispatch, drivers and command line share this rule."""
+    """Return the queue name, or raise `InvalidArgument`. The same rule applies to dispatch, drivers and the CLI."""
     if is_queue_name(name):
         return name
     raise InvalidArgument(
@@ -88,7 +88,7 @@ def stable_text(value: object, *, what: str) -> str:
 
 
 def require_called(name: object, decorator: str) -> None:
-    """Raise `InvalidArgument` if the decorator was used without a name, and so received the class or function."""
+    """Raise `InvalidArgument` if the decorator was applied directly, without being called with a name."""
     if isinstance(name, type) or inspect.isroutine(name):
         raise InvalidArgument(
             f"{decorator} above {name.__qualname__} needs the name to store it under: write "
@@ -97,7 +97,7 @@ def require_called(name: object, decorator: str) -> None:
 
 
 def is_reload(known: Any, new: Any) -> bool:
-    """Whether `new` is the class or function `known`, defined again when its module was reloaded."""
+    """Whether `new` is a redefinition of the class or function `known`, caused by reloading its module."""
     name = getattr(new, "__qualname__", "<lambda>")
     if name.rpartition(".")[2] in {"_", "<lambda>"}:  # many unrelated functions share these names
         return known is new or getattr(known, "__code__", known) == getattr(new, "__code__", new)
@@ -105,7 +105,7 @@ def is_reload(known: Any, new: Any) -> bool:
 
 
 def job_id(value: object) -> str:
-    """Return the id in its canonical form: any UUID, as text or as `uuid.UUID`; else raise `InvalidArgument`."""
+    """Return the canonical form of a UUID, given as text or `uuid.UUID`. Otherwise raise `InvalidArgument`."""
     try:
         return str(value if isinstance(value, uuid.UUID) else uuid.UUID(str(value).strip()))
     except ValueError:
@@ -115,9 +115,9 @@ def job_id(value: object) -> str:
 
 
 def seconds(value: object, *, what: str) -> float:
-    """Return a duration in seconds: a finite number or timedelta, not negative; else raise `InvalidArgument`.
+    """Convert a finite, non-negative number or timedelta to seconds. Otherwise raise `InvalidArgument`.
 
-    `what` names the argument in the message.
+    `what` is the argument's name in the error message.
     """
     if isinstance(value, dt.timedelta):
         value = value.total_seconds()
@@ -129,7 +129,7 @@ def seconds(value: object, *, what: str) -> float:
 
 
 def parse_duration(text: str) -> float | None:
-    """Return the seconds in text such as ``30``, ``5min`` or ``1h30m``, or None. `seconds` checks the range."""
+    """Parse text such as ``30``, ``5min`` or ``1h30m`` into seconds, or return None. The range is not checked."""
     text = text.strip().lower()
     try:
         if not re.fullmatch(f"(?:{_DURATION_PART.pattern})+", text):
@@ -159,7 +159,7 @@ def count(value: object, *, what: str) -> int:
 
 
 def known_fields(cls: type, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that are fields of the dataclass, dropping those added by a later release."""
+    """Return the values that match fields of the dataclass, dropping any fields added by a later release."""
     names = {field.name for field in dataclasses.fields(cls)}
     return {name: value for name, value in values.items() if name in names}
 
@@ -185,7 +185,7 @@ def split_short_id(text: str) -> tuple[str, str] | None:
 
 
 def cause(text: str) -> str:
-    """Return a cause key, or a prefix of one, in its stored form; else raise `InvalidArgument`."""
+    """Return a cause key or key prefix in its stored form, or raise `InvalidArgument`."""
     if not _CAUSE.fullmatch(key := text.strip().lower()):
         raise InvalidArgument(
             f"{text!r} is not a cause. Expected 4 to 16 hexadecimal digits, as --by-cause lists them."

@@ -14,10 +14,10 @@ from ..job import Duration
 
 
 class ReleasingMiddleware:
-    """Releases a job that may not run now, or drops the job. Each public method returns a changed copy.
+    """Base class for middleware that releases or drops a job that may not run yet.
 
-    A job that has passed a checkpoint is never dropped.
-    `store` is the name of a connection, or "memory". None means JOBS_STORE.
+    Each public method returns a modified copy. A job that has passed a checkpoint is never dropped. `store` is the name
+    of a connection, or "memory". None means JOBS_STORE.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class ReleasingMiddleware:
         return changed
 
     def dont_release(self) -> Self:
-        """End the job without an error instead of releasing it."""
+        """Finish the job without an error instead of releasing it."""
         changed = copy.copy(self)
         changed._drops = True
         return changed
@@ -82,7 +82,7 @@ def _store_name(store: str | None) -> str | None:
 
 
 def key_text(value: object, *, what: str) -> str:
-    """Return a key as text: a string, a number or a UUID. Raises `InvalidArgument` if the text is empty."""
+    """Convert a string, number or UUID key to text. Raises `InvalidArgument` if the text is empty."""
     text = stable_text(value, what=what)
     if not text:
         raise InvalidArgument(f"{what} needs a non-empty key.")

@@ -20,12 +20,12 @@ class Skip:
 
     @classmethod
     def when(cls, condition: Condition, reason: str = "") -> Skip:
-        """Skip the job if this is true: a value, or a function that the worker calls with the job."""
+        """Skip the job if the condition is true. It may be a value, or a function that takes the job."""
         return cls(condition, reason)
 
     @classmethod
     def unless(cls, condition: Condition, reason: str = "") -> Skip:
-        """Skip the job if this is false: a value, or a function that the worker calls with the job."""
+        """Skip the job if the condition is false. It may be a value, or a function that takes the job."""
         if callable(condition):
             return cls(lambda job: not condition(job), reason)
         return cls(not condition, reason)

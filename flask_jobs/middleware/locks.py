@@ -16,17 +16,17 @@ from ..job import Duration
 from ..registry.limits import MAX_AMOUNT
 from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
-# Seconds for which a job is released if `release_after` is None, but the job must not be dropped.
+# The release delay in seconds for a job that must not be dropped even though `release_after` is None.
 _RELEASE_AFTER = 5
 
 
 class ConcurrencyLimit(ReleasingMiddleware):
-    """Lets at most `limit` jobs with this key run concurrently.
+    """Allows at most `limit` jobs with this key to run concurrently.
 
-    Further jobs are released for `release_after` seconds. With `release_after=None` or `drop` they end without an
-    error. Each job name has its own keys, unless `shared`. A lock is released with the job's reservation. In a store
-    other than the job's own connection, the worker extends the lock while the job runs; if the worker is killed, the
-    lock expires after at most `expire_after` seconds.
+    Additional jobs are released for `release_after` seconds. With `release_after=None` or `drop` they finish without an
+    error instead. Keys are scoped to the job name unless `shared` is set. A lock is released with the job's
+    reservation. In a store other than the job's own connection, the worker extends the lock while the job runs. If the
+    worker is killed, that lock expires after at most `expire_after` seconds.
     """
 
     kind = "concurrency"
@@ -65,7 +65,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         return changed
 
     def expire_after(self, seconds: Duration) -> Self:
-        """Set when the lock of a killed worker expires, in a store other than the job's own connection."""
+        """Set how soon a killed worker's lock expires. Applies only to stores other than the job's own connection."""
         changed = copy.copy(self)
         changed._expire_after = _positive_seconds(seconds)
         return changed
@@ -75,7 +75,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         return f"{self.kind}/{self._key}" if self._is_shared else f"{self.kind}/{name}/{self._key}"
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
-        """Take a lock, reload the job's rows, and run it. Without a free lock, release or drop the job."""
+        """Acquire a lock, reload the job's model instances and run it. If no lock is free, release or drop the job."""
         run = current_run()
         backend = run.services.lock_backend(self._store)
         key = self.lock_key(run.services.name_of(job))
@@ -98,7 +98,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
 
 
 class WithoutOverlapping(ConcurrencyLimit):
-    """Lets one job with this key run at a time. Further jobs are released for `release_after` seconds.
+    """Allows only one job with this key to run at a time. Additional jobs are released for `release_after` seconds.
 
     The other options are the same as for `ConcurrencyLimit`. Without a key, one job of each name runs at a time.
     """

@@ -19,8 +19,8 @@ _CLOCK_MARGIN = 0.002
 class RateLimited(ReleasingMiddleware):
     """Limits how often jobs start, using a named limiter (`Jobs.limiter`).
 
-    A job above the limit books the next free slot, is released until then, and runs. With `release_after` the job books
-    nothing: it is released for that many seconds and checked again. With `drop` it ends without an error. A job
+    A job that exceeds the limit reserves the next free slot and is released until then. With `release_after`, the job
+    reserves no slot, and is checked again after that many seconds. With `drop`, it finishes without an error. A job
     that resumes after yielding is not counted again.
     """
 

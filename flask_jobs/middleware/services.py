@@ -28,8 +28,7 @@ logger = logging.getLogger(__name__)
 class AppServices:
     """The `MiddlewareServices` of one connection.
 
-    `local` is shared by all connections of the app. `test_store` returns the store to use in a test instead of the one
-    with this name.
+    `local` is shared by all connections of the app. In a test, `test_store` returns a substitute for the named store.
     """
 
     def __init__(
@@ -49,7 +48,7 @@ class AppServices:
 
     @property
     def releases_spend_attempts(self) -> bool:
-        """Whether a release before the body has started costs an attempt, unless the release specifies otherwise."""
+        """Whether a release before `handle()` has started uses an attempt by default."""
         return self._connections.config.releases_spend
 
     @property
@@ -77,7 +76,7 @@ class AppServices:
         raise _no_locks_error(connection, driver)
 
     def limits(self, limiter: str, job: object) -> Sequence[Limit]:
-        """Return the limiter's limits for the job."""
+        """Return the rate limits that the named limiter applies to the job."""
         return self._registry.limits_of(limiter, job)
 
     def name_of(self, job: object) -> str:
@@ -86,7 +85,7 @@ class AppServices:
         return self._registry.name_of(job)
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Call `extend` repeatedly, less than `seconds` apart. Returns a function that stops the calls."""
+        """Call `extend` at intervals shorter than `seconds`. Returns a function that stops the calls."""
         return self._local.extender.keep_extending(what, extend, seconds=seconds)
 
 
@@ -98,7 +97,7 @@ def _no_locks_error(connection: str, driver: Driver) -> ConfigurationError:
 
 
 class LocalServices:
-    """A store in this process's memory, and the thread that extends locks. All connections of an app share them."""
+    """The in-memory store and the lock renewal thread, shared by all connections of an app."""
 
     def __init__(self) -> None:
         self.store = MemoryStore()
@@ -106,7 +105,7 @@ class LocalServices:
         self._has_warned = False
 
     def named_store(self) -> MemoryStore:
-        """Return the memory store when a setting selects it. The first call warns that it is per process."""
+        """Return the memory store for a setting that selects it. The first call warns that the store is per process."""
         if not self._has_warned:
             self._has_warned = True
             message = (
@@ -126,7 +125,7 @@ _RETRY_DIVISOR = 10
 
 @dataclass(eq=False, slots=True)
 class _ExtendedLock:
-    """A lock to extend every `every` seconds, next at `due` on the monotonic clock."""
+    """A lock that is extended at intervals of `every` seconds. `due` is the monotonic time of the next renewal."""
 
     what: str
     extend: Callable[[], bool]
@@ -143,9 +142,9 @@ class LockExtender:
         self._process: int | None = None
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
-        """Call `extend` repeatedly, less than `seconds` apart. Returns a function that stops the calls.
+        """Call `extend` at intervals shorter than `seconds`. Returns a function that stops the calls.
 
-        If `extend` returns false, the lock is lost: this is logged with the name `what`, and the calls stop.
+        If `extend` returns false, the lock has been lost. The loss is logged under the name `what`, and the calls stop.
         """
         every = seconds / _RENEWALS_PER_LIFETIME
         lock = _ExtendedLock(what, extend, every, clock.monotonic() + every)

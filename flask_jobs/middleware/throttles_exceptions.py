@@ -1,4 +1,4 @@
-"""A circuit breaker: after too many errors, jobs wait before they try again."""
+"""A circuit breaker that delays jobs after too many errors."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class ThrottlesExceptions(ReleasingMiddleware):
 
     The circuit opens after `max_exceptions` errors within `decay` seconds, counted from the first error. Jobs are then
     released without running until that window ends, or for `retry_after` seconds each. A job that succeeds resets the
-    count. Errors are re-raised, so backoff and `max_exceptions` of the job still apply. Timeouts count as errors.
+    count. Errors are re-raised, so the job's own backoff and `max_exceptions` still apply. Timeouts count as errors.
 
     `when(error)` returns whether an error counts. `report(error)` is called with the error that opens the circuit. All
-    jobs with the same key share one count; without a key it is the job's name.
+    jobs with the same key share one count. The key defaults to the job's name.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
         return changed
 
     def backoff(self, seconds: Duration) -> Self:
-        """Release each job for this many seconds while the circuit is open, or with 0 until it closes."""
+        """Release each job for this many seconds while the circuit is open. 0 means until the circuit closes."""
         changed = self.release_after(seconds)
         changed._release_after = changed._release_after or None
         return changed
@@ -77,7 +77,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
         return changed
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
-        """Run the job unless the circuit is open, and count its error."""
+        """Run the job unless the circuit is open, and count any error that it raises."""
         run = current_run()
         backend = run.services.lock_backend(self._store)
         name = run.services.name_of(job) if self._key is None else self._key

@@ -12,7 +12,7 @@ _STORABLE = (str, int, bool)
 
 
 class Carrier(NamedTuple):
-    """A value that jobs carry: the functions that read it and set it."""
+    """The functions that read and restore one propagated value."""
 
     read: Callable[[], str | int | None]
     restore: Callable[[Any], object]
@@ -25,7 +25,7 @@ class CarriedValues:
         self.by_name: dict[str, Carrier] = {}
 
     def add(self, name: str, read: Callable[[], str | int | None], restore: Callable[[Any], object]) -> None:
-        """Register a value. A name can be used again only by the same functions, when their module is reloaded."""
+        """Register a value. A name can be reused only by the same functions, when their module is reloaded."""
         job_name(name)
         if not callable(read) or not callable(restore):
             raise InvalidArgument(

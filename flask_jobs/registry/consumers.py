@@ -15,9 +15,9 @@ from ..job import Task
 
 @dataclass(frozen=True)
 class Message:
-    """A message from another service. `attributes` are its headers as text; `id` is empty if it has none.
+    """A message from another service. `attributes` holds its headers as text. `id` is empty if it has no id.
 
-    Bytes that are not valid UTF-8 appear in all three as lone surrogates (``errors="surrogateescape"``).
+    In all three fields, bytes that are not valid UTF-8 appear as lone surrogates (``errors="surrogateescape"``).
     """
 
     text: str
@@ -53,7 +53,7 @@ class Consumers:
 
 
 def check_consumer(queue: str, function: Callable[..., object]) -> None:
-    """Raise `InvalidArgument` unless the function takes a message and nothing else."""
+    """Raise `InvalidArgument` unless the function's only parameter is a `Message`."""
     queue_name(queue)
     if not inspect.isfunction(function):
         raise InvalidArgument(f"A consumer of {queue!r} must be a function that takes a message.")

@@ -1,4 +1,4 @@
-"""Suggests the correct option for a misspelled one, or for one from Celery or RQ."""
+"""Suggests the correct name for options that are misspelled or come from Celery or RQ."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _EQUIVALENTS = {
 }
 
 FOREIGN_OPTIONS = {name: f" {advice}" for names, advice in _EQUIVALENTS.items() for name in names}
-"""Advice to append to an error message, by the name of an option in Celery or RQ."""
+"""Advice to append to an error message, keyed by Celery or RQ option name."""
 
 # The other names are too likely to be the application's own class attributes.
 _FOREIGN_ATTRIBUTES = {"max_retries", "autoretry_for", "retry_backoff", "soft_time_limit", "job_timeout", "result_ttl"}
@@ -62,7 +62,7 @@ def explain_foreign_options(function: Callable[P, R]) -> Callable[P, R]:
 
 
 def find_misspellings(cls: type[Job]) -> Iterator[str]:
-    """Yield a message for each class attribute that is one letter, or two swapped letters, away from an option."""
+    """Yield a message for each class attribute that differs from an option by one letter or one transposition."""
     own = cls.__mro__[: cls.__mro__.index(Job)]
     names = {name: owner for owner in reversed(own) for name in vars(owner) if _may_be_option(name, owner)}
     for name in sorted(names):

@@ -27,10 +27,10 @@ _UNITS = {1.0: "second", 60.0: "minute", 3_600.0: "hour", 86_400.0: "day"}
 
 @dataclass(frozen=True, slots=True, init=False)
 class Limit:
-    """At most `amount` starts within `seconds`.
+    """A rate limit that allows at most `amount` jobs to start within `seconds`.
 
-    Windows are fixed and aligned to the epoch, so a day is a day in UTC. With `rolling()` the limit applies to every
-    span of `seconds`.
+    Windows are fixed and aligned to the epoch, so daily windows begin at midnight UTC. With `rolling()` the limit
+    applies to every span of `seconds`.
     """
 
     amount: int
@@ -52,31 +52,31 @@ class Limit:
 
     @classmethod
     def per_second(cls, amount: int, *, seconds: Duration = 1) -> Limit:
-        """Allow `amount` starts in each window of `seconds`."""
+        """Allow `amount` jobs to start in each window of `seconds`."""
         return cls(amount, seconds if isinstance(seconds, dt.timedelta) else float(seconds))
 
     @classmethod
     def per_minute(cls, amount: int, *, minutes: int = 1) -> Limit:
-        """Allow `amount` starts in each window of `minutes`."""
+        """Allow `amount` jobs to start in each window of `minutes`."""
         return cls(amount, 60.0 * minutes)
 
     @classmethod
     def per_hour(cls, amount: int, *, hours: int = 1) -> Limit:
-        """Allow `amount` starts in each window of `hours`."""
+        """Allow `amount` jobs to start in each window of `hours`."""
         return cls(amount, 3_600.0 * hours)
 
     @classmethod
     def per_day(cls, amount: int, *, days: int = 1) -> Limit:
-        """Allow `amount` starts in each window of `days`."""
+        """Allow `amount` jobs to start in each window of `days`."""
         return cls(amount, 86_400.0 * days)
 
     @classmethod
     def every(cls, window: Duration, amount: int = 1) -> Limit:
-        """Allow `amount` starts in each window of this length, in seconds or as a timedelta."""
+        """Allow `amount` jobs to start in each `window`, given in seconds or as a timedelta."""
         return cls(amount, as_seconds(window, what="window"))
 
     def by(self, *values: object) -> Limit:
-        """Count each combination of these values separately, such as each customer's number."""
+        """Apply the limit separately to each combination of these values, such as a customer id."""
         texts = (stable_text(value, what="Limit.by") for value in values)
         return replace(self, key="|".join(text.replace("\\", "\\\\").replace("|", "\\|") for text in texts))
 
@@ -85,7 +85,7 @@ class Limit:
         return replace(self, is_rolling=True)
 
     def quota(self, limiter: str) -> Quota:
-        """Return the quota that a store counts for this limit."""
+        """Return the `Quota` that a store uses to enforce this limit."""
         kind = "rolling" if self.is_rolling else "fixed"
         key = f"{limiter}/{kind}/{self.seconds!r}/{self.key}"
         if self.is_rolling:
@@ -93,7 +93,6 @@ class Limit:
         return Quota(key, self.amount, self.seconds)
 
     def __str__(self) -> str:
-        """Return the limit in words."""
         unit = _UNITS.get(self.seconds)
         words = f"{self.amount} per {unit}" if unit else f"{self.amount} in {self.seconds:g} s"
         return f"{words} for {self.key}" if self.key else words
@@ -112,7 +111,7 @@ class Limiters:
         self._limiters: dict[str, LimiterFunction] = {}
 
     def add_limiter(self, name: str, function: L) -> L:
-        """Register the function. A name can be used again only by the same function, when its module is reloaded."""
+        """Register the limiter. A name can be reused only by the same function, when its module is reloaded."""
         require_called(name, "@jobs.limiter")
         job_name(name)
         if not callable(function):

@@ -31,10 +31,10 @@ Delays = tuple[float, ...] | Callable[[int], float] | None
 
 @dataclass(frozen=True, slots=True)
 class WorkerDefaults:
-    """A worker's values for options that a job does not set.
+    """A worker's defaults for options that a job does not set.
 
-    `tries` replaces `max_attempts`. `timeout` (0 or None: no limit) and `backoff` replace the options of the same name.
-    `lease` is the longest time in seconds that any job may take, or None if the worker renews leases.
+    `tries` is the default for `max_attempts`. A `timeout` of 0 or None means no limit. `lease` is the longest time in
+    seconds that any job may take, or None if the worker renews leases.
     """
 
     tries: int | None = None
@@ -47,9 +47,9 @@ class WorkerDefaults:
 class JobOptions:
     """The options of one job for one attempt.
 
-    `sets_attempts`: the job itself sets `max_attempts`, which then applies in addition to a deadline. `timeout` 0 means
-    no limit. `backoff` is a tuple of delays by attempt, the job's method, or None for the default. `prefetch` 1: a
-    worker never fetches the job together with other jobs.
+    `sets_attempts` means that the job itself sets `max_attempts`, which then applies in addition to a deadline. A
+    `timeout` of 0 means no limit. `backoff` is a tuple of delays by attempt, the job's method, or None for the default.
+    A `prefetch` of 1 means that a worker never fetches the job together with other jobs.
     """
 
     max_attempts: int = 3
@@ -73,12 +73,12 @@ class JobOptions:
 
     @cached_property
     def json_text(self) -> str:
-        """The options as text for `from_json`. Replace a backoff method first, using `with_backoff_for`."""
+        """The options serialized for `from_json`. If `backoff` is a method, call `with_backoff_for` first."""
         return json.dumps(asdict(self))
 
     @classmethod
     def from_json(cls, text: str) -> JobOptions:
-        """Rebuild the options from `json_text`, ignoring those added by a later release."""
+        """Rebuild the options from `json_text`, ignoring options added by a later release."""
         values = known_fields(cls, json.loads(text))
         backoff = values.pop("backoff")
         return cls(**values, backoff=None if backoff is None else tuple(backoff))
@@ -108,7 +108,7 @@ def read_option(job: Job | type[Job], name: str) -> Any:
 
 
 def read_or_default(job: Job | type[Job], name: str) -> Any:
-    """Return the option, or its default if it is invalid: one job must not break a worker's startup or a listing."""
+    """Return the option, or its default if invalid, so that one job cannot break worker startup or a listing."""
     try:
         return read_option(job, name)
     except Exception:  # an application's property may raise anything
@@ -136,7 +136,7 @@ def find_invalid(cls: type[Job], *, only_ignored: bool = False) -> Iterator[str]
 
 
 def _read_unless_own(cls: type[Job], name: str) -> Any:
-    """Read one of the `_CLASS_OPTIONS`, unless the attribute is the application's own."""
+    """Read one of the `_CLASS_OPTIONS`, unless the application uses the attribute for something else."""
     if _is_own(cls, name):
         return _DEFAULTS[name]
     return read_option(cls, name) if issubclass(cls, TaskJob) else read_or_default(cls, name)
@@ -163,7 +163,7 @@ def expiry(value: object, *, what: str = "expires") -> When | None:
 
 
 class_expiry = cast("Callable[[type[Job]], When | None]", lru_cache(4096)(partial(_read_unless_own, name="expires")))
-"""Returns `expires` of a class. Raises `InvalidArgument`."""
+"""Returns the `expires` option of a class. Raises `InvalidArgument` if it is invalid."""
 
 
 def _is_field_or_method(cls: type[Job], name: str) -> bool:
@@ -199,7 +199,7 @@ def find_shadowed(cls: type[Job]) -> list[str]:
 
 
 def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
-    """Return the job's options. For a job that cannot be rebuilt (None) they are the defaults."""
+    """Return the job's options. Returns the defaults if `job` is None because it could not be rebuilt."""
     attempts = 3 if defaults.tries is None else defaults.tries
     if job is None:
         return JobOptions(max_attempts=attempts, timeout=defaults.timeout or 0.0, backoff=_delays(defaults.backoff))
@@ -217,10 +217,10 @@ def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
 
 
 def resolve_retries(declared: Mapping[str, object], defaults: WorkerDefaults) -> JobOptions:
-    """Return the defaults with the `max_attempts` and `backoff` of a job that could not be rebuilt.
+    """Return the defaults, updated with the `max_attempts` and `backoff` of a job that could not be rebuilt.
 
-    Methods and properties are ignored, because they need the instance. So is a limit below the default: the next
-    attempt enforces it, and can then call `failed()`.
+    Methods and properties are ignored, because they need the instance. A limit below the default is also ignored,
+    because the next attempt enforces it and can then call `failed()`.
     """
     options, limit, backoff = resolve(None, defaults), declared.get("max_attempts"), declared.get("backoff")
     if isinstance(limit, int) and (limit == 0 or 0 < options.max_attempts < limit):
@@ -236,7 +236,7 @@ def check(job: Job | type[Job]) -> None:
     for name in _INSTANCE_OPTIONS:
         read_option(job, name)
     record_options(job if isinstance(job, type) else type(job))
-    if isinstance(job, type):  # a dispatch may override it
+    if isinstance(job, type):  # a dispatch may override `expires`
         class_expiry(job)
 
 
@@ -245,7 +245,7 @@ def options_of_dispatch(
     timeout: Duration | None = None,
     backoff: Duration | Sequence[Duration] | None = None,
 ) -> dict[str, Any]:
-    """Return a dispatch's overrides of job options, in their stored form."""
+    """Return the job options that a dispatch overrides, in their stored form."""
     if max_attempts is None and timeout is None and backoff is None:
         return {}
     if callable(backoff):
@@ -267,7 +267,7 @@ def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
 
 
 def deadline(job: Job) -> When | None:
-    """Return the time after which no further attempt starts, to be stored at dispatch; None if there is none."""
+    """Return the retry deadline to store at dispatch, or None if the job has no deadline."""
     if job.retry_until is None:  # the common case, without a call
         return None
     value: When | Callable[[], object] | None = read_option(job, "retry_until")
@@ -277,7 +277,7 @@ def deadline(job: Job) -> When | None:
 
 
 class Checker:
-    """Checks jobs as `check` does, and skips the check for values that have passed for the same class."""
+    """Validates jobs like `check`, but skips values that have already passed for the same class."""
 
     def __init__(self) -> None:
         self._passed: dict[type[Job], tuple[object, ...]] = {}

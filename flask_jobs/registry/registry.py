@@ -38,7 +38,7 @@ OPTIONS = (*Job.__annotations__, "unique_id", "partition_key", "display_name", *
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """A model class and its stored name. `delete_when_missing`: silently discard a job whose row was deleted."""
+    """A model class and its stored name. With `delete_when_missing`, a job is discarded if its row was deleted."""
 
     name: str
     cls: type
@@ -47,7 +47,7 @@ class Model:
 
 @dataclass(frozen=True, slots=True)
 class ValueCodec:
-    """Stores values of one class: `encode` returns something storable, and `decode` rebuilds the value."""
+    """A codec for one class. `encode` returns a serializable value, and `decode` restores the original."""
 
     name: str
     cls: type
@@ -91,7 +91,7 @@ class JobNames:
         self._upcasters: dict[tuple[str, int], Upcaster] = {}
 
     def register(self, name: str, *, aliases: Sequence[str] = ()) -> Callable[[type[J]], type[J]]:
-        """Give a job class its stored name. Jobs that are stored under one of the `aliases` use this class, too.
+        """Register a job class under its stored name. Jobs stored under one of the `aliases` also use this class.
 
         This must be the outermost decorator of the class, above `@dataclass`. When a module is reloaded, the new class
         replaces the old one of the same name.
@@ -107,7 +107,7 @@ class JobNames:
     def task(
         self, name: str, *, aliases: Sequence[str] = (), **options: object
     ) -> Callable[[Callable[P, R]], Task[P, R]]:
-        """Turn a function into a task: calling the task returns a job, and its `call` runs the function directly.
+        """Turn a function into a task. Calling the task returns a job, and `call` runs the function directly.
 
         `options` are the options of a job class, such as ``max_attempts=1``.
         """
@@ -129,7 +129,7 @@ class JobNames:
         return add
 
     def upcast(self, job_name: str, from_version: int) -> Callable[[U], U]:
-        """Register the function that turns stored fields of `from_version` into those of the next version."""
+        """Register a function that migrates stored fields from `from_version` to the next version."""
         checked_name(job_name)
         if type(from_version) is not int or from_version < 1:
             raise InvalidArgument(f"from_version must be a whole number of 1 or more, not {from_version!r}.")
@@ -185,7 +185,7 @@ class JobNames:
         self._check_version(cls)
         require_no_arguments(cls)
         self._add(name, cls, aliases)
-        # Not errors: one invalid job must not keep the app from starting, and the attributes may be the app's own.
+        # Only warn: one invalid job must not keep the app from starting, and the attributes may be the app's own.
         for message in (*find_misspellings(cls), *(f"Job {name!r}: {problem}" for problem in find_invalid(cls))):
             warnings.warn(message, stacklevel=3)
 
@@ -236,9 +236,9 @@ class ModelNames:
         self._by_name: dict[str, Model] = {}
 
     def model(self, name: str, *, delete_when_missing: bool = False) -> Callable[[type[T]], type[T]]:
-        """Give a model class its stored name, so that jobs can refer to its rows. Subclasses share the name.
+        """Register a model class under a name, so that jobs can refer to its instances. Subclasses share the name.
 
-        `delete_when_missing`: if the row no longer exists when the job runs, the job is discarded instead of failing.
+        With `delete_when_missing`, a job whose row no longer exists when it runs is discarded instead of failing.
         """
         require_called(name, "@jobs.model")
 
@@ -277,9 +277,9 @@ class ValueCodecs:
         self._bases: dict[type, ValueCodec] = {}
 
     def codec(self, cls: type[T], name: str, encode: Callable[[T], object], decode: Callable[[Any], T]) -> None:
-        """Store values of this class in the form that `encode` returns. `decode` rebuilds the value.
+        """Register a codec for this class. Values are stored as `encode` returns them, and restored by `decode`.
 
-        `encode` may return anything storable, including values that have a codec themselves.
+        `encode` may return anything serializable, including values that have their own codec.
         """
         if not isinstance(cls, type) or cls.__module__ == "builtins":
             raise InvalidArgument(f"A codec needs a class of the application, not {_described(cls)}.")
@@ -299,7 +299,7 @@ class ValueCodecs:
             self._bases[cls] = self._by_class[cls]
 
     def codec_of(self, cls: type) -> ValueCodec | None:
-        """Return the codec of exactly this class, or None."""
+        """Return the codec registered for this exact class, or None."""
         return self._by_class.get(cls)
 
     def base_codec_of(self, cls: type) -> ValueCodec | None:
@@ -317,7 +317,7 @@ class ValueCodecs:
 
 
 class Registry(JobNames, ModelNames, ValueCodecs, Limiters):
-    """All registered names of one `Jobs` object. Modules fill it while they are imported; apps share it."""
+    """All names registered with one `Jobs` object. Populated at import time and shared between apps."""
 
     def __init__(self) -> None:
         super().__init__()

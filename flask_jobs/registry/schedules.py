@@ -64,7 +64,7 @@ class Schedules:
         missed: str,
         grace: object,
     ) -> Callable[[object], bool]:
-        """Validate the timing. The returned function adds the schedule for a job, and returns whether it is new."""
+        """Validate the timing, and return a function that adds the schedule for a job and reports whether it is new."""
         if cron is not None and not isinstance(cron, str):
             raise InvalidArgument(
                 "A schedule needs a time: a cron expression, as in jobs.schedule('0 7 * * mon-fri'), or an interval, "
